@@ -40,6 +40,9 @@ const { values } = parseArgs({
 
 const say = (line: string): void => void process.stderr.write(`${line}\n`);
 
+/** Of one kind. */
+const MOST_TOLD = 20;
+
 /** What was found, by kind, with the seeds. */
 const found = new Map<string, number[]>();
 
@@ -53,7 +56,7 @@ async function note(twin: Twin, scenario: Scenario, difference: Difference): Pro
   const kind = kindOf(difference);
   const seeds = found.get(kind) ?? [];
   found.set(kind, [...seeds, scenario.seed]);
-  if (seeds.length === 0) say(`\nseed ${scenario.seed}: ${kind}\n${tell(difference)}\n`);
+  if (seeds.length < MOST_TOLD) say(`\nseed ${scenario.seed}: ${kind}\n${tell(difference)}\n`);
   if (seeds.length >= Number(values.shrink)) return;
   const small = await shrink(scenario, difference, each => twin.tryAll(each));
   const [again] = await twin.tryAll([small]);

@@ -26,6 +26,15 @@ function sameWithout(row: RegExp, plain: readonly string[], router: readonly str
   return router.length > plain.length && rest(plain) === rest(router);
 }
 
+/** The same, but where the plain server has one of these errors the router may have one of those. */
+const sameBut =
+  (these: readonly string[], those: readonly string[]) =>
+  ({ plain, router }: Seen): boolean =>
+    router.length === plain.length &&
+    router.every(
+      (line, i) => line === plain[i] || (those.some(code => hasError([line], code)) && these.some(code => hasError([plain[i]!], code))),
+    );
+
 /** The same notification, from a process that nobody knows. */
 const isOfAnother = (router: string, plain: string): boolean =>
   router.startsWith('A from somebody:') &&
@@ -175,18 +184,29 @@ export const MAY_DIFFER: readonly Exception[] = [
       plain.filter(line => !line.startsWith('N V:LOG ')).join() === router.join(),
   },
   {
-    what: 'A prepared statement that a migration has made invalid, late in a group',
+    what: 'A prepared statement whose table or column is gone, late in a group of an open transaction',
     how: 'Its error may come before the earlier statements of the group have run.',
-    why: 'Where a group does more than read, its statements are checked on the server before any of them runs.',
+    why: 'Statements are checked on the server before any of the group runs, and the transaction fails with that check.',
     allows: null,
+  },
+  {
+    what: 'A wrong message about a prepared statement that a migration has made invalid',
+    how: 'A Bind with the wrong number of parameters (08P01), or a Parse of the name that is taken (42P05), may be refused because the statement is invalid.',
+    why: 'The statement has to be prepared on this connection first, and that fails.',
+    allows: sameBut(['08P01', '42P05'], ['0A000', '42P01', '42703', '42804', '42883']),
+  },
+  {
+    what: 'Describe of a prepared statement that a migration has made invalid',
+    how: 'The error may come without the description of the parameters before it.',
+    why: 'The statement has to be prepared on this connection first, and that fails.',
+    allows: ({ plain, router }) =>
+      plain.filter((line, i) => !(line.startsWith('t ') && plain[i + 1]?.startsWith('E '))).join() === router.join(),
   },
   {
     what: 'A wrong Bind in a failed transaction',
     how: 'It may be refused because the transaction has failed (25P02), where a server first complains of the number of parameters (08P01).',
     why: 'The statement may not be prepared on this connection yet, and nothing can be prepared in a failed transaction.',
-    allows: ({ plain, router }) =>
-      router.length === plain.length &&
-      router.every((line, i) => line === plain[i] || (hasError([line], '25P02') && hasError([plain[i]!], '08P01'))),
+    allows: sameBut(['08P01'], ['25P02']),
   },
   {
     what: 'Definitions changed past the router, or by a function or procedure',

@@ -172,7 +172,10 @@ export class TwinServers {
 
   async #startCluster(): Promise<void> {
     // A read that finds no fresh replica goes to the primary soon: that is waited for often here.
-    const settings = { postgres: POSTGRES, routing: { freshWaitMs: 2 } };
+    const routing = { freshWaitMs: 2 };
+    // A run of hours counts on its primary, whatever else the machine has to do.
+    const failover = { leaseMs: 10_000, hangTimeoutMs: 30_000, streamVetoMs: 10_000 };
+    const settings = { postgres: POSTGRES, routing, failover };
     writeFileSync(join(this.#directory, 'understudy.yaml'), stringify(settings));
     const { router, http } = this.#ports;
     if ((await this.#healthy()) === null)

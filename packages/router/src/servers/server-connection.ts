@@ -421,6 +421,8 @@ export class ServerConnection implements FrameHandler {
       head.rows.push(backend.readDataRow(chunk, start, end));
     } else if (answer === 'fails') {
       if (head.refused !== undefined) head.refused(readErrorFields(chunk, start, end));
+      else if (head.failsWith && this.ending.farewell === null)
+        this.owner?.onAnswer(this, answer, type, head.failsWith, 0, head.failsWith.length);
       else this.owner?.onAnswer(this, answer, type, chunk, start, end);
     } else head.read?.(type, chunk, start, end);
   }

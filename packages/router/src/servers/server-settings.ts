@@ -10,6 +10,12 @@ export async function forgetPlans(connection: ServerConnection): Promise<void> {
   connection.hasOldPlans = false;
 }
 
+/** Sets again what the connection's own session has reset to the server's defaults. Its plans stay, as they would on a server. */
+export async function restoreSettings(connection: ServerConnection, wanted: SettingsSet): Promise<void> {
+  await connection.ask(settingsPatch(connection.applied, wanted) ?? '');
+  connection.applied = wanted;
+}
+
 /** Gives the connection the session's settings. */
 export async function applySettings(connection: ServerConnection, wanted: SettingsSet): Promise<void> {
   const patch = settingsPatch(connection.applied, wanted);

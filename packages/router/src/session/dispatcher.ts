@@ -13,7 +13,7 @@ import { BehindLogin, type ServerRole, Superseded } from '../servers/open-pooled
 import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { LoginRefused } from '../servers/server-login.ts';
-import { applySettings, forgetPlans, resetSettings } from '../servers/server-settings.ts';
+import { applySettings, forgetPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
 import { pathOf, SettingsSet } from '../servers/settings-set.ts';
 import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, onlyFetches, unknownNames } from '../units/client-unit.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
@@ -310,8 +310,9 @@ export class Dispatcher {
   /** Gives the connection the session's settings. What another client has set there this one's role may not be able to take back: it gets another connection then. */
   async #adopt(connection: ServerConnection): Promise<void> {
     const { servers, state } = this.#parts;
+    const isOwn = connection.lastSession === servers && state.pins.holdReads;
     try {
-      await applySettings(connection, state.settings.current);
+      await (isOwn ? restoreSettings : applySettings)(connection, state.settings.current);
     } catch (error) {
       if (connection.lost) throw error;
       if (error instanceof StatementRefused && error.fields.code === '42602' && !connection.isNew) {

@@ -1,5 +1,5 @@
 import type { SessionEffect, Statement } from '@understudy/core/sql';
-import type { ClientUnit } from '../units/client-unit.ts';
+import type { Flight } from './flight.ts';
 
 /** What an error does not undo, when the statement that has done it came before the one that failed, or had done it when it failed. */
 const OUTLIVES_ERRORS: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffect['kind']>([
@@ -15,12 +15,19 @@ const OUTLIVES_ERRORS: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffec
 ]);
 
 /** What the unit has done to its session: a statement that failed has not done what its text says. */
-export function doneBy({ statements, effects }: Pick<ClientUnit, 'statements' | 'effects'>, failed: boolean): readonly SessionEffect[] {
-  if (!failed || effects.length === 0) return effects;
+export function doneBy(flight: Flight): readonly SessionEffect[] {
+  const { statements, effects } = flight.unit;
+  if (!flight.failed || effects.length === 0) return effects;
   // What was committed before the error holds; the server is asked.
   if (statements.some(({ kind }) => kind === 'transaction')) return effects;
-  if (statements.length === 1 && statements[0]?.kind === 'session') return [];
-  return effects.filter(({ kind }) => OUTLIVES_ERRORS.has(kind));
+  if (statements.length === 1 && statements[0]?.kind === 'session') return committedAtOnce(flight);
+  return [...committedAtOnce(flight), ...effects.filter(({ kind }) => OUTLIVES_ERRORS.has(kind))];
+}
+
+/** A DISCARD ALL that began a group holds whatever fails behind it: it is committed by itself (PreventInTransactionBlock in xact.c). */
+export function committedAtOnce({ unit, completed }: Flight): readonly SessionEffect[] {
+  const [first] = unit.statements;
+  return completed && first?.kind === 'session' && first.effect.kind === 'discard' && first.effect.target === 'all' ? [first.effect] : [];
 }
 
 /** True when the statement takes back what others of its transaction have done. */

@@ -54,7 +54,7 @@ export interface FlightObserver {
   /** The session has set this setting of an extension's or an application's own. */
   hasCustomSetting(name: string): boolean;
   /** Settings that the unit sets back to what the client came with, which its server does not know. */
-  resetBy(unit: ClientUnit): Resets;
+  resetBy(flight: Flight): Resets;
   /** Writes to the client; pauses the servers when it takes no more. */
   flushClient(): void;
 }
@@ -281,8 +281,8 @@ export class Flights implements ServerConnectionOwner {
       if (next !== undefined) this.#observer.onFinished(next, from.status);
     }
     if (flight.replaced !== null) this.#client.add(flight.replaced.frame());
-    const reset = flight.failed ? null : this.#observer.resetBy(flight.unit);
-    if (reset !== null && reset.size > 0) this.#client.tellReset(new Set(reset.keys()));
+    const reset = this.#observer.resetBy(flight);
+    if (reset.size > 0) this.#client.tellReset(new Set(reset.keys()));
     if (flight.unit.endsInFlush) flight.unit.skipped = flight.failed || flight.replaced !== null;
     else {
       if (from.status === 'I') this.#client.transactionIsOver();
@@ -334,7 +334,7 @@ export class Flights implements ServerConnectionOwner {
   #tellSetting(flight: Flight | undefined, chunk: Buffer, start: number, end: number): void {
     const { name, value } = backend.readParameterStatus(chunk, start, end);
     // The server has gone back to its own default, which is not the client's.
-    if (flight !== undefined && this.#observer.resetBy(flight.unit).has(name.toLowerCase())) return;
+    if (flight !== undefined && this.#observer.resetBy(flight).has(name.toLowerCase())) return;
     if (name !== 'in_hot_standby' && this.#client.isNews(name, value)) this.#client.range(chunk, start, end);
   }
 

@@ -17,13 +17,14 @@ import {
   runsCode,
 } from '../units/client-unit.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
+import { committedAtOnce } from './done.ts';
 import { answeredStatement, type Flight } from './flight.ts';
 import { type FlightObserver, MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
 import { haveLeftSomething } from './left-behind.ts';
 import { judgeLoss } from './loss.ts';
 import { noteRefusal } from './refused.ts';
-import { lastingResets, type Resets, restoreResets } from './resets.ts';
+import { lastingResets, type Resets, resetsOf, restoreResets } from './resets.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { namedBy } from './setting-names.ts';
 import { auditSession, auditSettings, learnSettings } from './session-servers.ts';
@@ -311,9 +312,10 @@ export class Outcomes implements FlightObserver {
     return this.#parts.state.settings.customNames.includes(name);
   }
 
-  resetBy(unit: ClientUnit): Resets {
+  resetBy(flight: Flight): Resets {
     const { servers, state } = this.#parts;
-    return lastingResets(unit, servers.hasOwnDefaults ? SettingsSet.EMPTY : state.settings.base);
+    const base = servers.hasOwnDefaults ? SettingsSet.EMPTY : state.settings.base;
+    return flight.failed ? resetsOf(committedAtOnce(flight), base) : lastingResets(flight.unit, base);
   }
 
   flushClient(): void {

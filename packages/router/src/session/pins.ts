@@ -63,7 +63,7 @@ export class Pins {
     if (effect.kind === 'discard') this.#discard(effect.target);
     const all = dropsAll(effect);
     if (all !== null) this.#pins.delete(all);
-    if (pin !== null || effect.kind === 'listen' || (held && mayRelease(effect))) this.inDoubt = true;
+    if (isPinning(effect) || (held && mayRelease(effect))) this.inDoubt = true;
   }
 
   #discard(target: 'all' | 'plans' | 'sequences' | 'temp'): void {
@@ -144,6 +144,9 @@ export class Pins {
 }
 
 const NO_CHANNELS: ReadonlySet<string> = new Set();
+
+/** After this the session stays on its connection. */
+export const isPinning = (effect: SessionEffect): boolean => effect.kind === 'listen' || pinOf(effect) !== null;
 
 function pinOf(effect: SessionEffect): Pin | null {
   switch (effect.kind) {

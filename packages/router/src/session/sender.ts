@@ -101,7 +101,8 @@ export class Sender {
   async #confirm(unit: ClientUnit, statements: readonly PreparedStatement[], to: ServerConnection): Promise<void> {
     const { own, queue, sending, state } = this.#parts;
     try {
-      await confirm(statements, to, sending.texts);
+      unit.invalid = await confirm(statements, to, sending.texts);
+      if (unit.invalid !== null) state.transaction?.forget('a statement of it could not be prepared');
     } catch (error) {
       if (to.lost) return;
       if (!(error instanceof StatementRefused) || to.status !== 'E') throw error;

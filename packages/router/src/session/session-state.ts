@@ -168,7 +168,7 @@ export class SessionState {
     this.#follow(flight, status);
     this.status = status;
     this.scopes.ran(unit.statements, unit.effects, failed, status !== 'I');
-    const done = doneBy(unit, failed);
+    const done = doneBy(flight);
     for (const effect of done) if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
     if (mayUndo) this.settings.mayBeUndone();
     return done;

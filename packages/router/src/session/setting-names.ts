@@ -2,6 +2,7 @@ import type { SessionEffect } from '@understudy/core/sql';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { literal } from '../servers/settings-set.ts';
 import type { ClientUnit } from '../units/client-unit.ts';
+import { isPinning } from './pins.ts';
 import type { SessionState } from './session-state.ts';
 
 /*
@@ -22,8 +23,9 @@ export function namedBy(effects: readonly SessionEffect[]): readonly string[] {
 
 const NONE: readonly string[] = [];
 
-/** Whether the answer, or that of a later statement of its transaction, may tell which names are known. `codeAsks`: the database's definitions ask for settings. */
-export function asksForSettings({ texts, statements }: ClientUnit, inTransaction: boolean, codeAsks: boolean): boolean {
+/** Whether the answer, or that of a later statement that is bound to the same connection, may tell which names are known. `codeAsks`: the database's definitions ask for settings. */
+export function asksForSettings({ texts, statements, effects }: ClientUnit, inTransaction: boolean, codeAsks: boolean): boolean {
+  if (effects.some(isPinning)) return true;
   if (inTransaction || statements.some(({ kind }) => kind === 'transaction' || (codeAsks && kind !== 'session'))) return true;
   return texts.some(
     ({ unit }) =>

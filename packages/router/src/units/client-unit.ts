@@ -92,6 +92,8 @@ export interface ClientUnit {
   parsesAnew: boolean;
   /** A statement that it uses has come to another result on the server that it was sent to than its client was told. */
   isOutdated: boolean;
+  /** The first of its statements that cannot run any more as its client was told, with the error for it; known just before the unit is sent. */
+  invalid: { readonly statement: PreparedStatement; readonly error: Buffer; readonly on: object } | null;
   /** It ran while the definitions of the database were in doubt: it may have led anywhere. */
   isUnproven: boolean;
   /** It has waited for the catalogue to be read, and does not do so again. */
@@ -134,6 +136,7 @@ export function newUnit(kind: ClientUnit['kind'], arrivedAtMs: number): ClientUn
     inTransaction: false,
     parsesAnew: false,
     isOutdated: false,
+    invalid: null,
     isUnproven: false,
     hasWaitedForCatalog: false,
     lacksData: false,

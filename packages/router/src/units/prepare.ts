@@ -5,9 +5,9 @@ import type { ClientMessage, ClientUnit } from './client-unit.ts';
 import { type Description, describing } from '../servers/description.ts';
 import { type Expectation, GIVEN_PARSE_COMPLETE, VISIBLE } from '../servers/expectations.ts';
 import type { Outcome, PreparedStatement } from '../servers/prepared.ts';
-import { refusal, StatementRefused } from '../servers/refusals.ts';
+import { refusal } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
-import { isWorthPreparing, type ServerStatement, type Texts } from '../servers/statements.ts';
+import { isWorthPreparing, SERVER_NAME_PREFIX, type ServerStatement, type Texts } from '../servers/statements.ts';
 
 /**
  * Statements on their way to a server, which may know them or not. PostgreSQL fixes the parameters and the result of a statement when it parses it. So what a client's
@@ -211,7 +211,8 @@ export function sendDeallocate(statement: PreparedStatement, target: PreparedSta
  * Statements that the unit uses, that the server lacks, and whose result its client knows. Where it does more than to read, what they have become must be known
  * before they run.
  */
-export function toConfirm({ messages }: ClientUnit, to: ServerConnection): readonly PreparedStatement[] {
+export function toConfirm({ messages, invalid }: ClientUnit, to: ServerConnection): readonly PreparedStatement[] {
+  if (invalid?.on === to) return NONE;
   let found: PreparedStatement[] | null = null;
   for (const { type, statement, ofPortal } of messages) {
     if (statement === null || ofPortal || (type !== Frontend.bind && type !== Frontend.describe)) continue;
@@ -226,18 +227,24 @@ export function toConfirm({ messages }: ClientUnit, to: ServerConnection): reado
 const NONE: readonly PreparedStatement[] = [];
 
 /**
- * Prepares them on a connection that nothing is under way on. Rejects with StatementRefused, the transaction that is open having failed with it, as PostgreSQL would
- * have refused to run them.
+ * Prepares them on a connection that nothing is under way on, and returns the first that PostgreSQL would have refused to run. Rejects with StatementRefused when the
+ * transaction that is open has failed by that.
  */
-export async function confirm(statements: readonly PreparedStatement[], to: ServerConnection, texts: Texts): Promise<void> {
-  let why: ErrorFields | null = null;
-  let isOutdated = false;
+export async function confirm(
+  statements: readonly PreparedStatement[],
+  to: ServerConnection,
+  texts: Texts,
+): Promise<ClientUnit['invalid']> {
+  let why = null as ErrorFields | null;
+  let first = null as { readonly statement: PreparedStatement; readonly outcome: Outcome } | null;
   const parse = { ...HIDDEN_PARSE, refused: (fields: ErrorFields) => (why = fields) };
   await new Promise<void>((resolve, reject) => {
     for (const statement of statements) {
       const wanted = statementFor(statement, to, texts);
       if (to.prepared.has(wanted)) continue;
-      prepareAnew(wanted, parse, to, outcome => (isOutdated ||= outcome === 'another'));
+      prepareAnew(wanted, parse, to, outcome => {
+        if (outcome !== 'there') first ??= { statement, outcome };
+      });
     }
     const settle = (ok: boolean): void => (ok ? resolve() : reject(new Error('the connection was lost')));
     to.expect({ ...VISIBLE.sync, hidden: true, settle });
@@ -245,11 +252,17 @@ export async function confirm(statements: readonly PreparedStatement[], to: Serv
     to.out.add(frontend.SYNC);
     to.out.flush();
   });
-  if (why !== null) throw refusal(why);
-  if (!isOutdated) return;
-  if (to.status === 'T') await to.ask(FAIL).catch(() => undefined);
-  throw new StatementRefused(RESULT_CHANGED);
+  if (first === null) return null;
+  const error = first.outcome === 'another' || why === null ? RESULT_CHANGED : why;
+  if (to.status === 'E') throw refusal(error);
+  return { statement: first.statement, error: errorResponse(error), on: to };
 }
 
-/** The server has not refused the statement, so its transaction would go on: this makes it fail. */
-const FAIL = 'cached plan must not change result type';
+/** Has the server fail in the place of a message, so that what came before it is done and what follows is passed over. The client gets `error`. */
+export function sendFailure(error: Buffer, to: ServerConnection): void {
+  to.out.add(FAIL);
+  to.expect({ ...HIDDEN_PARSE, failsWith: error });
+}
+
+/** No SQL; the words are for whoever reads the server's log. */
+const FAIL: Buffer = frontend.parse(`${SERVER_NAME_PREFIX}none`, 'this prepared statement is no longer valid');

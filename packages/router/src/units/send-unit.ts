@@ -1,7 +1,17 @@
 import { isSeenByParser, type SessionEffect } from '@understudy/core/sql';
 import { frontend, Frontend, HEADER_BYTES } from '@understudy/wire';
 import { type ClientMessage, type ClientUnit, forgetsAll, leftovers } from './client-unit.ts';
-import { HIDDEN_CLOSE, HIDDEN_PARSE, nameOnServer, onServersOf, ownOnServer, sendDeallocate, sendParse, type Sending } from './prepare.ts';
+import {
+  HIDDEN_CLOSE,
+  HIDDEN_PARSE,
+  nameOnServer,
+  onServersOf,
+  ownOnServer,
+  sendDeallocate,
+  sendFailure,
+  sendParse,
+  type Sending,
+} from './prepare.ts';
 import { type Expectation, VISIBLE } from '../servers/expectations.ts';
 import { CLOSE_NOTHING, nameForUnknown, type PreparedStatement } from '../servers/prepared.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -35,6 +45,7 @@ export function sendUnit(unit: ClientUnit, to: ServerConnection, context: SendCo
     sendMessage(unit.messages[i] as ClientMessage, sending);
   }
   unit.sent = unit.messages.length;
+  unit.invalid = null;
   // Forgotten when it is sent, not when it is answered: what follows in the pipeline must be prepared anew.
   if (unit.effects.length > 0 && unit.texts.some(forgetsAll)) to.prepared.forgetAll();
 }
@@ -215,6 +226,7 @@ function sendBind(message: ClientMessage, sending: Sending): void {
     sendRenamedBind(message, nameForUnknown(name), to);
     return;
   }
+  if (statement === sending.unit.invalid?.statement) return sendFailure(sending.unit.invalid.error, to);
   const name = nameOnServer(statement, sending);
   if (name === statement.clientName) raw(message, to, VISIBLE.bind);
   else sendRenamedBind(message, name, to);
@@ -232,6 +244,7 @@ function sendDescribe(message: ClientMessage, sending: Sending): void {
   const { to } = sending;
   if (message.ofPortal) return raw(message, to, VISIBLE.describe);
   if (isUnknown(statement)) return sendUnknownTarget(message, to);
+  if (statement === sending.unit.invalid?.statement) return sendFailure(sending.unit.invalid.error, to);
   to.out.add(frontend.describe({ kind: 'statement', name: nameOnServer(statement, sending) }));
   to.expect(VISIBLE.describe);
 }
