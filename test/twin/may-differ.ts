@@ -13,6 +13,9 @@ export interface Exception {
 
 /** One step that was answered differently; each message as compare.ts tells it. */
 export interface Seen {
+  /** What was sent, and the definitions that it met. */
+  readonly step: string;
+  readonly setup: string;
   readonly plain: readonly string[];
   readonly router: readonly string[];
 }
@@ -22,7 +25,7 @@ const hasError = (lines: readonly string[], code: string): boolean =>
 
 /** The same but for rows like this, of which the router has more, and for how many there are. */
 function sameWithout(row: RegExp, plain: readonly string[], router: readonly string[]): boolean {
-  const rest = (lines: readonly string[]): string => lines.filter(line => !row.test(line) && !/^C SELECT \d+$/.test(line)).join('\n');
+  const rest = (lines: readonly string[]): string => lines.filter(line => !row.test(line) && !/^(?:C SELECT \d+|s)$/.test(line)).join('\n');
   return router.length > plain.length && rest(plain) === rest(router);
 }
 
@@ -34,6 +37,8 @@ const sameBut =
     router.every(
       (line, i) => line === plain[i] || (those.some(code => hasError([line], code)) && these.some(code => hasError([plain[i]!], code))),
     );
+
+const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
 /** The same notification, from a process that nobody knows. */
 const isOfAnother = (router: string, plain: string): boolean =>
@@ -128,7 +133,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: 'A single `INSERT`, `UPDATE` or `DELETE` as plain text',
-    how: 'With RETURNING, notices of triggers come behind the description of the columns instead of before it. `pg_cursors` shows one more.',
+    how: '`pg_cursors` shows one more.',
     why: 'The router sends it in parts, to learn which transaction it is: after a failover it can tell whether it was committed.',
     allows: null,
   },
@@ -190,10 +195,10 @@ export const MAY_DIFFER: readonly Exception[] = [
     allows: null,
   },
   {
-    what: 'A wrong message about a prepared statement that a migration has made invalid',
-    how: 'A Bind with the wrong number of parameters (08P01), or a Parse of the name that is taken (42P05), may be refused because the statement is invalid.',
+    what: 'A wrong Bind of a prepared statement that a migration has made invalid',
+    how: 'It may be refused because the statement is invalid, where a server first complains of the number of parameters (08P01).',
     why: 'The statement has to be prepared on this connection first, and that fails.',
-    allows: sameBut(['08P01', '42P05'], ['0A000', '42P01', '42703', '42804', '42883']),
+    allows: sameBut(['08P01'], ['0A000', '42P01', '42703', '42804', '42883']),
   },
   {
     what: 'Describe of a prepared statement that a migration has made invalid',
@@ -228,9 +233,12 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: 'Settings that a function makes of strings',
-    how: "`EXECUTE` of a string that no constant begins may set a setting with a dot in its name. If no string of the function mentions `SET` or `set_config`, the client loses that setting when it gets another connection. Where a function sets one for its transaction only, `current_setting(name, true)` may later tell other clients '' for NULL.",
+    how: "`EXECUTE` of a string that no constant begins may set a setting with a dot in its name. If no string of the function mentions `SET` or `set_config`, the client loses that setting when it gets another connection. Where a function sets one for its transaction only, `current_setting(name, true)` may later give '' for NULL, or NULL for ''.",
     why: 'PostgreSQL lists such settings nowhere.',
-    allows: null,
+    allows: ({ plain, router, step, setup }) =>
+      step.includes('current_setting(') &&
+      /set_config\('\w+¤\.\w+', '\w*', true\)/.test(setup) &&
+      plain.map(emptyForNull).join() === router.map(emptyForNull).join(),
   },
   {
     what: 'Read-only transactions on replicas',

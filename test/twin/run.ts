@@ -36,6 +36,7 @@ export class TwinRun {
   readonly #snapshots: Record<Side, string> = { plain: '', router: '' };
   #job: Pair | null = null;
   #statements = 0;
+  #setup = '';
 
   /** `other`: what is compared with the plain server. */
   constructor(servers: TwinServers, other: Door, names: Names) {
@@ -45,6 +46,7 @@ export class TwinRun {
   }
 
   async run(scenario: Scenario): Promise<Outcome> {
+    this.#setup = scenario.setup.join('\n');
     await this.#servers.endServerConnections();
     try {
       for (const [at, step] of scenario.steps.entries()) {
@@ -139,7 +141,9 @@ export class TwinRun {
   /** Null: allowed, and the run ends here, since the two sessions are not in the same state any more. */
   async #judge(at: number, step: Step, [plain, router]: Answers): Promise<Difference | 'goes on' | null> {
     const told = { plain: show(plain), router: show(router) };
-    if (exceptionFor(told) !== null) return told.plain.at(-1) === told.router.at(-1) ? 'goes on' : null;
+    const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
+    if (exceptionFor({ ...told, step: printStep(step), setup: this.#setup }) !== null)
+      return failures(told.plain) === failures(told.router) ? 'goes on' : null;
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }
 
@@ -173,7 +177,7 @@ export class TwinRun {
     await this.#whenEvenlyNotified();
     for (const [session, pair] of this.#sessions) {
       const [plain, router] = [this.#notifications(pair, 'plain'), this.#notifications(pair, 'router')];
-      if (plain.join() !== router.join() && exceptionFor({ plain, router }) === null)
+      if (plain.join() !== router.join() && exceptionFor({ plain, router, step: '', setup: this.#setup }) === null)
         return { at, step: `${session} is notified`, plain, router, route: '' };
     }
     return null;

@@ -53,8 +53,8 @@ describe('the comparison', () => {
   it('allows what the list allows, and only then', () => {
     const refused = ['E S:ERROR C:55P03 M:could not obtain lock on row in relation "t"', 'Z I'];
     const answered = ['D "1"', 'C SELECT 1', 'Z I'];
-    expect(exceptionFor({ plain: refused, router: answered })?.what).toBe('Locks and reads');
-    expect(exceptionFor({ plain: answered, router: refused })).toBeNull();
+    expect(exceptionFor({ step: '', setup: '', plain: refused, router: answered })?.what).toBe('Locks and reads');
+    expect(exceptionFor({ step: '', setup: '', plain: answered, router: refused })).toBeNull();
   });
 });
 

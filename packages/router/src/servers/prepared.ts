@@ -173,11 +173,16 @@ export const CLOSE_NOTHING: Buffer = frontend.close({ kind: 'statement', name: `
 /** SQLSTATEs whose text names a prepared statement: unknown, already there, bound to too few values. */
 const NAMING: ReadonlySet<string> = new Set(['26000', '42P05', '08P01']);
 
+const NAME_ON_SERVER = new RegExp(`"(?:${SERVER_NAME_PREFIX}\\d+)?"`);
+
 /** The messages of a unit, as far as errors name their statements. */
 type Naming = readonly { readonly type: number; readonly statement: PreparedStatement | null }[];
 
-/** The error with the client's own name of a statement in place of the server's; null when nothing is to be changed. */
-export function renameInError(fields: ErrorFields, messages: Naming): Buffer | null {
+/** The error with the client's own name of a statement in place of the server's; null when nothing is to be changed. `bound`: Binds that went well before it. */
+export function renameInError(fields: ErrorFields, messages: Naming, bound = 0): Buffer | null {
+  const refused = fields.code === '08P01' ? messages.filter(({ type }) => type === Frontend.bind)[bound]?.statement : null;
+  // On the server it may have no name at all.
+  if (refused) return errorResponse({ ...fields, message: fields.message.replace(NAME_ON_SERVER, () => `"${refused.clientName}"`) });
   if (!NAMING.has(fields.code) || !fields.message.includes(SERVER_NAME_PREFIX)) return null;
   let message = fields.message.replaceAll(`?${SERVER_NAME_PREFIX}`, SERVER_NAME_PREFIX);
   for (const { statement } of messages.filter(mayBeMeant(fields.code))) {

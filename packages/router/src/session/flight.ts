@@ -34,6 +34,8 @@ export interface Flight {
   rows: Buffer[] | null;
   /** A statement of it is done, which may have committed by itself. */
   completed: boolean;
+  /** Binds that the server has taken. */
+  bound: number;
   /** The end of the answer to a simple Query that was sent in parts: to its client it says that the change is committed. */
   tag: Buffer | null;
   /** The server has said that it ends the connection instead of answering: the statement is surely not done. */
@@ -69,6 +71,7 @@ export function newFlight(
     digest: before === 'I' && statusAfter(unit, before) === 'I' ? null : new AnswerDigest(),
     rows: before !== 'I' && drawsNumbers(unit) ? [] : null,
     completed: false,
+    bound: 0,
     tag: null,
     fatal: false,
     split: false,

@@ -147,6 +147,7 @@ export class Flights implements ServerConnectionOwner {
           flight.completed = true;
           if (mayHaveCommitted(flight, this.#wrote())) this.#observer.onCommitSeen();
         }
+        if (type === Backend.bindComplete) flight.bound += 1;
         if (!isSentInParts(flight)) this.#forward(flight, type, chunk, start, end);
         else if (type === Backend.commandComplete) flight.tag = chunk.subarray(start, end);
         else if (!OF_PARTS.has(type)) this.#forward(flight, type, chunk, start, end);
@@ -242,7 +243,7 @@ export class Flights implements ServerConnectionOwner {
     this.#release(flight);
     flight.answered = true;
     if (flight.digest !== null) digestError(flight.digest, chunk, start, end);
-    const renamed = renameInError(fields, flight.unit.messages);
+    const renamed = renameInError(fields, flight.unit.messages, flight.bound);
     if (renamed === null) this.#client.range(chunk, start, end);
     else this.#client.add(renamed);
   }
@@ -344,7 +345,8 @@ export class Flights implements ServerConnectionOwner {
     const renamed = flight === undefined ? null : renameInNotice(chunk, start, end, flight.unit.messages);
     // In a transaction, what the primary remarks on a long statement is for now.
     if (flight !== undefined && flight.before !== 'I' && flight.from.role === 'primary') this.#release(flight);
-    if (flight !== undefined && flight.held !== null) flight.held.push(renamed ?? chunk.subarray(start, end));
+    if (flight !== undefined && flight.held !== null)
+      flight.held.splice(flight.held.length - (hasEarlyColumns(flight) ? 1 : 0), 0, renamed ?? chunk.subarray(start, end));
     else if (renamed !== null) this.#client.add(renamed);
     else this.#client.range(chunk, start, end);
   }
@@ -389,6 +391,16 @@ export class Flights implements ServerConnectionOwner {
 function dropColumns(flight: Flight): void {
   if (flight.completed || flight.held === null || flight.unit.statements[0]?.kind !== 'write') return;
   flight.held = flight.held.filter(part => part[0] !== Backend.rowDescription);
+}
+
+/** For the same reason, what its triggers remark comes before that description. */
+function hasEarlyColumns(flight: Flight): boolean {
+  return (
+    isSentInParts(flight) &&
+    !flight.completed &&
+    flight.unit.statements[0]?.kind === 'write' &&
+    flight.held?.at(-1)?.[0] === Backend.rowDescription
+  );
 }
 
 /**

@@ -91,7 +91,8 @@ export class SessionSettings {
         this.#touch([effect.name]);
         return true;
       case 'set-characteristics':
-        this.#touch(CHARACTERISTICS);
+        // It names only some of them: the others are not the session's own.
+        this.#noteReset(CHARACTERISTICS);
         return true;
       case 'reset-all':
         this.#noteReset(this.#current.values.keys());

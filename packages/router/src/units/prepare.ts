@@ -156,7 +156,7 @@ export function nameOnServer(statement: PreparedStatement, sending: Sending): st
 export const HIDDEN_PARSE: Expectation = { ...VISIBLE.parse, hidden: true };
 
 /** The same, under a name that is not empty. */
-export function ownOnServer(statement: PreparedStatement, { unit, to, texts }: Sending): ServerStatement {
+function ownOnServer(statement: PreparedStatement, { unit, to, texts }: Sending): ServerStatement {
   const wanted = statementFor(statement, to, texts);
   if (to.prepared.has(wanted)) return wanted;
   prepareAnew(wanted, HIDDEN_PARSE, to, outcome => {

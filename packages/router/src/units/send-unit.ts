@@ -1,17 +1,7 @@
 import { isSeenByParser, type SessionEffect } from '@understudy/core/sql';
 import { frontend, Frontend, HEADER_BYTES } from '@understudy/wire';
 import { type ClientMessage, type ClientUnit, forgetsAll, leftovers } from './client-unit.ts';
-import {
-  HIDDEN_CLOSE,
-  HIDDEN_PARSE,
-  nameOnServer,
-  onServersOf,
-  ownOnServer,
-  sendDeallocate,
-  sendFailure,
-  sendParse,
-  type Sending,
-} from './prepare.ts';
+import { HIDDEN_CLOSE, HIDDEN_PARSE, nameOnServer, onServersOf, sendDeallocate, sendFailure, sendParse, type Sending } from './prepare.ts';
 import { type Expectation, VISIBLE } from '../servers/expectations.ts';
 import { CLOSE_NOTHING, nameForUnknown, type PreparedStatement } from '../servers/prepared.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -158,7 +148,11 @@ function sendAnyParse(message: ClientMessage, sending: Sending): void {
     return;
   }
   // The server itself refuses the name that is taken, in the right place of the pipeline.
-  statement.onServers = ownOnServer(conflictsWith, sending);
+  // Anything by that name will do, and an empty text is taken even in a failed transaction.
+  statement.onServers = sending.texts.statementAlone(statement.text, to.applied.parseScope);
+  const settled = to.prepared.add(statement.onServers);
+  to.out.add(frontend.parse(statement.onServers.serverName, ''));
+  to.expect({ ...HIDDEN_PARSE, settle: ok => settled(ok ? 'another' : 'absent') });
   to.out.add(frontend.parseWithTail(statement.onServers.serverName, statement.text.tail));
   to.expect({ ...VISIBLE.parse, settle: () => (statement.state = 'refused') });
 }
