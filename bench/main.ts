@@ -4,7 +4,7 @@
  *   npm run bench -- [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5] [--seconds 4] [--data DIR] [--out DIR]
  *
  * `--data` keeps the cluster for the next run; `--out` is where results.json, results.md and the picture go, together with what earlier runs
- * have left there.
+ * have left there. `--against CHECKOUT` and `--runtime PROGRAM` say what the peer `other` is.
  */
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -13,7 +13,6 @@ import { parseArgs } from 'node:util';
 import { type Cell, type CellResult, runCell } from './lib/cell.ts';
 import { BenchCluster } from './lib/cluster.ts';
 import { thisMachine } from './lib/machine.ts';
-import { pgbench } from './lib/pgbench.ts';
 import { readReport, tableOf, writeReport } from './lib/report.ts';
 import { cellsFor } from './parts/index.ts';
 import { STARTERS } from './peers/index.ts';
@@ -25,6 +24,8 @@ const { values } = parseArgs({
     peers: { type: 'string', default: PEERS.join(',') },
     rounds: { type: 'string', default: '5' },
     seconds: { type: 'string', default: '4' },
+    against: { type: 'string' },
+    runtime: { type: 'string' },
     data: { type: 'string' },
     out: { type: 'string', default: 'bench-results' },
   },
@@ -32,8 +33,6 @@ const { values } = parseArgs({
 
 /** One for each client of the largest part, for several peers that keep theirs. The one setting of the cluster that is not the default. */
 const MAX_CONNECTIONS = 2500;
-
-const WARM_UP_SECONDS = 2;
 
 const say = (line: string): void => void process.stderr.write(`${line}\n`);
 const words = (list: string): string[] => list.split(',').filter(word => word !== '');
@@ -56,12 +55,6 @@ async function startPeers(names: readonly PeerName[], setting: PeerSetting): Pro
   return peers;
 }
 
-/** Node compiles what runs often, and a router that carries load has done so long ago. */
-async function warmUp(cluster: BenchCluster): Promise<void> {
-  for (const mode of ['simple', 'extended', 'prepared'] as const)
-    await pgbench({ to: cluster.router, mode, clients: 8, seconds: WARM_UP_SECONDS, work: ['-S'] }, () => undefined);
-}
-
 async function measureAll(cluster: BenchCluster, cells: readonly Cell[], directory: string): Promise<CellResult[]> {
   const setting: PeerSetting = {
     directory,
@@ -69,13 +62,17 @@ async function measureAll(cluster: BenchCluster, cells: readonly Cell[], directo
     replicas: cluster.replicas,
     router: cluster.router,
     routerPid: cluster.routerPid,
+    other:
+      (values.against ?? values.runtime) === undefined
+        ? null
+        : [values.runtime ?? process.execPath, resolve(values.against ?? '.', 'packages/server/bin/understudy.mjs')],
     maxClients: Math.max(...cells.map(cell => cell.clients)),
   };
   const peers = await startPeers(peersNamed(values.peers), setting);
   const world = { setting, postmasters: cluster.postmasterPids, seconds: Number(values.seconds) };
   const results: CellResult[] = [];
   try {
-    await warmUp(cluster);
+    await cluster.warmUp();
     for (const cell of cells) {
       say(cell.title);
       results.push(await runCell(cell, peers, world, Number(values.rounds), say));

@@ -102,7 +102,7 @@ async function onServersOfItsOwn(): Promise<void> {
   await startPrimary(primary);
   const { port } = primary.spec.settings;
   const server: Endpoint = { host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
-  const setting = { directory, primary: server, replicas: [], router: server, routerPid: 0, maxClients: READERS };
+  const setting = { directory, primary: server, replicas: [], router: server, other: null, routerPid: 0, maxClients: READERS };
   const bouncer = await startPgbouncer(setting);
   try {
     const endpoint = 'missing' in bouncer ? null : bouncer.endpoint('read', 'extended');

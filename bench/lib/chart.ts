@@ -10,6 +10,7 @@ const COLOURS: Readonly<Record<PeerName, string>> = {
   pgpool: '#dc2626',
   haproxy: '#059669',
   odyssey: '#7c3aed',
+  other: '#475569',
   pgcat: '#db2777',
 };
 

@@ -8,9 +8,11 @@ import { run } from '../../test/support/program.ts';
 import { until } from '../../test/support/wait.ts';
 import type { Endpoint } from '../peers/peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
+import { pgbench } from './pgbench.ts';
 
 /** pgbench's scale: 100,000 accounts each. All of it fits into memory, so that routers are measured and not disks. */
 const SCALE = 10;
+const WARM_UP_SECONDS = 2;
 const START_LIMIT_MS = 120_000;
 /** Servers are loaded to the brim or capped on purpose: that they are slow must not look like a failure. Routing does not depend on these. */
 const PATIENCE = {
@@ -26,6 +28,8 @@ export interface ClusterPlan {
   readonly replicas: number;
   /** Settings of PostgreSQL that are not the product's defaults. */
   readonly postgres: Readonly<Record<string, string | number>>;
+  /** Absent: this checkout, on this Node.js. */
+  readonly program?: readonly [runtime: string, bin: string];
 }
 
 interface Ports {
@@ -101,6 +105,12 @@ export class BenchCluster {
     await this.#caughtUp();
   }
 
+  /** Node compiles what runs often, and a router that carries load has done so long ago. */
+  async warmUp(): Promise<void> {
+    for (const mode of ['simple', 'extended', 'prepared'] as const)
+      await pgbench({ to: this.router, mode, clients: 8, seconds: WARM_UP_SECONDS, work: ['-S'] }, () => undefined);
+  }
+
   async stop(): Promise<void> {
     await this.#command('down');
     if (this.#plan.kept === null) rmSync(this.directory, { recursive: true, force: true });
@@ -174,7 +184,8 @@ export class BenchCluster {
 
   async #command(...args: string[]): Promise<string> {
     const env = { ...PATIENCE, UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1' };
-    const outcome = await run(process.execPath, [BIN, ...args, '--data', join(this.directory, 'data')], { cwd: this.directory, env });
+    const [runtime, bin] = this.#plan.program ?? [process.execPath, BIN];
+    const outcome = await run(runtime, [bin, ...args, '--data', join(this.directory, 'data')], { cwd: this.directory, env });
     if (outcome.code !== 0) throw new Error(`understudy ${args[0]}: ${outcome.stderr}`);
     return outcome.stdout;
   }

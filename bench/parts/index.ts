@@ -1,5 +1,6 @@
 import type { Cell } from '../lib/cell.ts';
 import { copy } from './copy.ts';
+import { crowd } from './crowd.ts';
 import { delay } from './delay.ts';
 import { idle } from './idle.ts';
 import { mix, writes } from './mixed.ts';
@@ -7,7 +8,7 @@ import { points } from './points.ts';
 import { results } from './results.ts';
 import { storm } from './storm.ts';
 
-export const CELLS: readonly Cell[] = [...points, ...writes, ...mix, ...results, ...copy, ...storm, ...delay, ...idle];
+export const CELLS: readonly Cell[] = [...points, ...writes, ...mix, ...results, ...copy, ...storm, ...crowd, ...delay, ...idle];
 
 /** Cells whose names begin with one of the words; all when there are none. Throws on a word that fits nothing. */
 export function cellsFor(words: readonly string[]): readonly Cell[] {

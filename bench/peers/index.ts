@@ -2,6 +2,7 @@ import { startClient } from './client.ts';
 import { startDirect } from './direct.ts';
 import { startHaproxy } from './haproxy.ts';
 import { startOdyssey } from './odyssey.ts';
+import { startOther } from './other.ts';
 import type { PeerName, StartPeer } from './peer.ts';
 import { startPgbouncer } from './pgbouncer.ts';
 import { startPgcat } from './pgcat.ts';
@@ -11,6 +12,7 @@ import { startUnderstudy } from './understudy.ts';
 export const STARTERS: Readonly<Record<PeerName, StartPeer>> = {
   direct: startDirect,
   understudy: startUnderstudy,
+  other: startOther,
   client: startClient,
   pgbouncer: startPgbouncer,
   pgpool: startPgpool,

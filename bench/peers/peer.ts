@@ -25,7 +25,7 @@ export interface Peer {
   stop(): Promise<void>;
 }
 
-export const PEERS = ['direct', 'understudy', 'client', 'pgbouncer', 'pgpool', 'haproxy', 'odyssey', 'pgcat'] as const;
+export const PEERS = ['direct', 'understudy', 'other', 'client', 'pgbouncer', 'pgpool', 'haproxy', 'odyssey', 'pgcat'] as const;
 export type PeerName = (typeof PEERS)[number];
 
 /** A peer that is not installed, with how to get it. */
@@ -42,6 +42,8 @@ export interface PeerSetting {
   readonly router: Endpoint;
   /** Pid of the proxy's process. */
   readonly routerPid: number;
+  /** Node.js, or another runtime, and the program of the build that is the peer `other`; null: there is none. */
+  readonly other: readonly [runtime: string, bin: string] | null;
   /** The most clients that a part of this run connects. */
   readonly maxClients: number;
 }
