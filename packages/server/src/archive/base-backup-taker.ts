@@ -6,6 +6,7 @@ import { type BackupSink, streamBaseBackup } from '../postgres/base-backup.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/connection.ts';
 import { PostgresError } from '../postgres/errors.ts';
 import { BLOCK_BYTES, BLOCKS_IN_FILE } from '../postgres/incremental-files.ts';
+import { disposable } from '../postgres/spent-memory.ts';
 import type { Tablespace } from '../postgres/tablespaces.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
@@ -133,7 +134,7 @@ class PieceSink implements BackupSink {
       this.#pieceBytes += bytes;
       if (this.#pieceBytes === PIECE_BYTES) this.#cut(this.#piece);
     }
-    this.#digests.write(data);
+    this.#digests.write(disposable(data));
     return this.#hasRoom;
   }
 

@@ -9,6 +9,7 @@ import { PostgresError } from '../postgres/errors.ts';
 import { makePrivateDirectory } from '../postgres/files.ts';
 import { combineBackups } from '../postgres/incremental-files.ts';
 import { keepTablespacesInside } from '../postgres/restore.ts';
+import { disposable } from '../postgres/spent-memory.ts';
 import { unpackStream, unpackTablespaceInside } from '../postgres/unpack.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
@@ -117,6 +118,6 @@ async function* pieces(archive: Archive, record: BackupRecord, onBytes: (bytes: 
     const name = record.pieces[next];
     if (name !== undefined) coming.push(fetch(name));
     onBytes(piece.length);
-    yield piece;
+    yield disposable(piece);
   }
 }

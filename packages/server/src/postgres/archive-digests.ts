@@ -1,6 +1,7 @@
 import { createHash } from 'node:crypto';
 import { type Extract, extract } from 'tar-stream';
 import type { FileDigest } from './backup-manifest.ts';
+import { SpentMemory } from './spent-memory.ts';
 import type { Tablespace } from './tablespaces.ts';
 
 /** Reads the archives of a base backup as they flow by, one after the other, and knows the digest of each file in them by the name that the manifest has for it. */
@@ -58,10 +59,13 @@ export function directoryOf(oid: string): string {
 /** The digest of each file of an archive that flows by; `prefix` goes before its name. */
 export async function digestArchive(archive: Extract, prefix: string = ''): Promise<ReadonlyMap<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
+  const spent = new SpentMemory();
   for await (const entry of archive) {
     const hash = createHash('sha256');
     let size = 0;
     for await (const chunk of entry as AsyncIterable<Buffer>) {
+      spent.reach(chunk);
+      spent.giveBack();
       hash.update(chunk);
       size += chunk.length;
     }

@@ -5,6 +5,7 @@ import pg from 'pg';
 import { type BackupPiece, BackupStreamReader, baseBackupCommand } from './backup-stream.ts';
 import type { Connection } from './connection.ts';
 import { PostgresError } from './errors.ts';
+import { giveBack } from './spent-memory.ts';
 import type { Tablespace } from './tablespaces.ts';
 
 /** Takes what arrives; while `write` is false the sender is held back until the next `onDrain`. */
@@ -13,7 +14,7 @@ export interface BackupSink {
   begin(bytesTotal: number): void;
   /** The archive of a tablespace begins, or that of the data directory (null), which is the last. Throws where tablespaces cannot be kept. */
   beginArchive(tablespace: Tablespace | null): void;
-  /** The archive's next bytes: false asks for a pause. */
+  /** The archive's next bytes, in memory that is the sink's alone: false asks for a pause. */
   writeArchive(data: Buffer): boolean;
   writeManifest(data: Buffer): void;
   /** Registers what to call when there is room again. */
@@ -22,6 +23,9 @@ export interface BackupSink {
 
 /** PostgreSQL sends a backup in messages of 32 KiB and a letter. */
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
+
+/** A sink gets them in blocks of this size: most of what it does costs the same for a large part as for a small one. */
+const BLOCK_BYTES = 1024 * 1024;
 
 /** A manifest goes to the server in messages of this size. */
 const UPLOAD_BYTES = 64 * 1024;
@@ -37,6 +41,7 @@ export async function streamBaseBackup(connection: Connection, major: number, si
   if (since) await uploadManifest(connection, since);
   const { client, stream } = connection;
   const reader = new BackupStreamReader(major);
+  const blocks = new Blocks(sink);
   let undivert = (): void => undefined;
   await new Promise<void>((resolve, reject) => {
     const fail = (error: unknown): void => {
@@ -54,9 +59,9 @@ export async function streamBaseBackup(connection: Connection, major: number, si
     stream.setTimeout(STALL_TIMEOUT_MS, () =>
       fail(new PostgresError('clone-failed', `the source sent nothing for ${STALL_TIMEOUT_MS / 1000} s`)),
     );
-    client.connection.on('copyOutResponse', () => guarded(() => void deliver(reader.beginCopy(), sink)));
+    client.connection.on('copyOutResponse', () => guarded(() => void blocks.take(reader.beginCopy())));
     const take = (data: Buffer): void => {
-      if (!deliver(reader.read(data), sink)) stream.pause();
+      if (!blocks.take(reader.read(data))) stream.pause();
     };
     undivert = divertCopyData(stream, take, fail);
     const query = new pg.Query<Record<string, string | null>>(baseBackupCommand(major, since ? 'incremental' : 'full'));
@@ -98,18 +103,23 @@ async function uploadManifest({ client, stream }: Connection, manifest: Buffer):
 
 /**
  * Takes the messages of a COPY off a driver's stream before its parser has them: that would copy each several times, which is most of what receiving a backup costs. Everything else
- * reaches the driver as it would. Returns what ends this, between two messages.
+ * reaches the driver as it would. `take` must copy what it keeps. Returns what ends this, between two messages.
  */
 function divertCopyData(stream: Socket, take: (data: Buffer) => void, fail: (error: unknown) => void): () => void {
   const drivers = stream.listeners('data') as ((chunk: Buffer) => void)[];
+  const chunks: Buffer[] = [];
   const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
     if (type === Backend.copyData) take(chunk.subarray(start + HEADER_BYTES, end));
-    else for (const driver of drivers) driver(chunk.subarray(start, end));
+    else for (const driver of drivers) driver(Buffer.from(chunk.subarray(start, end)));
+    // A message has ended in the newest chunk: the scanner is done with those before it, and with what it has put together of them.
+    if (chunk.buffer !== chunks.at(-1)?.buffer) giveBack(chunk.buffer);
+    for (const spent of chunks.splice(0, chunks.length - 1)) if (spent.length === spent.buffer.byteLength) giveBack(spent.buffer);
   };
   const whole = { streamed: new Set<number>(), streamedFromBytes: 0, maxAssembledBytes: MAX_MESSAGE_BYTES };
   const scanner = new FrameScanner({ onFrame, onPart: () => undefined }, whole);
   const onData = (chunk: Buffer): void => {
     try {
+      chunks.push(chunk);
       scanner.push(chunk);
     } catch (error) {
       fail(error);
@@ -123,19 +133,41 @@ function divertCopyData(stream: Socket, take: (data: Buffer) => void, fail: (err
   };
 }
 
-function deliver(piece: BackupPiece, sink: BackupSink): boolean {
-  switch (piece.kind) {
-    case 'archive':
-      return sink.writeArchive(piece.data);
-    case 'manifest':
-      sink.writeManifest(piece.data);
-      return true;
-    case 'begin':
-      sink.beginArchive(piece.tablespace);
-      return true;
-    case 'none':
-      return true;
-    default:
-      return piece satisfies never;
+/** Passes pieces on to a sink, those of an archive gathered. Every archive is followed by another one or by the manifest, which brings out its last block. */
+class Blocks {
+  readonly #sink: BackupSink;
+  #block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
+  #bytes = 0;
+
+  constructor(sink: BackupSink) {
+    this.#sink = sink;
+  }
+
+  /** False asks for a pause. */
+  take(piece: BackupPiece): boolean {
+    if (piece.kind === 'archive') return this.#gather(piece.data);
+    if (piece.kind === 'none') return true;
+    if (this.#bytes > 0) this.#send();
+    if (piece.kind === 'manifest') this.#sink.writeManifest(Buffer.from(piece.data));
+    else this.#sink.beginArchive(piece.tablespace);
+    return true;
+  }
+
+  #gather(data: Buffer): boolean {
+    let hasRoom = true;
+    for (let taken = 0; taken < data.length; ) {
+      const copied = data.copy(this.#block, this.#bytes, taken);
+      taken += copied;
+      this.#bytes += copied;
+      if (this.#bytes === BLOCK_BYTES) hasRoom = this.#send();
+    }
+    return hasRoom;
+  }
+
+  #send(): boolean {
+    const block = this.#block.subarray(0, this.#bytes);
+    this.#block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
+    this.#bytes = 0;
+    return this.#sink.writeArchive(block);
   }
 }

@@ -1,4 +1,5 @@
 import type { FileHandle } from 'node:fs/promises';
+import { SpentMemory } from './spent-memory.ts';
 
 /** Each write is a way through the thread pool and back: what comes in small pieces goes on in blocks of this size. */
 const BLOCK_BYTES = 1024 * 1024;
@@ -12,6 +13,7 @@ export class BlockWriter {
   #filling: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #writing: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #filledBytes = 0;
+  readonly #spent = new SpentMemory();
   /** Settles when the block under way is written. */
   #written: Promise<void> = Promise.resolve();
 
@@ -28,6 +30,7 @@ export class BlockWriter {
 
   /** Takes what there is; nobody may change it any more. Rejects with what an earlier write failed with. */
   async write(data: Buffer): Promise<void> {
+    this.#spent.reach(data);
     if (data.length >= BLOCK_BYTES) {
       if (this.#filledBytes > 0) await this.#send();
       return await this.#sendNext(data);
@@ -63,6 +66,7 @@ export class BlockWriter {
   /** Resolves when it is on its way. */
   async #sendNext(block: Buffer): Promise<void> {
     await this.#written;
+    this.#spent.giveBack();
     this.#written = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
     // Whoever waits for it next is told; until then nobody listens.
     this.#written.catch(() => undefined);

@@ -13,6 +13,7 @@ import { adoptSettingsFiles, completeSettingsFiles } from './settings-files.ts';
 import { COMPRESSION_SETTINGS, refusalOfBuild } from './settings-check.ts';
 import { sourceEndpoint } from './source.ts';
 import { ensureSlot } from './slots.ts';
+import { disposable } from './spent-memory.ts';
 import { placeFor, type Tablespace } from './tablespaces.ts';
 import { type Entries, unpackArchive } from './unpack.ts';
 
@@ -150,7 +151,7 @@ async function checkSource(connection: Connection, spec: ServerSpec, systemId: s
 }
 
 /** What may wait for the disk before the sender is held back. */
-const ARCHIVE_BUFFER_BYTES = 1024 * 1024;
+const ARCHIVE_BUFFER_BYTES = 4 * 1024 * 1024;
 /** Progress is told at most this often, in bytes. */
 const PROGRESS_STEP_BYTES = 1024 * 1024;
 
@@ -210,7 +211,7 @@ class Receiver implements BackupSink {
       this.#bytesTold = this.#bytesDone;
       this.#onProgress({ bytesDone: this.#bytesDone, bytesTotal: this.#bytesTotal });
     }
-    return this.#archive.write(data);
+    return this.#archive.write(disposable(data));
   }
 
   writeManifest(data: Buffer): void {

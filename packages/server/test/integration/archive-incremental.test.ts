@@ -6,7 +6,8 @@ import { BackupKeeper } from '../../src/archive/backup-keeper.ts';
 import { DirectoryPlace } from '../../src/archive/directory-place.ts';
 import { unpackBackup } from '../../src/archive/unpack-backup.ts';
 import { makePrivateDirectory } from '../../src/postgres/files.ts';
-import { type Bench, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { clone } from '../../src/postgres/index.ts';
+import { type Bench, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
 
 let bench: Bench;
 let source: Member;
@@ -17,7 +18,7 @@ const run = async (...statements: string[]): Promise<void> => {
 };
 
 /** The backup that the schedule takes next. */
-async function nextBackup(): Promise<BackupRecord> {
+async function nextBackup(from: Member = source): Promise<BackupRecord> {
   let tell: (kind: string, member: unknown, message: string) => void = () => undefined;
   const told = new Promise(resolve => (tell = (_, __, message) => resolve(message)));
   const keeper = new BackupKeeper({
@@ -25,17 +26,33 @@ async function nextBackup(): Promise<BackupRecord> {
     keepMs: 3_600_000,
     proveMs: 0,
     prove: async () => undefined,
-    endpoint: () => source.server.endpoint,
+    endpoint: () => from.server.endpoint,
     tell,
   });
   const primary = { id: 'n1', host: '127.0.0.1', port: source.spec.settings.port, isHere: true };
-  keeper.look(archive, { timeline: 1, lsn: 0n, history: [], atMs: 0, sinceLsn: 0n }, { primary, replicas: [] });
+  const { timeline, history } = await source.server.observe(60_000, 'fresh');
+  keeper.look(archive, { timeline, lsn: 0n, history, atMs: 0, sinceLsn: 0n }, { primary, replicas: [] });
   expect(await told).toMatch(/was added to the archive/);
   await keeper.stop();
   return keeper.records.at(-1)!;
 }
 
 const TABLES = ['untouched', 'changed', 'shrunk', 'regrown', 'rewritten', 'far', 'dropped'];
+
+/** A server that is started from the backup has the rows of the source, each in its place. */
+async function expectRestored(backup: BackupRecord, id: string): Promise<Member> {
+  const copy = await bench.member(id);
+  const side = copy.spec.paths.dataDirectory;
+  for (const directory of [copy.spec.paths.memberDirectory, side]) await makePrivateDirectory(bench.account, directory);
+  await unpackBackup(archive, toBackup(backup), { side, account: bench.account, onProgress: () => undefined, signal: undefined });
+  await copy.server.start({ role: 'replica', upstream: null });
+  await copy.server.waitUntilReady(60_000);
+  for (const name of TABLES) {
+    const content = `SELECT md5(string_agg(ctid || t || n, '')), pg_relation_size('${name}'), (SELECT count(n) FROM ${name} WHERE n BETWEEN 490 AND 510) FROM ${name}`;
+    expect(await sql(copy, content), name).toEqual(await sql(source, content));
+  }
+  return copy;
+}
 
 beforeAll(async () => {
   bench = await openBench('embedded');
@@ -72,16 +89,7 @@ test('an incremental backup holds what has changed, and gives back everything', 
   expect([full.basedOn, changes.basedOn]).toEqual([undefined, full.id]);
   expect(changes.storedBytes).toBeLessThan(full.storedBytes / 2);
 
-  const copy = await bench.member('copy');
-  const side = copy.spec.paths.dataDirectory;
-  for (const directory of [copy.spec.paths.memberDirectory, side]) await makePrivateDirectory(bench.account, directory);
-  await unpackBackup(archive, toBackup(changes), { side, account: bench.account, onProgress: () => undefined, signal: undefined });
-  await copy.server.start({ role: 'replica', upstream: null });
-  await copy.server.waitUntilReady(60_000);
-  for (const name of TABLES) {
-    const content = `SELECT md5(string_agg(ctid || t || n, '')), pg_relation_size('${name}'), (SELECT count(n) FROM ${name} WHERE n BETWEEN 490 AND 510) FROM ${name}`;
-    expect(await sql(copy, content), name).toEqual(await sql(source, content));
-  }
+  const copy = await expectRestored(changes, 'copy');
   const maps = "SELECT pg_relation_size('untouched', 'vm')::int AS untouched, pg_relation_size('far', 'vm')::int AS changed";
   expect(await sql(copy, maps)).toEqual([{ untouched: 8192, changed: 0 }]);
 });
@@ -97,4 +105,35 @@ test('a server that no longer knows what has changed gives a full backup', async
   await source.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await source.server.waitUntilReady(60_000);
   expect((await nextBackup()).basedOn).toBeUndefined();
+});
+
+test('incremental backups are taken from a replica, and from the same server after its promotion', async () => {
+  const replica = await bench.member('n2', 30, { operator: { summarize_wal: 'on', autovacuum: 'off' } });
+  const address = { host: '127.0.0.1', port: source.spec.settings.port };
+  await clone(replica.spec, { source: address, systemId: await source.server.systemId(), slotName: 'n2' });
+  await replica.server.start({ role: 'replica', upstream: { ...address, applicationName: 'n2', slotName: 'n2' } });
+  await replica.server.waitUntilReady(60_000);
+  const change = async (to: string): Promise<void> => {
+    await run(`UPDATE changed SET t = '${to}' WHERE n % 700 = 0`, 'CHECKPOINT');
+    const [row] = await sql(source, 'SELECT pg_current_wal_flush_lsn() AS lsn');
+    await eventually(async () => (await sql(replica, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length, 'replay');
+  };
+  for (const { id } of await archive.backups()) await archive.removeBackup(id);
+  await change('first');
+  const full = await nextBackup(replica);
+  await change('second');
+  const ofReplica = await nextBackup(replica);
+  expect(ofReplica.basedOn).toBe(full.id);
+  await expectRestored(ofReplica, 'second');
+
+  await source.server.fence();
+  await replica.server.isolate(60_000);
+  // Timelines are given out by the store, and may skip numbers.
+  await replica.server.promote(4, 60_000);
+  await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
+  source = replica;
+  await run("UPDATE changed SET t = 'third' WHERE n % 300 = 0");
+  const promoted = await nextBackup();
+  expect(promoted).toMatchObject({ basedOn: full.id, timeline: 4 });
+  await expectRestored(promoted, 'third');
 });
