@@ -175,6 +175,8 @@ export interface MemberReport {
   readonly sight?: Sight | null;
   /** For how long the store had answered this member nothing when this was sent. */
   readonly unansweredMs?: number;
+  /** The member is at rest: unless something happens, its next report comes this much later than a heartbeat. */
+  readonly restMs?: number;
 }
 
 /** A primary that has ended and came back as what it was. What it had not flushed is gone, and its transaction IDs are given out again. */
@@ -190,12 +192,14 @@ export interface Finding {
   readonly words: string;
 }
 
-/** Found by attempts to connect to the others' servers. A member that is in neither list answered once and not another time, or refused. */
+/** Found by attempts to connect to the others' servers. A member that is in no list answered once and not another time. */
 export interface Sight {
   /** For how long no message of this term's primary has come, by the monotonic clock. */
   readonly silentMs: number;
   /** Their servers took a connection. */
   readonly reached: readonly MemberId[];
+  /** Their machines said that no server listens. Absent in reports of earlier releases. */
+  readonly refused?: readonly MemberId[];
   /** Nothing came back from their machines, several times in a row. */
   readonly lost: readonly MemberId[];
 }

@@ -19,5 +19,6 @@ export function hear(
   { leaseMs, storeBackAtMs }: Hearer,
 ): HeardMember {
   const takesPart = (report.unansweredMs ?? 0) <= leaseMs || arrivedAtMs - storeBackAtMs <= leaseMs;
-  return { report, heardAtMs: arrivedAtMs, takesPartAtMs: takesPart || !before ? arrivedAtMs : (before.takesPartAtMs ?? before.heardAtMs) };
+  const heardAtMs = arrivedAtMs + (report.restMs ?? 0);
+  return { report, heardAtMs, takesPartAtMs: takesPart || !before ? heardAtMs : (before.takesPartAtMs ?? before.heardAtMs) };
 }

@@ -1,5 +1,6 @@
 export type * from './action.ts';
 export { ALARMS, type AlarmCode, type AlarmText, type FindingCode } from './alarms.ts';
+export { calmAt } from './calm.ts';
 export { type CohortStep, covers, nextCohortStep, sameSet, widensElection } from './cohort-plan.ts';
 export { decide } from './decide.ts';
 export { electionUnderWay, isHoldingBack, leadingServer } from './facts.ts';

@@ -20,6 +20,7 @@ import {
 } from './facts.ts';
 import { parseStreamName } from '../cluster/index.ts';
 import { unheardPrimary } from './unheard.ts';
+import { hasVanished } from './vanished.ts';
 import type { View } from './view.ts';
 import { countedByZone } from './zones.ts';
 
@@ -57,6 +58,11 @@ function troubleOfPrimary(view: View, rule: Rule, nowMs: number): Trouble | null
   // Without acks the lease alone keeps the primary from acknowledging, and it counts from any report that the store has.
   const silent = rule.acks === 0 ? silenceMs(view, rule.primary) : absenceMs(view, rule.primary);
   const leaseMs = config.leaseMs + (rule.acks === 0 ? leaseMarginMs(view) : 0);
+  if (hasVanished(view, rule, nowMs) && couldReplace(view, rule, nowMs)) {
+    const reason = `The primary ${rule.primary} has been silent for ${Math.round(silent)} ms, and no replica can connect to it.`;
+    // No turns: the primary would still have the first one.
+    return { trigger: 'primary-lost', noticedMs: silent, sinceMs: Number.NEGATIVE_INFINITY, reason };
+  }
   if (silent > leaseMs) {
     const veto = vetoOf(view, rule, nowMs);
     if (veto !== null) return null;

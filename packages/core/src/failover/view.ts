@@ -4,7 +4,7 @@ import type { ClusterState, FailoverConfig, MemberId, MemberReport } from '../cl
 /** A member as this agent sees it. */
 export interface HeardMember {
   readonly report: MemberReport;
-  /** This agent's monotonic clock when the newest report arrived; for itself: now. */
+  /** This agent's monotonic clock when the newest report arrived, plus the rest that it announced; for itself: now. */
   readonly heardAtMs: number;
   /** When the newest report arrived whose sender had answers of the store; absent: `heardAtMs`. */
   readonly takesPartAtMs?: number;

@@ -158,7 +158,7 @@ describe('the lookout', () => {
   });
 
   it('is kept while the store has heard nothing of the primary for a while', () => {
-    expect(lookoutFor(view({ silentMs: { n1: 1000 } }), 100, NOW)).toEqual([]);
+    expect(lookoutFor(view({ silentMs: { n1: 1000 } }), 100, NOW)).toEqual(['n1']);
     expect(lookoutFor(view({ silentMs: { n1: 1200 } }), 100, NOW)).toEqual(['n1', 'n3']);
   });
 
@@ -176,6 +176,6 @@ describe('the lookout', () => {
     tries('n3', 'lost', 'lost');
     tries('n4', 'lost', 'lost', 'reached');
     tries('n5', 'lost', 'refused', 'lost');
-    expect(sightOf(7, attempts)).toEqual({ silentMs: 7, reached: ['n4'], lost: ['n3'] });
+    expect(sightOf(7, attempts)).toEqual({ silentMs: 7, refused: [], reached: ['n4'], lost: ['n3'] });
   });
 });

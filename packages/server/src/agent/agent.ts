@@ -1,5 +1,5 @@
 import type { EventDraft, EventKind, MemberReport, PostgresSettings, Store } from '@understudy/core/cluster';
-import { type Decision, decide, lookoutFor, lookoutTimes, type View } from '@understudy/core/failover';
+import { calmAt, type Decision, decide, lookoutFor, lookoutTimes, overdueAtMs, type View } from '@understudy/core/failover';
 import type { PostgresServer } from '../postgres/index.ts';
 import { Doorbell } from '../waiting.ts';
 import { Announcements } from './announcements.ts';
@@ -12,6 +12,7 @@ import type { InstalledPrograms } from './programs.ts';
 import type { PromiseFile } from './promise-file.ts';
 import type { PromotionNote } from './promotion-note.ts';
 import { requireSystemId } from './repair.ts';
+import { Rest } from './rest.ts';
 import { RestartFacts } from './restart-facts.ts';
 import { isAlone, ServerCare } from './server-care.ts';
 import { SourceWatch } from './source-watch.ts';
@@ -24,6 +25,8 @@ const URGENT_INTERVAL_MS = 20;
 const STOPPED_INTERVAL_MS = 50;
 /** After something was done the agent stays alert for this long. */
 const ACTIVE_MS = 1000;
+/** Node's timers count whole milliseconds and may fire this much early, which would cost a round in which nothing is due. */
+const TIMER_EARLY_MS = 1;
 
 export interface AgentPorts {
   readonly store: Store;
@@ -59,6 +62,9 @@ export class Agent {
   readonly #announcements: Announcements;
   /** Something has changed: decide now rather than at the next tick. */
   readonly #news = new Doorbell();
+  readonly #rest: Rest;
+  /** When the primary's next report is overdue, if that is still to come. */
+  #overdueAtMs = Number.POSITIVE_INFINITY;
   #promisedAtMs = Number.NEGATIVE_INFINITY;
   #activeAtMs = Number.NEGATIVE_INFINITY;
   #stopping = false;
@@ -67,19 +73,21 @@ export class Agent {
     this.#options = options;
     this.#ports = ports;
     const say = this.#say.bind(this);
+    this.#rest = new Rest(ports.server.spec.paths, monotonicMs, () => this.#news.ring());
+    const choreTime = (): number => this.#rest.choreTimeMs();
     this.#facts = new FactKeeper(options.member, monotonicMs());
     this.#talk = new StoreTalk(options, {
       store: ports.store,
       facts: this.#facts,
       say,
       onEvent: ports.onEvent,
-      onNews: () => this.#news.ring(),
+      onNews: () => this.rouse(),
     });
     this.#announcements = new Announcements(options.member, say);
-    this.#watcher = new ServerWatcher(ports.server, options.failover, monotonicMs);
-    this.#housekeeping = new Housekeeping(ports.server, monotonicMs);
-    this.#care = new ServerCare({ server: ports.server, now: monotonicMs, say, log });
-    this.#restart = new RestartFacts(ports.server, ports.programs, monotonicMs);
+    this.#watcher = new ServerWatcher(ports.server, options.failover, monotonicMs, choreTime);
+    this.#housekeeping = new Housekeeping(ports.server, choreTime);
+    this.#care = new ServerCare({ server: ports.server, now: monotonicMs, choreTime, say, log });
+    this.#restart = new RestartFacts(ports.server, ports.programs, monotonicMs, choreTime);
     this.#lookout = new Lookout(options.failover, () => this.#news.ring());
     this.#source = new SourceWatch(options.member, ports.server, monotonicMs, () => this.#news.ring(), log);
     this.#performer = new Performer({
@@ -126,10 +134,18 @@ export class Agent {
       await this.#lookIfDue();
       if (this.#stopping) break;
       this.#step();
-      await this.#news.wait(Math.max(1, this.#watcher.lookedAtMs + this.#intervalMs() - monotonicMs()));
+      const dueAtMs = Math.min(this.#watcher.lookedAtMs + this.#intervalMs(), this.#overdueAtMs);
+      await this.#news.wait(Math.max(1, Math.ceil(dueAtMs - monotonicMs()) + TIMER_EARLY_MS));
     }
+    this.#rest.end();
     this.#lookout.watch([]);
     unwatch();
+  }
+
+  /** Something has happened that may call for a decision. */
+  rouse(): void {
+    this.#rest.end();
+    this.#news.ring();
   }
 
   /** Takes on what the operator has set. What is wrong with it becomes an event. */
@@ -138,14 +154,14 @@ export class Agent {
       .useOperatorSettings(postgres)
       .catch((error: Error) => this.#say('decision', `PostgreSQL's settings could not be applied: ${error.message}`));
     this.#restart.reset();
-    this.#news.ring();
+    this.rouse();
   }
 
   /** A primary gives its roles these passwords, and a replica streams with them. */
   useCredentials(credentials: AgentOptions['credentials']): void {
     this.#ports.server.useCredentials(credentials);
     this.#care.hasten();
-    this.#news.ring();
+    this.rouse();
   }
 
   /** Decides nothing more. The server goes on as it is. */
@@ -169,7 +185,7 @@ export class Agent {
     this.#watcher.reset();
     this.#facts.noteServerLife();
     this.#restart.reset();
-    this.#news.ring();
+    this.rouse();
   }
 
   /** A server that ends before it has answered was not started: the next start waits, and after some of them a person is told. */
@@ -197,7 +213,7 @@ export class Agent {
       .look()
       .catch((error: Error) => this.#say('decision', `The server could not be checked: ${error.message}`))
       .finally(() => this.#news.ring());
-    await this.#news.wait(intervalMs);
+    if ((await this.#news.wait(Math.min(intervalMs, this.#options.failover.heartbeatMs))) === 'silence') this.#rest.end();
   }
 
   /**
@@ -209,6 +225,7 @@ export class Agent {
   }
 
   #step(): void {
+    this.#overdueAtMs = Number.POSITIVE_INFINITY;
     this.#watcher.measureSilence();
     const report = this.#ownReport();
     const now = monotonicMs();
@@ -220,7 +237,8 @@ export class Agent {
     this.#announcements.noteServer(report.server, seen !== null);
     // PostgreSQL writes a file when somebody logs in: on a full disk that is what keeps the agent out.
     this.#care.noteRefusal(this.#watcher.diskFullForMs === null ? this.#watcher.refusal : null, this.#watcher.isBlind);
-    this.#talk.tell(report, now);
+    this.#noteCalm(now);
+    this.#talk.tell(report, now, this.#rest.isResting ? this.#options.restMs : 0);
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#restart.lookIfDue().catch((error: Error) => log(`what a restart would change: ${error.message}`));
     if (this.#talk.state) this.#source.round(this.#talk.state, report.server);
@@ -228,13 +246,21 @@ export class Agent {
     const view = this.#view();
     if (!view) return;
     this.#lookout.watch(lookoutFor(view, this.#silentWhenSeenMs(), now).map(id => view.state.members[id]!));
+    if (overdueAtMs(view) > now) this.#overdueAtMs = overdueAtMs(view);
     const decisions = decide(view, now);
+    if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#rest.end();
     this.#care.round(view, report, view.state.rule?.primary === view.self && this.#facts.openTerm === view.state.rule.term);
     this.#facts.noteDamage(this.#care.isDamaged);
     if (decisions.length === 0 && !view.local.busy) this.#keepHouse(view.local.slots ?? []);
     // In the middle of something nothing is judged: what stood before it still stands.
     if (!view.local.busy) this.#announcements.noteAlarms(decisions);
     for (const decision of decisions) this.#perform(decision);
+  }
+
+  /** Before the report is told, which announces the rest. */
+  #noteCalm(now: number): void {
+    const view = this.#view();
+    this.#rest.note(view !== null && this.#watcher.isAnswering ? calmAt(view, now) : null);
   }
 
   #view(): View | null {
@@ -308,7 +334,7 @@ export class Agent {
       ...(diskFullForMs === null ? {} : { diskFullForMs }),
       ...this.#care.report,
       sight: this.#lookout.sight(this.#facts.primarySilentMs(monotonicMs())),
-      unansweredMs: Math.round(monotonicMs() - this.#talk.answeredAtMs),
+      unansweredMs: Math.round(this.#talk.unansweredMs(monotonicMs())),
     };
   }
 
@@ -326,6 +352,7 @@ export class Agent {
     const { failover } = this.#options;
     const { heartbeatMs } = failover;
     if (this.#watcher.isStopped) return STOPPED_INTERVAL_MS;
+    if (this.#rest.isResting) return heartbeatMs + this.#options.restMs;
     if (!this.#awaitsServer()) {
       // The moment that a message of the primary is overdue: it may have come since the last look.
       const overdueInMs = lookoutTimes(failover).silentMs - this.#silentWhenSeenMs();

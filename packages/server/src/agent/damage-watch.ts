@@ -15,13 +15,16 @@ export class DamageWatch {
   readonly #search: DamageSearch;
   readonly #now: () => number;
   readonly #steps: Recurring;
+  readonly #quietSteps: Recurring;
   #passDueAtMs: number;
 
-  constructor(server: PostgresServer, now: () => number) {
+  /** `choreTime`: the clock for steps between two passes, which only read the log. */
+  constructor(server: PostgresServer, now: () => number, choreTime: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;
     this.#search = new DamageSearch({ dataDirectory, logFile, endpoint: () => server.endpoint });
     this.#now = now;
     this.#steps = new Recurring(INTERVAL_MS, now);
+    this.#quietSteps = new Recurring(INTERVAL_MS, choreTime);
     this.#passDueAtMs = now() + FIRST_PASS_MS;
   }
 
@@ -32,7 +35,8 @@ export class DamageWatch {
         this.#passDueAtMs = this.#now() + PASS_INTERVAL_MS;
         await this.#search.beginPass();
       }
-      return this.#search.step(PAGES[role]);
+      const step = (): Promise<string | null> => this.#search.step(PAGES[role]);
+      return this.#search.isThrough ? this.#quietSteps.round(step) : step();
     });
   }
 }

@@ -58,6 +58,15 @@ function main(): void {
         said satisfies never;
     }
   });
+  // Also sent when the postmaster is stopped by a signal, for which Node has no event.
+  process.on(
+    'SIGCHLD',
+    () =>
+      void agent?.then(
+        a => a.rouse(),
+        () => undefined,
+      ),
+  );
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => undefined);
 }
 

@@ -16,12 +16,15 @@ export class RestartFacts {
   readonly #server: PostgresServer;
   readonly #programs: InstalledPrograms;
   readonly #now: () => number;
+  readonly #choreTime: () => number;
   #pending: PendingSettings | null = null;
   #lookedAtMs = Number.NEGATIVE_INFINITY;
   #programsDueMs = Number.NEGATIVE_INFINITY;
   #looking = false;
 
-  constructor(server: PostgresServer, programs: InstalledPrograms, now: () => number) {
+  /** `choreTime`: the clock by which settings are looked at. */
+  constructor(server: PostgresServer, programs: InstalledPrograms, now: () => number, choreTime: () => number) {
+    this.#choreTime = choreTime;
     this.#server = server;
     this.#programs = programs;
     this.#now = now;
@@ -60,7 +63,7 @@ export class RestartFacts {
   }
 
   async #lookAtSettings(): Promise<void> {
-    const now = this.#now();
+    const now = this.#choreTime();
     if (now - this.#lookedAtMs < INTERVAL_MS) return;
     this.#lookedAtMs = now;
     const { pid } = this.#server;

@@ -15,6 +15,8 @@ const OPENING_MS = 1000;
 interface CarePorts {
   readonly server: PostgresServer;
   readonly now: () => number;
+  /** The clock for what can wait while the cluster is at rest. */
+  readonly choreTime: () => number;
   readonly say: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
   readonly log: (line: string) => void;
 }
@@ -36,14 +38,14 @@ export class ServerCare {
   #isCopied = false;
 
   constructor(ports: CarePorts) {
-    const { server, now, say } = ports;
+    const { server, now, choreTime, say } = ports;
     this.#ports = ports;
     this.#findings = new Findings(now, say);
-    this.#ground = new OwnGround(server, now, what =>
+    this.#ground = new OwnGround(server, choreTime, what =>
       say('objects-restored', `Set as Understudy needs it, after a change: ${what.join('; ')}.`),
     );
-    this.#damage = new DamageWatch(server, now);
-    this.#collations = new CollationWatch(server, now);
+    this.#damage = new DamageWatch(server, now, choreTime);
+    this.#collations = new CollationWatch(server, choreTime);
     this.#tablespaces = new TablespaceWatch(server, ({ location }, outcome) => {
       this.#isShared ||= outcome === 'shared-files';
       say('decision', `The tablespace in ${location} has its own directory here, because another member runs on the same machine.`);

@@ -35,7 +35,7 @@ export class StoreTalk {
   #answeredAtMs = monotonicMs();
   #backAtMs = monotonicMs();
   #sequence = 0;
-  #lastTold = { signature: '', atMs: Number.NEGATIVE_INFINITY };
+  #lastTold = { signature: '', atMs: Number.NEGATIVE_INFINITY, restMs: 0 };
   #isChanging = false;
   /** The outcome of a change that was sent is not known; at the beginning there may be one of an earlier life. */
   #isUnsettled = true;
@@ -60,6 +60,11 @@ export class StoreTalk {
   /** When the newest report was sent that the store has answered. */
   get answeredAtMs(): number {
     return this.#answeredAtMs;
+  }
+
+  /** For how long the store has answered nothing, apart from a rest, in which it was not asked. */
+  unansweredMs(now: number): number {
+    return Math.max(0, now - this.#answeredAtMs - this.#lastTold.restMs);
   }
 
   get nextSequence(): number {
@@ -108,18 +113,21 @@ export class StoreTalk {
     this.#ports.facts.noteReport(report, now);
   }
 
-  /** At every heartbeat, and at once when something has changed that others decide by. */
-  tell(report: MemberReport, now: number): void {
+  /** At every heartbeat, and at once when something has changed that others decide by. `restMs`: by how much the next heartbeat will be late. */
+  tell(report: MemberReport, now: number, restMs: number): void {
     const signature = signatureOf(report);
-    if (signature === this.#lastTold.signature && now - this.#lastTold.atMs < this.#options.failover.heartbeatMs - 10) return;
-    this.#lastTold = { signature, atMs: now };
+    const last = this.#lastTold;
+    if (signature === last.signature && restMs === last.restMs && now - last.atMs < this.#options.failover.heartbeatMs - 10) return;
+    this.#lastTold = { signature, atMs: now, restMs };
     this.#sequence = report.sequence;
-    this.#ports.store.report(report).then(
+    this.#ports.store.report(restMs === 0 ? report : { ...report, restMs }).then(
       () => {
         this.#ports.facts.noteLease(now);
-        if (now - this.#answeredAtMs > this.#options.failover.leaseMs) this.#backAtMs = monotonicMs();
+        if (now - this.#answeredAtMs - last.restMs > this.#options.failover.leaseMs) this.#backAtMs = monotonicMs();
         // As of the sending: news that was held up on its way must not make the silence of others look longer than it was.
         this.#answeredAtMs = Math.max(this.#answeredAtMs, now);
+        // Whoever is missing is now known to have been missing for longer.
+        if (report.sight) this.#ports.onNews();
       },
       () => undefined,
     );
@@ -187,6 +195,7 @@ function signatureOf(report: MemberReport): string {
     pendingRestart?.join(),
     installedVersion,
     sight?.reached.join(),
+    sight?.refused?.join(),
     sight?.lost.join(),
     report.source?.servers.map(({ host, port, role }) => `${host}:${port} ${role}`).join(),
     report.source?.endsWithShutdown,

@@ -40,6 +40,7 @@ export class ServerWatcher {
   readonly #server: PostgresServer;
   readonly #config: FailoverConfig;
   readonly #now: () => number;
+  readonly #choreTime: () => number;
   #report: ServerReport | null = null;
   #observation: Observation | null = null;
   #systemId: string | null = null;
@@ -67,7 +68,9 @@ export class ServerWatcher {
   #lookTookMs = 0;
   #knownSinceMs = Number.NEGATIVE_INFINITY;
 
-  constructor(server: PostgresServer, config: FailoverConfig, now: () => number) {
+  /** `choreTime`: the clock by which the disk is probed. */
+  constructor(server: PostgresServer, config: FailoverConfig, now: () => number, choreTime: () => number = now) {
+    this.#choreTime = choreTime;
     this.#server = server;
     this.#config = config;
     this.#now = now;
@@ -108,6 +111,11 @@ export class ServerWatcher {
   /** The running server has not answered since it was started. */
   get isBlind(): boolean {
     return this.#answeredAtMs === null;
+  }
+
+  /** The server answered the last look, and its disk the last probe. */
+  get isAnswering(): boolean {
+    return this.#unansweredLooks === 0 && this.#refusal === null && this.#disk === null && !this.#isStopped;
   }
 
   /** A signal has stopped the postmaster, when it was last looked at from outside. */
@@ -296,8 +304,8 @@ export class ServerWatcher {
   /** Not awaited: a disk that does not answer must not hold up the look. */
   #probeDisk(): void {
     const now = this.#now();
-    if (now - this.#diskProbedAtMs < DISK_INTERVAL_MS) return;
-    this.#diskProbedAtMs = now;
+    if (this.#choreTime() - this.#diskProbedAtMs < DISK_INTERVAL_MS) return;
+    this.#diskProbedAtMs = this.#choreTime();
     void this.#server.probeDisk(DISK_INTERVAL_MS).then(report => {
       const isSick = report.kind !== 'well';
       if (this.#disk?.report.kind !== 'hanging') this.#diskSilence.restart(this.#now());

@@ -43,7 +43,7 @@ export class Hearing {
   /** Of those who said something lately, and whose agents have not ended since. */
   recent(): ReadonlyMap<MemberId, MemberReport> {
     const sinceMs = monotonicMs() - this.#unreachableMs;
-    const recent = [...this.#heard].filter(([, { atMs, agentEnded }]) => !agentEnded && atMs >= sinceMs);
+    const recent = [...this.#heard].filter(([, { report, atMs, agentEnded }]) => !agentEnded && atMs + (report.restMs ?? 0) >= sinceMs);
     return new Map(recent.map(([id, { report }]) => [id, report]));
   }
 

@@ -115,7 +115,7 @@ function protectionOf(state: ClusterState): string {
 function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
   const heard = inputs.reports.get(spec.id);
   const server = heard?.report.server;
-  const away = !heard || heard.agentEnded || heard.ageMs > inputs.unreachableMs;
+  const away = !heard || heard.agentEnded || heard.ageMs > inputs.unreachableMs + (heard.report.restMs ?? 0);
   const lag = lagOf(inputs, spec.id, server);
   const stages = away || server?.kind !== 'replica' ? null : stagesOf(inputs, spec.id);
   return {

@@ -42,6 +42,8 @@ const FIRST_ALONE_MS = 2000;
 
 /** Whoever waits for the cluster hears this often what it waits for. */
 const TELL_WAITING_MS = 5000;
+/** An agent that ends is started again from here, so nobody depends on its heartbeat alone. With this, a hang at rest is still noticed within three seconds (G5). */
+const REST_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
 
@@ -285,6 +287,7 @@ export class Supervisor {
           binaryCopies: BINARY_COPIES,
           credentials: { superuser, superuserRole, replication, router, ...sourcePassword(this.#options.settings) },
           failover: this.#options.settings.failover,
+          restMs: REST_MS,
           postgres: this.#postgres.current,
           repository: this.#options.settings.repository,
           applyDelayMs: spec.applyDelayMs,

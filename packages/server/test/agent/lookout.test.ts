@@ -31,11 +31,14 @@ test('a lookout tells whom it reaches while it is to look, and forgets it afterw
   const [there, gone]: MemberSpec[] = [newMember('n1', '127.0.0.1', await listener()), newMember('n3', '127.0.0.1', await nobody())];
   let news: () => void = () => undefined;
   const heard = new Promise<void>(resolve => (news = resolve));
-  const lookout = new Lookout(DEFAULT_FAILOVER, () => lookout.sight(0)?.reached.length === 1 && news());
+  const lookout = new Lookout(
+    DEFAULT_FAILOVER,
+    () => lookout.sight(0)?.reached.length === 1 && lookout.sight(0)?.refused?.length === 1 && news(),
+  );
   expect(lookout.sight(0)).toBeNull();
   lookout.watch([there!, gone!]);
   await heard;
-  expect(lookout.sight(12.3)).toEqual({ silentMs: 12, reached: ['n1'], lost: [] });
+  expect(lookout.sight(12.3)).toEqual({ silentMs: 12, reached: ['n1'], refused: ['n3'], lost: [] });
   lookout.watch([]);
   expect(lookout.sight(0)).toBeNull();
 });

@@ -1,0 +1,26 @@
+import { describe, expect, it } from 'vitest';
+import { calmAt, hear } from '../../src/failover/index.ts';
+import { healthy, NOW, replica, RULE, streaming, type ViewParts, viewOf } from './view-builder.ts';
+
+const calm = (parts: Partial<ViewParts>): bigint | null => calmAt(viewOf({ self: 'n1', reports: healthy(), ...parts }), NOW);
+
+describe('a cluster stands still', () => {
+  it('where everybody is well and has replayed all', () => {
+    expect(calm({})).toBe(1000n);
+  });
+
+  it.each<[string, Partial<ViewParts>]>([
+    ['a replica is behind', { reports: healthy({ n3: streaming('n3', { replayLsn: 900n }) }) }],
+    ['a replica does not stream', { reports: healthy({ n3: replica() }) }],
+    ['a member is silent', { silentMs: { n3: 1100 } }],
+    ['a term is asked for', { state: { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } } }],
+    ['the primary leads by its lease', { state: { rule: { ...RULE, cohort: [], acks: 0 } } }],
+  ])('not while %s', (_, parts) => {
+    expect(calm(parts)).toBeNull();
+  });
+
+  it('and the rest that a member has announced is not counted as silence', () => {
+    const heard = hear(undefined, { ...healthy()[0]!, restMs: 1000 }, NOW, { leaseMs: 1000, storeBackAtMs: 0 });
+    expect(heard).toMatchObject({ heardAtMs: NOW + 1000, takesPartAtMs: NOW + 1000 });
+  });
+});

@@ -1,0 +1,56 @@
+import { appendFileSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { describe, expect, it, onTestFinished } from 'vitest';
+import { Rest } from '../../src/agent/rest.ts';
+
+function calmSinceZero(): { rest: Rest; directory: string; ended: Promise<void>; noteAt: (ms: number, lsn: bigint | null) => boolean } {
+  const directory = mkdtempSync(join(tmpdir(), 'understudy-rest-'));
+  mkdirSync(join(directory, 'pg_wal'));
+  appendFileSync(join(directory, 'log'), '');
+  let nowMs = 0;
+  let onEnd = (): void => undefined;
+  const ended = new Promise<void>(resolve => (onEnd = resolve));
+  const rest = new Rest({ dataDirectory: directory, logFile: join(directory, 'log') }, () => nowMs, onEnd);
+  onTestFinished(() => {
+    rest.end();
+    rmSync(directory, { recursive: true });
+  });
+  const noteAt = (ms: number, lsn: bigint | null): boolean => {
+    nowMs = ms;
+    rest.note(lsn);
+    return rest.isResting;
+  };
+  noteAt(0, 1n);
+  return { rest, directory, ended, noteAt };
+}
+
+describe('the rest of an agent', () => {
+  it('begins when the cluster has stood at one position for a while, and ends when it does not', () => {
+    const { noteAt } = calmSinceZero();
+    expect([noteAt(2000, 2n), noteAt(4000, 2n), noteAt(5000, 2n), noteAt(6000, null)]).toEqual([false, false, true, false]);
+  });
+
+  it.each(['pg_wal/segment', 'log', 'pg_hba.conf'])('ends with a write to %s', async file => {
+    const { rest, directory, ended, noteAt } = calmSinceZero();
+    expect(noteAt(3000, 1n)).toBe(true);
+    appendFileSync(join(directory, file), 'x');
+    await ended;
+    expect(rest.isResting).toBe(false);
+  });
+
+  it('does not begin where the system would not tell of writes', () => {
+    const { directory, noteAt } = calmSinceZero();
+    rmSync(join(directory, 'log'));
+    expect(noteAt(3000, 1n)).toBe(false);
+  });
+
+  it('puts chores off, and makes up for it at its end', () => {
+    const { rest, noteAt } = calmSinceZero();
+    noteAt(3000, 1n);
+    noteAt(13_000, 1n);
+    expect(rest.choreTimeMs()).toBe(4000);
+    rest.end();
+    expect(rest.choreTimeMs()).toBe(13_000);
+  });
+});
