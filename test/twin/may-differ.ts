@@ -9,6 +9,8 @@ export interface Exception {
   readonly why: string;
   /** Null: the twin never comes there. */
   readonly allows: ((seen: Seen) => boolean) | null;
+  /** The two sides may be in different states afterwards, though their answers do not show it. */
+  readonly diverges?: true;
 }
 
 /** One step that was answered differently; each message as compare.ts tells it. */
@@ -127,9 +129,10 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: '`RESET` beside other statements',
-    how: "In an open transaction, or in a session that holds its connection, statements behind a RESET in the same text or group see the server's default, not what the client came with. After a RESET in a function, or `set_config(name, NULL, …)`, the rest of the transaction does. A search path that was reset in a transaction is spelled as SET spells it.",
+    how: "In an open transaction, or in a session that holds its connection, statements behind a RESET in the same text or group see the server's default, not what the client came with. After a RESET in a function, or `set_config(name, NULL, …)`, the rest of the transaction does. A search path that was reset in a transaction is spelled as SET spells it. Where `ALTER ROLE … SET` came after the login, such a RESET may lead to the new default.",
     why: 'The settings of the startup message are made on a connection that is logged in already: for the server they are changes.',
-    allows: null,
+    diverges: true,
+    allows: ({ step }) => /\b(?:reset (?:all|search_path)|discard all)(?:; |(?: \| [BDE] [^|]*?)+ \| E [^|]*\| [PB] )/.test(step),
   },
   {
     what: 'A single `INSERT`, `UPDATE` or `DELETE` as plain text',

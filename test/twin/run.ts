@@ -142,8 +142,8 @@ export class TwinRun {
   async #judge(at: number, step: Step, [plain, router]: Answers): Promise<Difference | 'goes on' | null> {
     const told = { plain: show(plain), router: show(router) };
     const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
-    if (exceptionFor({ ...told, step: printStep(step), setup: this.#setup }) !== null)
-      return failures(told.plain) === failures(told.router) ? 'goes on' : null;
+    const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup });
+    if (exception !== null) return !exception.diverges && failures(told.plain) === failures(told.router) ? 'goes on' : null;
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }
 

@@ -26,6 +26,7 @@ import { type Answer, type Expectation, Expectations } from './expectations.ts';
 import type { OpenRequest } from './open-request.ts';
 import { PreparedOnServer } from './prepared.ts';
 import { refusal, SessionEnded } from './refusals.ts';
+import { isForClient } from './remarks.ts';
 import { takesSessions } from './server-alive.ts';
 import { ServerLogin } from './server-login.ts';
 import { secureServer, type ServerTls } from './server-tls.ts';
@@ -155,6 +156,7 @@ export class ServerConnection implements FrameHandler {
   /** The socket is closed, and it is being found out what that means. */
   #isEnding = false;
   #isMidRow = false;
+  #answered: Expectation | undefined;
   /** Nothing that the server still says counts: it is left as soon as it does. */
   #expired: (() => void) | null = null;
 
@@ -380,8 +382,8 @@ export class ServerConnection implements FrameHandler {
           this.ending.isTold = true;
           noteCrash(this.address);
         }
-        // What the server remarks on the router's own statements is not for the client.
-        if (isOfClient(this.expectations.head)) this.owner?.onAside(this, type, chunk, start, end);
+        if (isForClient(chunk.subarray(start, end), this.expectations.head, this.#answered))
+          this.owner?.onAside(this, type, chunk, start, end);
         return;
       case Backend.notificationResponse:
         this.owner?.onAside(this, type, chunk, start, end);
@@ -399,9 +401,9 @@ export class ServerConnection implements FrameHandler {
         break;
     }
     const head = this.expectations.head;
-    const hidden = head?.hidden === true;
+    this.#answered = head;
     const answer = this.expectations.take(type);
-    if (hidden) this.#ownAnswer(head as Expectation, answer, type, chunk, start, end);
+    if (head?.hidden) this.#ownAnswer(head, answer, type, chunk, start, end);
     else this.owner?.onAnswer(this, answer, type, chunk, start, end);
     this.#give();
   }
@@ -485,5 +487,3 @@ export class ServerConnection implements FrameHandler {
     this.onClosed?.();
   }
 }
-
-const isOfClient = (head: Expectation | undefined): boolean => head?.hidden !== true || head.isBehindClients === true;

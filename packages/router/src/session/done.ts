@@ -34,3 +34,12 @@ export function committedAtOnce({ unit, completed }: Flight): readonly SessionEf
 export function undoes(statement: Statement): boolean {
   return statement.kind === 'transaction' && (statement.control.kind === 'rollback' || statement.control.kind === 'rollback-to');
 }
+
+/** The unit's effects, without those of statements that its server surely has not come to. */
+export function reachedBy({ unit, failed, before, bound, tags }: Flight): readonly SessionEffect[] {
+  if (!failed || unit.effects.length === 0) return unit.effects;
+  if (before === 'E' && tags === 0) return [];
+  if (unit.kind === 'extended') return unit.runs.slice(0, Math.max(bound, tags)).flatMap(text => text.unit.effects);
+  const passedOver = new Set(unit.statements.slice(tags).flatMap(each => (each.kind === 'session' ? [each.effect] : [])));
+  return unit.effects.filter(effect => !passedOver.has(effect));
+}

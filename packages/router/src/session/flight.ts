@@ -36,6 +36,8 @@ export interface Flight {
   completed: boolean;
   /** Binds that the server has taken. */
   bound: number;
+  /** Statements that it has completed. */
+  tags: number;
   /** The end of the answer to a simple Query that was sent in parts: to its client it says that the change is committed. */
   tag: Buffer | null;
   /** The server has said that it ends the connection instead of answering: the statement is surely not done. */
@@ -72,6 +74,7 @@ export function newFlight(
     rows: before !== 'I' && drawsNumbers(unit) ? [] : null,
     completed: false,
     bound: 0,
+    tags: 0,
     tag: null,
     fatal: false,
     split: false,

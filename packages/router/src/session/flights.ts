@@ -145,6 +145,7 @@ export class Flights implements ServerConnectionOwner {
         // A commit is done when its tag comes, but for the one that a Sync makes; before the client can see that, later reads must know of it.
         if (type === Backend.commandComplete) {
           flight.completed = true;
+          flight.tags += 1;
           if (mayHaveCommitted(flight, this.#wrote())) this.#observer.onCommitSeen();
         }
         if (type === Backend.bindComplete) flight.bound += 1;

@@ -17,7 +17,7 @@ import {
   runsCode,
 } from '../units/client-unit.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
-import { committedAtOnce } from './done.ts';
+import { committedAtOnce, reachedBy } from './done.ts';
 import { answeredStatement, type Flight } from './flight.ts';
 import { type FlightObserver, MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
@@ -76,7 +76,7 @@ export class Outcomes implements FlightObserver {
     const tookMs = now - flight.sentAtMs;
     freshness.finished(from.member, tookMs);
     stats.answered(from.member, tookMs);
-    for (const name of namedBy(unit.effects)) {
+    for (const name of namedBy(reachedBy(flight))) {
       from.settingNames.add(name);
       state.settingNames.add(name);
     }

@@ -254,7 +254,8 @@ export async function confirm(
   });
   if (first === null) return null;
   const error = first.outcome === 'another' || why === null ? RESULT_CHANGED : why;
-  if (to.status === 'E') throw refusal(error);
+  // A cancel is meant for all of the unit.
+  if (to.status === 'E' || error.code.startsWith('57')) throw refusal(error);
   return { statement: first.statement, error: errorResponse(error), on: to };
 }
 

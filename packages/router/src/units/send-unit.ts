@@ -22,6 +22,7 @@ export interface SendContext {
 export function sendUnit(unit: ClientUnit, to: ServerConnection, context: SendContext, beforeSync: (() => void) | null = null): void {
   closeRetired(to, context.maxServerStatements);
   if (unit.sent === 0) unit.isOutdated = false;
+  if (unit.invalid?.on !== to) unit.invalid = null;
   noteEffects(unit, to);
   if (leftovers(unit) !== 'nothing') to.prepared.forgetIdQuestion();
   const sending: Sending = { unit, to, texts: context.texts };
