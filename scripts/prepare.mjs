@@ -103,7 +103,7 @@ const lock = createHash('sha256')
   .digest('hex');
 if (stampOf('installed') !== lock) {
   // Not `npm ci`: it refuses a lock file that lacks an optional package of some other platform, which registries do not always have.
-  run('Installing dependencies', 'npm', ['install', '--no-save', '--no-audit', '--no-fund', '--loglevel=error']);
+  run('Installing dependencies', 'npm', ['install', '--prefer-offline', '--no-save', '--no-audit', '--no-fund', '--loglevel=error']);
   setStamp('installed', lock);
 }
 
@@ -115,7 +115,9 @@ if (
   !existsSync(join(root, 'packages/client/dist/index.cjs')) ||
   !existsSync(join(root, 'packages/server/dist/bundle/cli-main.js'))
 ) {
-  run('Building', process.execPath, [join(root, 'node_modules', 'typescript', 'bin', 'tsc'), '-b']);
+  // Checking types is most of a build, and of no use to somebody who only wants a cluster.
+  const check = process.env.npm_lifecycle_event === 'prestart' ? ['--noCheck'] : [];
+  run('Building', process.execPath, [join(root, 'node_modules', 'typescript', 'bin', 'tsc'), '-b', ...check]);
   run('Bundling the client', process.execPath, [join(root, 'packages/client/build.mjs')]);
   run('Bundling the programs', process.execPath, [join(root, 'packages/server/build.mjs')]);
   setStamp('built', code);
