@@ -95,15 +95,18 @@ const words = (text: string): string[] =>
     .filter(word => word !== '');
 
 const failover = z.strictObject({
-  heartbeatMs: timing('heartbeatMs', 'How often a member reports that it is alive.'),
-  leaseMs: timing('leaseMs', 'A member that has not reported for this long may be dead.'),
+  heartbeatMs: timing('heartbeatMs', 'How often a member reports that it is alive. An idle cluster on one machine waits a second longer.'),
+  leaseMs: timing(
+    'leaseMs',
+    'A member that has not reported for this long may be dead. A primary that no replica can connect to is replaced sooner, after about two thirds of this time. Raise it to ride out longer network outages.',
+  ),
   hangTimeoutMs: timing(
     'hangTimeoutMs',
     'A server that has not answered new connections for this long counts as hanging. If a signal has stopped it, a fifth of this time is enough.',
   ),
   streamVetoMs: timing(
     'streamVetoMs',
-    'If a replica has received a message from the primary within this time, the primary counts as alive.',
+    'If a replica has received a message from the primary within this time, the primary counts as alive, as long as connections to it succeed.',
   ),
   replicaTimeoutMs: timing(
     'replicaTimeoutMs',

@@ -11,8 +11,8 @@ export function calmAt(view: View, nowMs: number): Lsn | null {
   const { rule } = state;
   if (!rule?.established || electionUnderWay(state) || state.intent !== null || state.standby || local.busy) return null;
   const members = Object.keys(state.members);
-  // Its reports renew the lease by which it leads.
-  if (rule.primary === self && rule.acks === 0 && members.length > 1) return null;
+  // Its reports renew the lease by which it leads. One that is alone needs it the moment a replica is added.
+  if (rule.primary === self && rule.acks === 0) return null;
   const lsn = leadingServer(reportOf(view, rule.primary), rule)?.flushLsn;
   if (lsn === undefined) return null;
   return members.every(id => isLive(view, id, nowMs) && standsAt(reportOf(view, id), rule, lsn)) ? lsn : null;

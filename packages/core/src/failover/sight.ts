@@ -2,8 +2,8 @@ import type { FailoverConfig, MemberId, Sight } from '../cluster/index.ts';
 import { absenceMs, isLive, reportOf } from './facts.ts';
 import type { View } from './view.ts';
 
-/** What one attempt to connect to another member's server came to: `refused` shows a way to the machine, and no server. */
-export type AttemptOutcome = 'reached' | 'refused' | 'lost';
+/** What one attempt to connect to another member's server came to: `refused` shows a way to the machine, and no server; `untried`: it failed on this side, and shows nothing. */
+export type AttemptOutcome = 'reached' | 'refused' | 'lost' | 'untried';
 
 /** What the attempts to one member have come to, one after the other. */
 export interface Attempts {
@@ -33,7 +33,7 @@ export function sightOf(silentMs: number, attempts: ReadonlyMap<MemberId, Attemp
 interface LookoutTimes {
   /** A replica tries everybody when it has not heard the primary for this long. */
   readonly silentMs: number;
-  /** It tries the primary when that has not reported for this long. */
+  /** It does so, too, when the primary has not reported for this long. */
   readonly overdueMs: number;
   /** From one attempt to the next. */
   readonly intervalMs: number;
@@ -59,7 +59,7 @@ export function overdueAtMs({ state: { rule }, members, self, config }: View): n
 
 /**
  * Whose servers this member is to try to reach now: everybody else's, while it is a replica and it or another one does not hear the primary whose
- * commits wait for them, or the store does not; the primary's alone when its report is overdue. `silentMs`: for how long no message of the primary has come here.
+ * commits wait for them, or the store does not, or its report is overdue. `silentMs`: for how long no message of the primary has come here.
  */
 export function lookoutFor(view: View, silentMs: number, nowMs: number): readonly MemberId[] {
   const { rule, members } = view.state;
@@ -70,5 +70,5 @@ export function lookoutFor(view: View, silentMs: number, nowMs: number): readonl
   if (silentMs >= least || absenceMs(view, rule.primary) >= least || others.some(isSilent)) return others;
   // Only for a lease: when it is the store that is away, the primary is not to be pestered all the while.
   const lateMs = nowMs - overdueAtMs(view);
-  return lateMs >= 0 && lateMs < view.config.leaseMs ? [rule.primary] : [];
+  return lateMs >= 0 && lateMs < view.config.leaseMs ? others : [];
 }

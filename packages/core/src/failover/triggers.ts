@@ -112,7 +112,8 @@ function vetoOf(view: View, rule: Rule, nowMs: number): string | null {
     const { server } = heard.report;
     if (server.kind !== 'replica' || !server.receiver?.streaming || !isLive(view, id, nowMs)) continue;
     if (parseStreamName(server.followsAs ?? '')?.term !== rule.term || server.timeline < rule.timeline) continue;
-    if (server.receiver.lastMessageAgeMs + Math.max(0, nowMs - heard.heardAtMs) < view.config.streamVetoMs) return id;
+    const arrivedAtMs = heard.heardAtMs - (heard.report.restMs ?? 0);
+    if (server.receiver.lastMessageAgeMs + Math.max(0, nowMs - arrivedAtMs) < view.config.streamVetoMs) return id;
   }
   return null;
 }

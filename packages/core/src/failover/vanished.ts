@@ -20,7 +20,9 @@ export function hasVanished(view: View, rule: Rule, nowMs: number): boolean {
 function findsNothing(view: View, id: MemberId, primary: MemberId): boolean {
   const report = reportOf(view, id);
   if (report?.server.kind !== 'replica' || !report.sight) return false;
-  const { lost, refused = [], silentMs } = report.sight;
+  const { lost, refused = [], reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
-  return lost.includes(primary) && silentMs >= lookoutTimes(view.config).overdueMs;
+  // A cut that is older than the missed report is another matter (unheard.ts), and who reaches nobody may be cut off itself.
+  const beganWithIt = silentMs >= lookoutTimes(view.config).overdueMs && silentMs <= absenceMs(view, primary) + view.config.streamVetoMs;
+  return lost.includes(primary) && beganWithIt && reached.length > 0;
 }

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import { calmAt, hear } from '../../src/failover/index.ts';
-import { healthy, NOW, replica, RULE, streaming, type ViewParts, viewOf } from './view-builder.ts';
+import { healthy, NOW, replica, RULE, spec, streaming, type ViewParts, viewOf } from './view-builder.ts';
 
 const calm = (parts: Partial<ViewParts>): bigint | null => calmAt(viewOf({ self: 'n1', reports: healthy(), ...parts }), NOW);
 
@@ -15,6 +15,10 @@ describe('a cluster stands still', () => {
     ['a member is silent', { silentMs: { n3: 1100 } }],
     ['a term is asked for', { state: { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } } }],
     ['the primary leads by its lease', { state: { rule: { ...RULE, cohort: [], acks: 0 } } }],
+    [
+      'the primary is alone, and would find its lease over when a replica is added',
+      { state: { rule: { ...RULE, cohort: [], acks: 0 }, members: { n1: spec('n1') } } },
+    ],
   ])('not while %s', (_, parts) => {
     expect(calm(parts)).toBeNull();
   });

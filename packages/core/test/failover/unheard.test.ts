@@ -158,7 +158,7 @@ describe('the lookout', () => {
   });
 
   it('is kept while the store has heard nothing of the primary for a while', () => {
-    expect(lookoutFor(view({ silentMs: { n1: 1000 } }), 100, NOW)).toEqual(['n1']);
+    expect(lookoutFor(view({ silentMs: { n1: 300 } }), 100, NOW)).toEqual([]);
     expect(lookoutFor(view({ silentMs: { n1: 1200 } }), 100, NOW)).toEqual(['n1', 'n3']);
   });
 

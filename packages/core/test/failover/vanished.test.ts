@@ -3,7 +3,7 @@ import type { MemberReport, Sight } from '../../src/cluster/index.ts';
 import { decide, lookoutFor } from '../../src/failover/index.ts';
 import { healthy, NOW, primary, replica, report, RULE, streaming, type ViewParts, viewOf } from './view-builder.ts';
 
-const LOST: Sight = { silentMs: 700, reached: [], lost: ['n1'] };
+const LOST: Sight = { silentMs: 700, reached: ['n2', 'n3'], lost: ['n1'] };
 const REFUSED: Sight = { silentMs: 100, reached: [], refused: ['n1'], lost: [] };
 
 const [LEADING] = healthy() as [MemberReport];
@@ -19,7 +19,7 @@ const isReplaced = (replicas: readonly MemberReport[], parts: Partial<ViewParts>
 describe('a primary that has missed a report, before its lease is over', () => {
   it('is tried by its replicas', () => {
     const tried = (n1: number): readonly string[] => lookoutFor(viewOf({ self: 'n2', reports: healthy(), silentMs: { n1 } }), 0, NOW);
-    expect([tried(300), tried(400)]).toEqual([[], ['n1']]);
+    expect([tried(300), tried(400)]).toEqual([[], ['n1', 'n3']]);
   });
 
   it('is replaced when nothing comes back from its machine', () => {
@@ -35,6 +35,11 @@ describe('a primary that has missed a report, before its lease is over', () => {
     expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, lost: [], reached: ['n1'] })])).toBe(false);
     expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, silentMs: 50 })])).toBe(false);
     expect(isReplaced(BOTH, { silentMs: { n1: 700, n3: 1100 } })).toBe(false);
+  });
+
+  it('stays when its replicas reach nobody else either, or had lost it long before', () => {
+    expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, reached: [] })])).toBe(false);
+    expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, silentMs: 5000 })])).toBe(false);
   });
 
   it('stays when it is the store that was silent', () => {

@@ -84,7 +84,7 @@ export class Agent {
       onNews: () => this.rouse(),
     });
     this.#announcements = new Announcements(options.member, say);
-    this.#watcher = new ServerWatcher(ports.server, options.failover, monotonicMs, choreTime);
+    this.#watcher = new ServerWatcher(ports.server, options.failover, monotonicMs, () => this.#rest.isResting);
     this.#housekeeping = new Housekeeping(ports.server, choreTime);
     this.#care = new ServerCare({ server: ports.server, now: monotonicMs, choreTime, say, log });
     this.#restart = new RestartFacts(ports.server, ports.programs, monotonicMs, choreTime);

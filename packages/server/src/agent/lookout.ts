@@ -63,12 +63,14 @@ export function attemptToConnect(host: string, port: number, limitMs: number): P
     };
     // A process that was held up itself has the answer already: it is taken before the time is called over.
     const expires = (outcome: AttemptOutcome, ms: number): NodeJS.Timeout => setTimeout(() => setImmediate(() => settle(outcome)), ms);
-    let timer = expires('refused', RESOLVE_LIMITS * limitMs);
+    let timer = expires('untried', RESOLVE_LIMITS * limitMs);
     socket.once('connectionAttempt', () => {
       clearTimeout(timer);
       timer = expires('lost', limitMs);
     });
     socket.once('connect', () => settle('reached'));
-    socket.once('error', (error: NodeJS.ErrnoException) => settle(LOST.has(error.code) ? 'lost' : 'refused'));
+    socket.once('error', (error: NodeJS.ErrnoException) =>
+      settle(LOST.has(error.code) ? 'lost' : error.code === 'ECONNREFUSED' ? 'refused' : 'untried'),
+    );
   });
 }

@@ -13,6 +13,8 @@ import { SilenceMeter } from './silence.ts';
 
 /** How often the disk is probed; each probe is a write and an fsync. */
 const DISK_INTERVAL_MS = 1000;
+/** Others may fill it while the cluster writes nothing. */
+const RESTING_DISK_INTERVAL_MS = 3000;
 /** A server that has not answered for this long is told as unresponsive; less is a busy machine, and routers would hold work for nothing. */
 const SLOW_MS = 1000;
 /** A replica that is about to open looks closed for a moment. */
@@ -40,7 +42,7 @@ export class ServerWatcher {
   readonly #server: PostgresServer;
   readonly #config: FailoverConfig;
   readonly #now: () => number;
-  readonly #choreTime: () => number;
+  readonly #isResting: () => boolean;
   #report: ServerReport | null = null;
   #observation: Observation | null = null;
   #systemId: string | null = null;
@@ -68,9 +70,8 @@ export class ServerWatcher {
   #lookTookMs = 0;
   #knownSinceMs = Number.NEGATIVE_INFINITY;
 
-  /** `choreTime`: the clock by which the disk is probed. */
-  constructor(server: PostgresServer, config: FailoverConfig, now: () => number, choreTime: () => number = now) {
-    this.#choreTime = choreTime;
+  constructor(server: PostgresServer, config: FailoverConfig, now: () => number, isResting: () => boolean) {
+    this.#isResting = isResting;
     this.#server = server;
     this.#config = config;
     this.#now = now;
@@ -304,8 +305,8 @@ export class ServerWatcher {
   /** Not awaited: a disk that does not answer must not hold up the look. */
   #probeDisk(): void {
     const now = this.#now();
-    if (this.#choreTime() - this.#diskProbedAtMs < DISK_INTERVAL_MS) return;
-    this.#diskProbedAtMs = this.#choreTime();
+    if (now - this.#diskProbedAtMs < (this.#isResting() ? RESTING_DISK_INTERVAL_MS : DISK_INTERVAL_MS)) return;
+    this.#diskProbedAtMs = now;
     void this.#server.probeDisk(DISK_INTERVAL_MS).then(report => {
       const isSick = report.kind !== 'well';
       if (this.#disk?.report.kind !== 'hanging') this.#diskSilence.restart(this.#now());

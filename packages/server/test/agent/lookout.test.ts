@@ -24,7 +24,7 @@ async function nobody(): Promise<number> {
 test('a server that takes connections is reached, a machine without one refuses, and a name that nobody knows tells nothing', async () => {
   expect(await attemptToConnect('127.0.0.1', await listener(), 1000)).toBe('reached');
   expect(await attemptToConnect('127.0.0.1', await nobody(), 1000)).toBe('refused');
-  expect(await attemptToConnect('no-such-host.invalid', 5432, 1000)).toBe('refused');
+  expect(await attemptToConnect('no-such-host.invalid', 5432, 1000)).toBe('untried');
 });
 
 test('a lookout tells whom it reaches while it is to look, and forgets it afterwards', async () => {
