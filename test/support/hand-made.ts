@@ -39,8 +39,8 @@ export class HandMadeCluster {
     return new HandMadeCluster(await chooseAccount());
   }
 
-  async primary(name: string): Promise<HandMadeServer> {
-    const server = await this.#place(name, 'debian');
+  async primary(name: string, layout: 'debian' | 'plain' = 'debian'): Promise<HandMadeServer> {
+    const server = await this.#place(name, layout);
     this.#run(
       'initdb',
       '-D',

@@ -1,13 +1,6 @@
 import { type ClusterState, formatLsn, isAncestor } from '../cluster/index.ts';
+import { type Finding, note, ok, stop, warn, worstFirst } from './finding.ts';
 import type { AdoptionWish, FoundServer, LeaderAnswer } from './found.ts';
-
-/** What was seen of a server that is to be adopted. `stop`: it cannot be adopted as it is; `warn`: it can, and somebody should know. */
-export interface Finding {
-  readonly level: 'ok' | 'note' | 'warn' | 'stop';
-  readonly message: string;
-  /** What to do; null: nothing. */
-  readonly action: string | null;
-}
 
 export interface AdoptionInputs {
   readonly found: FoundServer;
@@ -29,14 +22,8 @@ export function judgeAdoption(inputs: AdoptionInputs): readonly Finding[] {
     ...whatIsKept(inputs),
     ...whatChanges(inputs),
   ];
-  return findings.toSorted((a, b) => RANK[a.level] - RANK[b.level]);
+  return worstFirst(findings);
 }
-
-const RANK = { stop: 0, warn: 1, note: 2, ok: 3 } as const;
-const stop = (message: string, action: string): Finding => ({ level: 'stop', message, action });
-const warn = (message: string, action: string | null = null): Finding => ({ level: 'warn', message, action });
-const note = (message: string, action: string | null = null): Finding => ({ level: 'note', message, action });
-const ok = (message: string): Finding => ({ level: 'ok', message, action: null });
 
 function placeInCluster(inputs: AdoptionInputs): readonly Finding[] {
   return inputs.found.standing.kind === 'primary' ? primaryPlace(inputs) : replicaPlace(inputs);

@@ -173,7 +173,8 @@ export const ERRORS = {
   },
   'release-here': {
     message: 'This cluster was created with `understudy up`, and cannot be released.',
-    action: 'Copy its data with `understudy backup create` or pg_dump. Only clusters of `understudy member` services can be released.',
+    action:
+      'Copy its data with `understudy backup create` or pg_dump. Only adopted servers and clusters on several machines can be released.',
     exit: 'refused',
   },
   'cluster-released': {
@@ -343,8 +344,31 @@ export const ERRORS = {
   },
   'adoption-refused': {
     message: 'The server cannot be adopted: {why}.',
-    action: 'Nothing was touched. `understudy adopt --dry-run` says all that is in the way; see docs/operating/adopting.md.',
+    action: 'Nothing was touched. `understudy adopt --dry-run` lists every obstacle; see docs/operating/adopting.md.',
     exit: 'refused',
+  },
+  'adoption-unfinished': {
+    message: 'The adoption of the server in {path} was interrupted.',
+    action: 'Run `understudy adopt` again: it continues where it stopped.',
+    exit: 'refused',
+  },
+  'adopted-server': {
+    message: '`{command}` was refused, because {id} is your own server, in {path}.',
+    action:
+      'Nothing was touched. To get the server back, run `understudy release` while the cluster is up. To get earlier data, use `understudy fork`.',
+    exit: 'refused',
+  },
+  'server-returned': {
+    message: 'This cluster was released: your server in {path} runs without Understudy.',
+    action:
+      'Run `understudy destroy` to delete what is left of the cluster. That does not touch your server, which you can then adopt again.',
+    exit: 'refused',
+  },
+  'plain-data-directory': {
+    message: '{path} is a PostgreSQL data directory, not an Understudy cluster.',
+    action:
+      'Nothing was touched. To build a cluster around that server, start it and run `understudy adopt --pgdata {path} --data NEW_DIRECTORY --dry-run`. To copy it instead, see docs/operating/copy-a-server.md.',
+    exit: 'error',
   },
   'adoption-login': {
     message: 'The role {role} cannot log in at {host}: {why}.',

@@ -67,6 +67,11 @@ const OWNED: Readonly<Record<string, Reason>> = {
   include_dir: 'directive',
 };
 
+/** Whether Understudy decides this setting itself. The name is in lower case. */
+export function isOwnedSetting(name: string): boolean {
+  return Object.hasOwn(OWNED, name);
+}
+
 /** One that belongs to a module has a dot. */
 const NAME = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?$/;
 /** The most settings of one map. */

@@ -1,5 +1,12 @@
 import { describe, expect, it, test } from 'vitest';
-import { type AdoptionInputs, adoptedState, type FoundServer, judgeAdoption } from '../../src/adoption/index.ts';
+import {
+  type AdoptionInputs,
+  adoptedState,
+  type FoundServer,
+  inheritedSettings,
+  judgeAdoption,
+  judgeLocalAdoption,
+} from '../../src/adoption/index.ts';
 import type { ClusterState } from '../../src/cluster/index.ts';
 import { spec, stateOf } from '../failover/view-builder.ts';
 
@@ -202,4 +209,15 @@ test('an adopted cluster begins above every term that was asked for or promised,
   expect(again.released).toBeUndefined();
   expect(Object.keys(again.members)).toEqual(['n1']);
   expect(begin(stateOf(), 11).rule?.term).toBe(12);
+});
+
+describe('a server that gets replicas on its own machine', () => {
+  const configured = { data_directory: '/data', timezone: 'Asia/Tokyo', cluster_name: '15/main' };
+  const worst = (server: FoundServer, isConfigCopied: boolean): string | undefined =>
+    judgeLocalAdoption(server, WISH, { configured, isConfigCopied, isHbaCopied: true })[0]?.level;
+
+  it('is refused if its copies would use its data directory', () =>
+    expect([worst(found(), true), worst(found(), false)]).toEqual(['stop', 'warn']));
+  it('is refused if it is a replica', () => expect(worst(found(replica(300n)), false)).toBe('stop'));
+  it('passes on only the settings that servers can share', () => expect(inheritedSettings(configured)).toEqual({ timezone: 'Asia/Tokyo' }));
 });

@@ -9,6 +9,8 @@ const SURVIVED: ReadonlySet<string> = new Set(['process', 'none']);
 /** The unit of systemd that processes of this control group (/proc/PID/cgroup) belong to; null: no service. Pure. */
 export function serviceOf(cgroup: string): string | null {
   const path = cgroup.split('\n').find(line => line.startsWith('0::') || line.includes(':name=systemd:'));
+  // A terminal on a desktop is a scope below user@UID.service, which does not end when we do.
+  if (path?.endsWith('.scope')) return null;
   return /\/([^/]+\.service)(\/|$)/.exec(path ?? '')?.[1] ?? null;
 }
 

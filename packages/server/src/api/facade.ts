@@ -84,6 +84,8 @@ export interface ClusterFacade {
   checkDemotion(standbyOf: string): void;
   /** Whether `add-replica` makes a member on this machine, or a person starts it on another. */
   readonly newMembers: 'here' | 'elsewhere';
+  /** The user's own server, if this is a one-machine cluster that was built around it. */
+  readonly adopted?: { readonly member: MemberId; readonly dataDirectory: string } | null;
   readonly tour: TourDoor;
   /** The token that operations must carry. */
   readonly token: string;

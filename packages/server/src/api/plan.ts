@@ -32,7 +32,7 @@ export function changesPrimary(facade: Pick<ClusterFacade, 'restartSteps' | 'sta
 
 type PlanSources = Pick<
   ClusterFacade,
-  'state' | 'status' | 'newMembers' | 'restartSteps' | 'releaseRefusal' | 'promotion' | 'checkDemotion'
+  'state' | 'status' | 'newMembers' | 'adopted' | 'restartSteps' | 'releaseRefusal' | 'promotion' | 'checkDemotion'
 >;
 
 interface Planned {
@@ -50,6 +50,8 @@ function planned(facade: PlanSources, request: OperationRequest): Planned {
     case 'failover':
       return planFailover(status, request.to, request.acceptDataLoss);
     case 'remove-replica':
+      if (request.id === facade.adopted?.member)
+        throw new UnderstudyError('adopted-server', { command: 'replica remove', id: request.id, path: facade.adopted.dataDirectory });
       return planRemoval(status, request.id);
     case 'add-replica':
       return planAddition(status, facade.newMembers, request);
@@ -200,6 +202,15 @@ function planRelease(facade: PlanSources): Planned {
   if (refusal) throw refusal;
   const { primary, members } = facade.status();
   const others = members.filter(({ id }) => id !== primary).map(({ id }) => id);
+  if (facade.adopted)
+    return {
+      member: null,
+      steps: [
+        ...others.map(id => `The replica ${id} is stopped, and its copy of the data is deleted.`),
+        `Your server in ${facade.adopted.dataDirectory} keeps running with all the data, without Understudy.`,
+        'The router and the dashboard stop. Connect your application to the server again.',
+      ],
+    };
   return {
     member: null,
     steps: [

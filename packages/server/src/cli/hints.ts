@@ -28,7 +28,7 @@ export function dataIn(argv: readonly string[]): string | null {
 }
 
 /** These work on no cluster's directory. */
-const WITHOUT_DATA = /^(init|member|proxy|machine|config|adopt|release|completion|backup (list|verify))\b/;
+const WITHOUT_DATA = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
 
 /** A command as the caller would type it: `status --watch` gives `npx understudy status --data ./west --watch`. Pure. */
 export function commandText({ program, data }: Caller, command: string): string {

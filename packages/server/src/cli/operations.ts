@@ -66,7 +66,8 @@ export function release(): Operation {
     command: 'release',
     doing: 'Releasing the servers',
     timeoutMs: 300_000,
-    question: 'The servers will run without Understudy, and there will be no automatic failover. Continue?',
+    question:
+      'PostgreSQL will run without Understudy, and without automatic failover. In a cluster on one machine, the replicas are deleted. Continue?',
     plan: { kind: 'release' },
   };
 }

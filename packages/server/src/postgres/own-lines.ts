@@ -19,11 +19,16 @@ const IDENT_MAP = 'understudy';
  */
 export function withOwnRules(hba: string, { settings, credentials }: Pick<ServerSpec, 'settings' | 'credentials'>): string {
   const isAdopted = settings.adopted !== null;
+  // A copy of an adopted server has that server's rules, and so the same need.
+  const needsSuperuser = isAdopted || hba.includes(`${ROUTER_ROLE},${credentials.superuserRole} `);
   const streaming = settings.tlsDirectory === null ? 'password' : 'certificate';
   const rules = [
     // Whoever runs PostgreSQL can read its data anyway. The sockets of a server that was adopted lie where others come to as well.
     ...(isAdopted ? [] : [`local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`]),
-    ...ownHbaLines({ streaming, roles: [REPLICATION_ROLE, AGENT_ROLE, ROUTER_ROLE, ...(isAdopted ? [credentials.superuserRole] : [])] }),
+    ...ownHbaLines({
+      streaming,
+      roles: [REPLICATION_ROLE, AGENT_ROLE, ROUTER_ROLE, ...(needsSuperuser ? [credentials.superuserRole] : [])],
+    }),
   ];
   return withBlock(hba, 'front', ABOUT, rules);
 }

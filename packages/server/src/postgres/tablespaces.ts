@@ -2,6 +2,7 @@ import { randomBytes } from 'node:crypto';
 import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from 'node:fs/promises';
 import { basename, dirname, isAbsolute, join, sep } from 'node:path';
 import { type Account, giveTo } from './account.ts';
+import { dataDirectoryOf } from './adoption/record.ts';
 import { errnoOf } from './errors.ts';
 import { makePrivateDirectory } from './files.ts';
 import type { MemberPaths } from './layout.ts';
@@ -72,7 +73,7 @@ async function linkTablespace(account: Account | null, dataDirectory: string, oi
 async function placesOfOthers({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>): Promise<ReadonlySet<string> | null> {
   const parent = dirname(memberDirectory);
   const names = (await readdir(parent).catch(() => [])).filter(name => name !== basename(memberDirectory));
-  const found = await Promise.all(names.map(name => linkedTablespaces(join(parent, name, 'data'))));
+  const found = await Promise.all(names.map(async name => linkedTablespaces(await dataDirectoryOf(join(parent, name)))));
   return names.length === 0 ? null : new Set(found.flat().map(({ location }) => location));
 }
 

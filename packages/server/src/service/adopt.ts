@@ -32,13 +32,13 @@ import { requireSettings } from '../supervisor/prepare-cluster.ts';
 import { findPrograms } from '../supervisor/programs.ts';
 import { readSecrets, type Secrets } from '../supervisor/secrets.ts';
 import { type AdoptionSite, adoptPrimary, adoptReplica, disableDebianStart } from './adoption-steps.ts';
-import { agentOptions } from './agent-options.ts';
+import { agentOptions, type MemberConfig } from './agent-options.ts';
 import { markerOf } from './marker.ts';
 import { specOf } from './membership.ts';
 import type { ServiceSettings } from './settings.ts';
 
 /** The whole of one adoption, the waits for replication included. */
-const ADOPTION_MS = 300_000;
+export const ADOPTION_MS = 300_000;
 
 export interface AdoptRequest {
   /** Data directory of the running server; null: that of an adoption that was cut off. */
@@ -111,7 +111,7 @@ class Adoption {
     const credentials = { superuser, superuserRole, replication, router };
     const found = await lookAtServer(connection, { dataDirectory, credentials, host: settings.host, port: settings.memberPort });
     const leader = found.standing.kind === 'replica' ? await this.#askLeader(state) : null;
-    const findings = judgeAdoption({ found, wish: await this.#wish(found), state, leader });
+    const findings = judgeAdoption({ found, wish: await wishOf(this.#config, this.#parts, found), state, leader });
     const report = { member: name, role: found.standing.kind, findings, steps: stepsOf(this.#config, found) };
     const refused = findings.some(({ level }) => level === 'stop');
     if (refused || this.#request.mode === 'look') return { ...report, outcome: refused ? 'refused' : 'possible' };
@@ -171,37 +171,45 @@ class Adoption {
     return new PromiseFile(memberDirectory(this.#parts.paths, this.#config.name)).term;
   }
 
-  async #wish(found: FoundServer): Promise<AdoptionWish> {
-    const { name, settings, machineTls, applyDelayMs } = this.#config;
-    const { provider, account, secrets, paths } = this.#parts;
-    const directory = memberDirectory(paths, name);
-    return {
-      member: name,
-      host: settings.host,
-      port: settings.memberPort,
-      superuserRole: secrets.superuserRole,
-      account: account ?? { uid: process.getuid?.() ?? 0, name: 'that runs this' },
-      programs: {
-        major: provider.version.major,
-        version: provider.version.text,
-        directory: provider.binDirectory,
-        refusal: await refusalOfBuild(provider, account, found.settings),
-      },
-      directory,
-      // Its own directory will be the account's; those above it are what they are.
-      canEnterDirectory: await canReach(account, paths.members, 'enter'),
-      hasTls: machineTls !== null,
-      isDelayed: applyDelayMs > 0,
-      promisedTerm: this.#promisedTerm,
-    };
-  }
-
   async #askLeader(state: ClusterState | null): Promise<LeaderAnswer | null> {
     const primary = state?.rule ? state.members[state.rule.primary] : undefined;
     if (!primary || primary.id === this.#config.name) return null;
     const { host, port } = primary;
     return await askLeader({ host, port, password: this.#parts.secrets.replication, tls: this.#config.machineTls });
   }
+}
+
+/** How Understudy would run the server, to be compared with what was found. */
+export async function wishOf(
+  { name, settings, machineTls, applyDelayMs }: MemberConfig,
+  {
+    provider,
+    account,
+    secrets,
+    paths,
+  }: Pick<Parts, 'provider' | 'account' | 'paths'> & { readonly secrets: Pick<Secrets, 'superuserRole'> },
+  found: FoundServer,
+): Promise<AdoptionWish> {
+  const directory = memberDirectory(paths, name);
+  return {
+    member: name,
+    host: settings.host,
+    port: settings.memberPort,
+    superuserRole: secrets.superuserRole,
+    account: account ?? { uid: process.getuid?.() ?? 0, name: 'that runs this' },
+    programs: {
+      major: provider.version.major,
+      version: provider.version.text,
+      directory: provider.binDirectory,
+      refusal: await refusalOfBuild(provider, account, found.settings),
+    },
+    directory,
+    // Its own directory will be the account's; those above it are what they are.
+    canEnterDirectory: await canReach(account, paths.members, 'enter'),
+    hasTls: machineTls !== null,
+    isDelayed: applyDelayMs > 0,
+    promisedTerm: new PromiseFile(directory).term,
+  };
 }
 
 /** That this member leads it was judged before. */
@@ -216,9 +224,14 @@ async function isPut(store: EtcdStore, seen: ClusterState | null, next: ClusterS
   return JSON.stringify(state) === JSON.stringify(seen) && (await store.change(revision, next)).kind === 'done';
 }
 
-async function directoryOf({ dataDirectory }: AdoptRequest, known: AdoptionRecord | null): Promise<string> {
+/** The real path of the running server's data directory. Throws `bad-usage`, `adoption-refused`. */
+export async function directoryOf({ dataDirectory }: AdoptRequest, known: AdoptionRecord | null): Promise<string> {
   const named = dataDirectory ?? known?.dataDirectory;
-  if (named === undefined) throw new UnderstudyError('bad-usage', { why: 'No data directory is named', help: 'understudy adopt --help' });
+  if (named === undefined)
+    throw new UnderstudyError('bad-usage', {
+      why: '--pgdata is missing (SHOW data_directory tells you the path)',
+      help: 'understudy adopt --help',
+    });
   const real = await realpath(named).catch(() => named);
   if (known && known.dataDirectory !== real)
     throw new UnderstudyError('adoption-refused', { why: `this member has adopted ${known.dataDirectory} already` });
@@ -226,10 +239,11 @@ async function directoryOf({ dataDirectory }: AdoptRequest, known: AdoptionRecor
   return real;
 }
 
-async function endpointOf(
+/** How to log in to the server before it has our roles. Throws `adoption-refused`. */
+export async function endpointOf(
   dataDirectory: string,
   account: Account | null,
-  { settings }: ServiceSettings,
+  { settings }: MemberConfig,
   { role, password }: AdoptRequest,
 ): Promise<Endpoint> {
   const user = role ?? account?.name ?? userInfo().username;
@@ -272,7 +286,8 @@ function stepsOf({ name, settings }: ServiceSettings, { standing, settings: { hb
   ];
 }
 
-function refusalOf(error: unknown, { host, user }: Endpoint): unknown {
+/** Turns a failure during an adoption into an error of the catalogue. */
+export function refusalOf(error: unknown, { host, user }: Endpoint): unknown {
   if (error instanceof EtcdError) return new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
   if (!(error instanceof PostgresError)) return error;
   if (error.code === 'authentication-failed')

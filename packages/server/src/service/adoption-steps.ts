@@ -30,8 +30,8 @@ const TRY_MS = 3000;
 const STREAM_MS = 60_000;
 
 /** Makes the running primary ready to be led: roles, files, and a login by which its agent will reach it. */
-export async function adoptPrimary({ spec, record, connection, say }: AdoptionSite): Promise<void> {
-  say('Making the roles.');
+export async function adoptPrimary({ spec, record, connection, say }: Omit<AdoptionSite, 'config' | 'found'>): Promise<void> {
+  say('Creating the roles.');
   await ensureRoles(connection, spec.credentials);
   say('Adding settings and rules, and reloading.');
   const undo = await takeOverFiles(spec, record, { synchronousNames: { kind: 'none' }, upstream: null }, connection);

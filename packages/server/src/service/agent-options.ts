@@ -5,6 +5,9 @@ import type { Secrets } from '../supervisor/secrets.ts';
 import { sourcePassword } from '../supervisor/standby-source.ts';
 import type { ServiceSettings } from './settings.ts';
 
+/** The part of a member's configuration that is about its server. */
+export type MemberConfig = Pick<ServiceSettings, 'name' | 'settings' | 'applyDelayMs' | 'machineTls'>;
+
 interface MachineParts {
   readonly paths: ClusterPaths;
   readonly secrets: Secrets;
@@ -15,7 +18,7 @@ interface MachineParts {
 
 /** What this machine's member is told, by its file and its secrets. */
 export function agentOptions(
-  { name, settings, applyDelayMs, machineTls }: ServiceSettings,
+  { name, settings, applyDelayMs, machineTls }: MemberConfig,
   { paths, secrets, provider, listenHost }: MachineParts,
 ): AgentOptions {
   const { superuser, superuserRole, replication, router } = secrets;

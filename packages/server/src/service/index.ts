@@ -1,4 +1,5 @@
-export { type AdoptionReport, adopt } from './adopt.ts';
+export { type AdoptionReport, type AdoptRequest, adopt } from './adopt.ts';
+export { adoptLocally } from './adopt-locally.ts';
 export { exampleFile } from './example.ts';
 export type { Layout } from './machine-files.ts';
 export type { ServiceContext } from './member-service.ts';

@@ -1,6 +1,7 @@
 import { standbySlotName, sourceText, UnderstudyError } from '@understudy/core/cluster';
 import { demotedState } from '@understudy/core/failover';
 import { EmbeddedStore } from '../store/embedded.ts';
+import { protectAdoptedServer } from './adopted-server.ts';
 import { inspectDirectory } from './directory.ts';
 import { EventLog } from './event-log.ts';
 import { lockDirectory } from './lock.ts';
@@ -18,6 +19,7 @@ export async function demoteDirectory(directory: string, standbyOf: string): Pro
   const paths = clusterPaths(directory);
   const content = inspectDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: directory });
+  protectAdoptedServer(paths, 'demote');
   const lock = lockDirectory(paths.lock);
   try {
     const store = EmbeddedStore.open(paths.state);

@@ -36,7 +36,7 @@ const MEMBER_BYTES = 150 * 1024 * 1024;
 
 export type DirectoryContent = { readonly kind: 'new' } | { readonly kind: 'ours'; readonly marker: Marker };
 
-/** Looks at a directory and touches nothing. Throws `not-our-directory`, `state-corrupt`, `state-newer`. */
+/** Looks at a directory and touches nothing. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt`, `state-newer`. */
 export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
   if (!existsSync(paths.root)) return { kind: 'new' };
   let entries: string[];
@@ -47,6 +47,7 @@ export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
   }
   // What is made before the lock is taken and the marker is written.
   if (entries.every(name => name === 'log' || name === 'run')) return { kind: 'new' };
+  if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
   if (!existsSync(paths.marker)) throw new UnderstudyError('not-our-directory', { path: paths.root });
   return { kind: 'ours', marker: readMarker(paths.marker) };
 }
@@ -95,6 +96,7 @@ export function hasMemberData(paths: ClusterPaths): boolean {
 
 /** Whether there is a cluster with data. What a copy has made so far that was interrupted is none. */
 export function hasCluster(paths: ClusterPaths): boolean {
+  if (existsSync(paths.adopted)) return true;
   return hasMemberData(paths) && (existsSync(paths.state) || !existsSync(paths.copying));
 }
 

@@ -8,6 +8,8 @@ import { Child } from './child.ts';
 export interface MemberProcessOptions {
   readonly spec: MemberSpec;
   readonly agent: AgentOptions;
+  /** Settings of PostgreSQL that apply unless the operator sets them. */
+  readonly inherited?: PostgresSettings | undefined;
   readonly store: Store;
   readonly logDirectory: string;
   readonly onEvent: (event: EventDraft) => void;
@@ -26,7 +28,7 @@ export class MemberProcess {
 
   constructor(options: MemberProcessOptions) {
     this.#options = options;
-    this.#agent = options.agent;
+    this.#agent = { ...options.agent, postgres: { ...options.inherited, ...options.agent.postgres } };
     const { spec, onEvent, onEnded } = options;
     this.#child = new Child({
       name: `agent ${spec.id}`,
@@ -50,7 +52,8 @@ export class MemberProcess {
   }
 
   /** Has the agent, and those that are started after it, take on these settings of PostgreSQL. */
-  useSettings(postgres: PostgresSettings): void {
+  useSettings(settings: PostgresSettings): void {
+    const postgres = { ...this.#options.inherited, ...settings };
     this.#agent = { ...this.#agent, postgres };
     this.#control?.send({ kind: 'settings', postgres } satisfies ToAgent);
   }

@@ -1,13 +1,12 @@
 import {
   type ClusterEvent,
   type ClusterState,
-  type MemberId,
   type Settings,
   type SourceSpec,
   sourceText,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { type Move, type PromotionVerdict, type PromotionWish, releaseRefusal, type RestartStep } from '@understudy/core/failover';
+import { type Move, type PromotionVerdict, type PromotionWish, type RestartStep } from '@understudy/core/failover';
 import type { Topology } from '@understudy/core/routing';
 import type { ClusterFacade, ClusterLoad, OperationRequest, OperationResult, RestartRequest, UrlRole } from '../api/facade.ts';
 import { ABOUT_A_PRIMARY } from '../api/plan.ts';
@@ -17,10 +16,13 @@ import type { StatementSample } from '@understudy/core/routing';
 import { lossesOf } from '../postgres/losses.ts';
 import type { TlsSources } from '../postgres/tls-files.ts';
 import { Tour } from '../tour/tour.ts';
+import { type AdoptedServer, protectAdoptedServer, readAdoptedServer } from './adopted-server.ts';
 import { Desk, type DeskPorts } from './desk.ts';
 import { type Dependencies, Loads } from './loads.ts';
 import { moveMember } from './member-move.ts';
+import { type ClusterPaths, clusterPaths } from './paths.ts';
 import { PrimaryChange } from './primary-change.ts';
+import { refusalOfRelease, releaseAdoptedServer, releaseMembers } from './release.ts';
 import { addReplica, type NewMembers, removeReplica } from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
 import type { Secrets } from './secrets.ts';
@@ -50,6 +52,8 @@ export interface OperatorPorts extends DeskPorts {
 /** What an operator asks for, put into the store; what becomes of it is decided by the agents, and waited for here. */
 export class Operator implements ClusterFacade {
   readonly tour: Tour;
+  readonly adopted: AdoptedServer | null;
+  readonly #paths: ClusterPaths;
   readonly #ports: OperatorPorts;
   readonly #desk: Desk;
   readonly #waysIn: WaysIn;
@@ -60,6 +64,8 @@ export class Operator implements ClusterFacade {
 
   constructor(ports: OperatorPorts) {
     this.#ports = ports;
+    this.#paths = clusterPaths(ports.directory);
+    this.adopted = readAdoptedServer(this.#paths);
     this.#samples = new StatusSamples(ports.status);
     this.#desk = new Desk(ports);
     this.#waysIn = new WaysIn(ports);
@@ -156,6 +162,7 @@ export class Operator implements ClusterFacade {
           timeoutMs,
         );
       case 'remove-replica':
+        if (request.id === this.adopted?.member) protectAdoptedServer(this.#paths, 'replica remove');
         return removeReplica(this.#desk, request.id, null, timeoutMs);
       case 'restart':
       case 'upgrade':
@@ -167,6 +174,7 @@ export class Operator implements ClusterFacade {
       case 'promote':
         return promote(this.#desk, request, timeoutMs);
       case 'demote':
+        protectAdoptedServer(this.#paths, 'demote');
         return demote(this.#desk, sourceOf(request.standbyOf), (source, slot) => this.#examine(source, slot), timeoutMs);
       case 'shutdown':
         setImmediate(() => this.#ports.stop());
@@ -185,6 +193,7 @@ export class Operator implements ClusterFacade {
   }
 
   checkDemotion(standbyOf: string): void {
+    protectAdoptedServer(this.#paths, 'demote');
     if (this.state().paused) throw new UnderstudyError('cluster-paused');
     const why = demotionRefusal(this.state(), sourceOf(standbyOf));
     if (why !== null) throw new UnderstudyError('demotion-refused', { why });
@@ -212,34 +221,15 @@ export class Operator implements ClusterFacade {
     return await moveMember(this.#desk, this.#primaryChange, { from, to }, timeoutMs);
   }
 
-  /** Asked again, it waits for the rest. */
   async #release(timeoutMs: number): Promise<OperationResult> {
-    await this.#desk.change(state => {
-      if (state.released) return state;
-      const refusal = this.#releaseRefusal(state);
-      if (refusal) throw refusal;
-      return { ...state, released: { atMs: Date.now(), done: [] } };
-    }, 'An operator asked to release the cluster.');
-    const left = (): readonly MemberId[] => {
-      const { members, released } = this.state();
-      return Object.keys(members).filter(id => !released?.done.includes(id));
-    };
-    await this.#desk.until(() => left().length === 0, `The release of all members (${left().join(', ')})`, timeoutMs);
-    return this.#desk.done(
-      'The cluster was released. Its servers continue as a plain primary and plain replicas, and the services of its members end.',
-    );
+    if (this.adopted) return await releaseAdoptedServer(this.#desk, this.#paths, this.adopted, timeoutMs);
+    if (this.newMembers === 'here') throw new UnderstudyError('release-here');
+    return await releaseMembers(this.#desk, timeoutMs);
   }
 
   releaseRefusal(): UnderstudyError | null {
-    return this.#releaseRefusal(this.state());
-  }
-
-  #releaseRefusal(state: ClusterState): UnderstudyError | null {
-    if (this.newMembers === 'here') return new UnderstudyError('release-here');
-    if (state.paused) return new UnderstudyError('cluster-paused');
-    if (state.intent) return new UnderstudyError('intent-pending', { kind: state.intent.kind });
-    const why = releaseRefusal(state, this.#desk.heard);
-    return why === null ? null : new UnderstudyError('release-refused', { why });
+    if (this.newMembers === 'here' && !this.adopted) return new UnderstudyError('release-here');
+    return refusalOfRelease(this.#desk, this.state(), this.adopted?.member ?? null);
   }
 }
 

@@ -1,5 +1,6 @@
 import { existsSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
+import { dataDirectoryOf } from '../postgres/adoption/record.ts';
 import { serverProcesses } from '../postgres/index.ts';
 import { memberPaths, unfinishedDirectory } from '../postgres/layout.ts';
 import { pause } from '../waiting.ts';
@@ -26,7 +27,7 @@ export async function stopOrphans(directory: string, deadlineMs = 30_000): Promi
 export async function stopServers(memberDirectories: readonly string[], deadlineMs: number): Promise<number> {
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
-    const paths = memberPaths(directory);
+    const paths = { ...memberPaths(directory), dataDirectory: await dataDirectoryOf(directory) };
     // A copy may have followed its server in the other one.
     const processes = (await Promise.all([paths.dataDirectory, unfinishedDirectory(paths)].map(serverProcesses))).flat();
     const pids = new Set(processes.map(p => p.pid));

@@ -11,6 +11,8 @@ export interface ClusterPaths {
   readonly marker: string;
   readonly state: string;
   readonly secrets: string;
+  /** There if the cluster was built around a running server (see adopted-server.ts). */
+  readonly adopted: string;
   readonly events: string;
   readonly run: string;
   /** What a command needs to reach the running supervisor (mode 0600: it holds the token). */
@@ -43,6 +45,7 @@ export function clusterPaths(root: string): ClusterPaths {
     marker: join(root, 'understudy.json'),
     state: join(root, 'state.json'),
     secrets: join(root, 'secrets.json'),
+    adopted: join(root, 'adopted-server.json'),
     events: join(root, 'events.jsonl'),
     run: join(root, 'run'),
     runtime: join(root, 'run', 'supervisor.json'),

@@ -24,6 +24,7 @@ import {
   requireVersion,
   writeMarker,
 } from './directory.ts';
+import { requireCompleteAdoption } from './adopted-server.ts';
 import { archiveSpec, requireOwnArchive } from './archive.ts';
 import { forgetFollowing } from './following-file.ts';
 import { undoExchange } from './exchange.ts';
@@ -78,6 +79,7 @@ export async function prepareCluster(
   if (origin === null && existsSync(paths.copying) && !existsSync(paths.state))
     throw new UnderstudyError('copy-unfinished', { path: paths.root, server: readFileSync(paths.copying, 'utf8').trim() });
   const present = inspectDirectory(paths);
+  requireCompleteAdoption(paths);
   const isNew = present.kind === 'new';
   const seen = origin === null ? null : await findOrigin(origin);
   const server = seen?.kind === 'server' ? seen.server : null;
@@ -180,7 +182,8 @@ export async function requireSettings({ provider, account }: Programs, settings:
   if (why !== null) throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${why}` });
 }
 
-async function choosePorts({ settings, sources }: LoadedSettings, marker: Marker | null): Promise<PreparedCluster['ports']> {
+/** The ports of the router and the API: as given, or as last time, or the next free ones. Throws `port-taken`. */
+export async function choosePorts({ settings, sources }: LoadedSettings, marker: Marker | null): Promise<PreparedCluster['ports']> {
   const wish = (key: 'port' | 'httpPort', last: number | undefined, flag: string) => {
     const explicit = sources.has(key);
     return { port: explicit ? settings[key] : (last ?? settings[key]), explicit, flag };
@@ -190,7 +193,8 @@ async function choosePorts({ settings, sources }: LoadedSettings, marker: Marker
   return { router, http };
 }
 
-async function firstState(settings: Settings, ports: PreparedCluster['ports']): Promise<ClusterState> {
+/** The state of a new cluster, with a free port for each member. */
+export async function firstState(settings: Settings, ports: PreparedCluster['ports']): Promise<ClusterState> {
   const taken = new Set([ports.router, ports.http]);
   const members: MemberSpec[] = [];
   for (let i = 1; i <= settings.replicas + 1; i++) {

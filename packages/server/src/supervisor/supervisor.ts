@@ -10,6 +10,7 @@ import {
 } from '@understudy/core/cluster';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
+import { type AdoptedServer, readAdoptedServer } from './adopted-server.ts';
 import { archivedServers, archiverOptions } from './archive.ts';
 import { ArchiverProcess } from './archiver-process.ts';
 import { EventLog } from './event-log.ts';
@@ -45,6 +46,9 @@ const TELL_WAITING_MS = 5000;
 /** An agent that ends is started again from here, so nobody depends on its heartbeat alone. With this, a hang at rest is still noticed within three seconds (G5). */
 const REST_MS = 1000;
 
+/** After a release, the API stays up this long to answer the request for it. */
+const RELEASE_GRACE_MS = 1000;
+
 const monotonicMs = (): number => performance.now();
 
 export interface SupervisorOptions {
@@ -60,6 +64,7 @@ export class Supervisor {
   readonly facade: Operator;
   readonly #cluster: PreparedCluster;
   readonly #options: SupervisorOptions;
+  readonly #adopted: AdoptedServer | null;
   readonly #events: EventLog;
   readonly #hearing: Hearing;
   readonly #members = new Map<MemberId, MemberProcess>();
@@ -80,6 +85,7 @@ export class Supervisor {
   constructor(cluster: PreparedCluster, options: SupervisorOptions, progress: ProgressListener) {
     this.#cluster = cluster;
     this.#options = options;
+    this.#adopted = readAdoptedServer(cluster.paths);
     this.#events = new EventLog(cluster.paths.events);
     this.#hearing = new Hearing(cluster.store, options.settings);
     this.#progress = new ProgressTeller(progress);
@@ -225,6 +231,11 @@ export class Supervisor {
 
   async #stopMembers(): Promise<void> {
     const { store, paths } = this.#cluster;
+    if (store.current.state.released?.done.length) {
+      // The server is the user's again, and keeps running.
+      await Promise.all([...[...this.#members.values()].map(member => member.abandon()), ...this.#removals.values()]);
+      return;
+    }
     const primary = store.current.state.rule?.primary;
     const leader = primary === undefined ? undefined : this.#members.get(primary);
     // Or they would replace a primary that takes its time to stop.
@@ -278,6 +289,7 @@ export class Supervisor {
         spec,
         store,
         logDirectory: paths.log,
+        inherited: spec.id === this.#adopted?.member ? undefined : this.#adopted?.settings,
         agent: {
           member: spec.id,
           host: spec.host,
@@ -294,7 +306,7 @@ export class Supervisor {
           tls: null,
         },
         onEvent: event => this.#say(event),
-        onReleased: () => undefined,
+        onReleased: () => void setTimeout(() => void this.stop(), RELEASE_GRACE_MS).unref(),
         onEnded: () => this.#hearing.noteEnd(spec.id),
       }),
     );
@@ -329,7 +341,8 @@ export class Supervisor {
       proxy: proxyOptions(settings, ports.router, secrets.router, tls, null),
       failover: settings.failover,
       viewTtlMs: null,
-      membersDirectory: paths.members,
+      // The user's own pg_hba.conf usually says `peer` for Unix sockets, which would lock out the router's clients.
+      membersDirectory: this.#adopted === null ? paths.members : null,
       listenFd: null,
       store,
       logDirectory: paths.log,

@@ -61,5 +61,6 @@ test('the unit of systemd that a process belongs to', () => {
   expect(serviceOf('0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n')).toBe('postgresql@15-main.service');
   expect(serviceOf('12:pids:/x.service\n1:name=systemd:/system.slice/a.service/sub\n')).toBe('a.service');
   expect(serviceOf('0::/user.slice/user-0.slice/session-1.scope\n')).toBeNull();
+  expect(serviceOf('0::/user.slice/user-1000.slice/user@1000.service/app.slice/vte-spawn-1.scope\n')).toBeNull();
   expect(serviceOf('')).toBeNull();
 });

@@ -34,12 +34,19 @@ describe('a directory is looked at', () => {
     expect(inspectDirectory(p)).toEqual({ kind: 'ours', marker: MARKER });
   });
 
-  test.each(['file', '.hidden', 'PG_VERSION', 'members'])('not ours: it holds %s and no marker', name => {
+  test.each(['file', '.hidden', 'members'])('not ours: it holds %s and no marker', name => {
     const p = paths();
     makeFolder(p.root);
     writeFileSync(join(p.root, name), 'precious');
     expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
     expect(readdirSync(p.root)).toEqual([name]);
+  });
+
+  test('a PostgreSQL data directory is recognized', () => {
+    const p = paths();
+    makeFolder(p.root);
+    writeFileSync(join(p.root, 'PG_VERSION'), '15');
+    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'plain-data-directory' }));
   });
 
   test('not ours: it is a file', () => {

@@ -1,27 +1,63 @@
 import { resolve } from 'node:path';
 import type { Finding } from '@understudy/core/adoption';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { type AdoptionReport, adopt } from '../../service/index.ts';
+import { type AdoptionReport, type AdoptRequest, adopt, adoptLocally } from '../../service/index.ts';
+import { clusterPaths } from '../../supervisor/paths.ts';
 import type { CommandContext } from '../context.ts';
+import { clusterDirectory } from '../data-dir.ts';
 import { type ServiceOptions, serviceSettings } from '../service-options.ts';
+import { startDetached } from '../up-detached.ts';
+import { type UpOptions, upSettings } from '../up-settings.ts';
 
-export interface AdoptOptions extends ServiceOptions {
+/** With --config, the file says these. */
+const LOCAL_FLAGS = ['replicas', 'port', 'httpPort', 'binDir'] as const;
+
+export interface AdoptOptions extends ServiceOptions, Pick<UpOptions, (typeof LOCAL_FLAGS)[number]> {
   readonly pgdata?: string;
   readonly dbUser?: string;
   readonly dryRun?: boolean;
 }
 
-/** Takes over a running PostgreSQL server as this machine's member. Exits with 6 when something is in the way. */
+/** Takes over a running PostgreSQL server as this machine's member, or as the primary of a new cluster on this machine. Exits with 6 when something is in the way. */
 export async function run(context: CommandContext, options: AdoptOptions): Promise<ExitCode> {
   const { terminal } = context;
-  const report = await adopt(serviceSettings(context, options, 'adopt'), {
+  const request: AdoptRequest = {
     dataDirectory: options.pgdata === undefined ? null : resolve(context.cwd, options.pgdata),
     role: options.dbUser ?? null,
     password: context.env['PGPASSWORD'] || null,
     mode: options.dryRun ? 'look' : 'adopt',
     say: message => terminal.err(`${message}\n`),
-  });
-  if (options.json) terminal.out(`${JSON.stringify(report)}\n`);
+  };
+  if (!(options.config ?? context.env['UNDERSTUDY_CONFIG'])) return await onOneMachine(context, options, request);
+  if (LOCAL_FLAGS.some(name => options[name] !== undefined))
+    throw new UnderstudyError('bad-option', {
+      option: '--config',
+      why: 'cannot be used with the options for one machine',
+      command: 'adopt',
+    });
+  const report = await adopt(serviceSettings(context, options, 'adopt'), request);
+  const code = conclude(context, options, report);
+  if (report.outcome === 'adopted' && !options.json)
+    terminal.out(
+      `\nThe ${report.role} is now member ${report.member}. Start its service: \`understudy member --config …\`, or systemctl enable --now understudy-member.\n`,
+    );
+  return code;
+}
+
+/** Ends like `up --detach`: with --json, the only output of a successful adoption is the status. */
+async function onOneMachine(context: CommandContext, options: AdoptOptions, request: AdoptRequest): Promise<ExitCode> {
+  const loaded = upSettings(context, options);
+  const { path } = await clusterDirectory(loaded, context.cwd);
+  const report = await adoptLocally(loaded, clusterPaths(path), request);
+  if (report.outcome !== 'adopted') return conclude(context, options, report);
+  if (!options.json) tell(context, report);
+  const { port, httpPort } = options;
+  const ports = [...(port ? ['--port', port] : []), ...(httpPort ? ['--http-port', httpPort] : [])];
+  return await startDetached(path, context, options.json ?? false, ['up', '--data', path, ...ports]);
+}
+
+function conclude(context: CommandContext, options: AdoptOptions, report: AdoptionReport): ExitCode {
+  if (options.json) context.terminal.out(`${JSON.stringify(report)}\n`);
   else tell(context, report);
   if (report.outcome !== 'refused') return EXIT.ok;
   const why = report.findings.filter(({ level }) => level === 'stop').map(({ message }) => message.replace(/\.$/, ''));
@@ -29,7 +65,7 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
   return EXIT.refused;
 }
 
-function tell({ terminal }: CommandContext, { member, role, findings, steps, outcome }: AdoptionReport): void {
+function tell({ terminal }: CommandContext, { findings, steps, outcome }: AdoptionReport): void {
   const { outColors } = terminal;
   const marks: Record<Finding['level'], string> = {
     stop: outColors.red('STOP'),
@@ -44,8 +80,4 @@ function tell({ terminal }: CommandContext, { member, role, findings, steps, out
     terminal.out(`\nWhat would be done:\n${steps.map((step, i) => `${i + 1}. ${step}`).join('\n')}\n`);
     terminal.err('nothing was done (--dry-run)\n');
   }
-  if (outcome === 'adopted')
-    terminal.out(
-      `\nThe ${role} is now member ${member}. Start its service: \`understudy member --config …\`, or systemctl enable --now understudy-member.\n`,
-    );
 }

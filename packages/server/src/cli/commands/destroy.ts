@@ -2,6 +2,7 @@ import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf } from '../../postgres/errors.ts';
+import { protectAdoptedServer } from '../../supervisor/adopted-server.ts';
 import { inspectDirectory } from '../../supervisor/directory.ts';
 import type { ClusterPaths } from '../../supervisor/paths.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
@@ -20,6 +21,7 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   if (!existsSync(paths.root)) throw new UnderstudyError('no-cluster', { path: paths.root });
   // Whatever does not carry our mark is not ours to delete.
   if (inspectDirectory(paths).kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
+  protectAdoptedServer(paths, 'destroy');
   if (options.dryRun) {
     const { steps } = await planOfStop(cluster);
     const deletion = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;
@@ -59,8 +61,8 @@ function removeFolder(path: string): void {
 
 /** Removes our files, the mark last so that a destroy that is cut off can be begun again. Returns what else lies there. */
 export function removeOurs(paths: ClusterPaths): readonly string[] {
-  const { members, kept, broughtBack, proof, tls, run, log, events, secrets, state, marker } = paths;
-  const files = [state, secrets, events].flatMap(path => [path, `${path}.previous`, `${path}.1`, `${path}.new`]);
+  const { members, kept, broughtBack, proof, tls, run, log, events, secrets, state, adopted, marker } = paths;
+  const files = [state, secrets, events, adopted].flatMap(path => [path, `${path}.previous`, `${path}.1`, `${path}.new`]);
   for (const path of [members, kept, broughtBack, proof, tls, run, log, ...files, marker]) rmSync(path, { recursive: true, force: true });
   const left = readdirSync(paths.root);
   if (left.length === 0) removeFolder(paths.root);

@@ -1,6 +1,7 @@
 import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
+import { protectAdoptedServer } from '../../supervisor/adopted-server.ts';
 import { bringBackBeforeDrop, parseDropTable } from '../../supervisor/before-drop.ts';
 import { tellMoment, tellRecovered } from '../../supervisor/origin.ts';
 import type { ClusterPaths } from '../../supervisor/paths.ts';
@@ -37,6 +38,7 @@ export interface RestoreCommandOptions extends TargetOptions {
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
   let cluster = await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
+  protectAdoptedServer(paths, 'restore');
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw refusal('--to', 'use either --to or --before');
   if (to !== undefined && options.dryRun) {

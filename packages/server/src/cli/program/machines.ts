@@ -2,7 +2,7 @@ import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import type { TargetOptions } from '../context.ts';
 import type { MachineOptions } from '../machine-steps.ts';
-import { type Define, DRY_RUN, hideTarget, type Load } from './define.ts';
+import { type Define, DRY_RUN, hideTarget, type Load, hideUrl } from './define.ts';
 
 /** Commands for clusters on several machines: their services, and what is run on each machine as root. */
 
@@ -51,14 +51,18 @@ export function addMachines(program: Command, define: Define): void {
     'Start managing a running PostgreSQL server, without a restart or a copy.',
     () => import('../commands/adopt.ts'),
   )
-    .option('--config <file>', "the member's configuration file")
+    .option('--config <file>', "on several machines: the member's configuration file; without it, a cluster is started on this machine")
     .option('--pgdata <dir>', 'data directory of the running server')
+    .option('--replicas <count>', 'on one machine: number of replicas to create (default: 2)')
+    .option('--port <port>', 'on one machine: port of the router (default: the first free one from 5432)')
+    .option('--http-port <port>', 'on one machine: port of the dashboard and the HTTP API (default: 8008)')
+    .option('--bin-dir <dir>', 'on one machine: directory of the PostgreSQL programs (default: those of the running server)')
     .option(
       '--db-user <role>',
       'a superuser of the server (default: postgres); it logs in through the Unix socket, or with the password in PGPASSWORD',
     )
     .option('--dry-run', 'show what would be done and what prevents it, and do nothing');
-  hideTarget(adopt);
+  hideUrl(adopt);
   const init = define(
     program,
     'init',

@@ -50,7 +50,7 @@ export function addOperations(program: Command, define: Define): void {
   define(
     program,
     'release',
-    'Stop managing the servers. They continue as a plain primary and replicas, without a restart.',
+    'Stop managing the servers. PostgreSQL keeps running; on one machine, only the adopted server is kept.',
     operation('release'),
   )
     .option('--yes', yes)

@@ -1,3 +1,4 @@
+import { existsSync } from 'node:fs';
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -54,6 +55,17 @@ export async function readAdoption(memberDirectory: string): Promise<AdoptionRec
     if (errnoOf(error) === 'ENOENT') return null;
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
   }
+}
+
+/** Whether the member has a record. */
+export function isAdopted(memberDirectory: string): boolean {
+  return existsSync(recordPath(memberDirectory));
+}
+
+/** Where the member's data is, adopted or not. Throws `state-corrupt`. */
+export async function dataDirectoryOf(memberDirectory: string): Promise<string> {
+  const record = isAdopted(memberDirectory) ? await readAdoption(memberDirectory) : null;
+  return record?.dataDirectory ?? join(memberDirectory, 'data');
 }
 
 /** Durable before it returns. Of mode 0600: the files that it holds may hold passwords. */

@@ -1,0 +1,147 @@
+import { existsSync } from 'node:fs';
+import { adoptedState, type FoundServer, inheritedSettings, judgeLocalAdoption } from '@understudy/core/adoption';
+import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { prepareServer } from '../agent/server-spec.ts';
+import { programsOfServer, readCopyFacts } from '../postgres/adoption/copy-facts.ts';
+import { lookAtServer } from '../postgres/adoption/look.ts';
+import { type AdoptionRecord, readAdoption, writeAdoption } from '../postgres/adoption/record.ts';
+import { recordOf } from '../postgres/adoption/take-over.ts';
+import { type Connection, withConnection } from '../postgres/connection.ts';
+import { readPostmasterFile } from '../postgres/postmaster-file.ts';
+import type { LoadedSettings } from '../settings/load.ts';
+import { EmbeddedStore } from '../store/embedded.ts';
+import { type AdoptedServer, writeAdoptedServer } from '../supervisor/adopted-server.ts';
+import { inspectDirectory, makeFolder, requireSpace, writeMarker } from '../supervisor/directory.ts';
+import { lockDirectory } from '../supervisor/lock.ts';
+import { type ClusterPaths, memberDirectory } from '../supervisor/paths.ts';
+import { choosePorts, firstState, type PreparedCluster, requireSettings } from '../supervisor/prepare-cluster.ts';
+import { findPrograms, type Programs } from '../supervisor/programs.ts';
+import { createSecrets, readSecrets } from '../supervisor/secrets.ts';
+import { ADOPTION_MS, type AdoptionReport, type AdoptRequest, directoryOf, endpointOf, refusalOf, wishOf } from './adopt.ts';
+import { adoptPrimary, disableDebianStart } from './adoption-steps.ts';
+import { agentOptions, type MemberConfig } from './agent-options.ts';
+import { markerOf } from './marker.ts';
+
+const MEMBER = 'n1';
+/** A new role, so that the server's own superuser keeps its password and its rules in pg_hba.conf. */
+const SUPERUSER_ROLE = 'understudy';
+const NO_SECRETS = { superuser: '', superuserRole: SUPERUSER_ROLE, replication: '', router: '' };
+const SIZE = 'SELECT sum(pg_catalog.pg_database_size(oid)) AS bytes FROM pg_catalog.pg_database';
+
+interface Site extends Programs {
+  readonly loaded: LoadedSettings;
+  readonly config: MemberConfig;
+  readonly paths: ClusterPaths;
+  readonly request: AdoptRequest;
+  readonly dataDirectory: string;
+  /** From an adoption that was interrupted. */
+  readonly known: AdoptionRecord | null;
+  readonly connection: Connection;
+}
+
+/**
+ * Writes the directory of a one-machine cluster whose primary is a server that already runs; `up` then starts it like any other. All checks come before the first write, and an
+ * interrupted adoption can be repeated. Throws errors of the catalogue.
+ */
+export async function adoptLocally(loaded: LoadedSettings, paths: ClusterPaths, request: AdoptRequest): Promise<AdoptionReport> {
+  requireNoCluster(paths);
+  const known = await readAdoption(memberDirectory(paths, MEMBER));
+  const dataDirectory = await directoryOf(request, known);
+  if (`${paths.root}/`.startsWith(`${dataDirectory}/`))
+    throw refused(`${paths.root} is inside its data directory. Choose another directory with --data`);
+  if (known === null && existsSync(`${dataDirectory}/understudy.conf`))
+    throw refused('it already belongs to an Understudy cluster. Release it there first');
+  const settings = await settingsOfServer(loaded.settings, dataDirectory);
+  const programs = await findPrograms(settings);
+  await requireSettings(programs, settings, loaded.configPath);
+  const config = { name: MEMBER, settings, applyDelayMs: 0, machineTls: null };
+  const endpoint = await endpointOf(dataDirectory, programs.account, config, request);
+  try {
+    return await withConnection(endpoint, { deadlineMs: ADOPTION_MS, applicationName: 'understudy_adopt' }, connection =>
+      judgeAndAdopt({ ...programs, loaded, config, paths, request, dataDirectory, known, connection }),
+    );
+  } catch (error) {
+    throw refusalOf(error, endpoint);
+  }
+}
+
+const refused = (why: string): UnderstudyError => new UnderstudyError('adoption-refused', { why });
+
+function requireNoCluster(paths: ClusterPaths): void {
+  if (inspectDirectory(paths).kind === 'new') return;
+  if (existsSync(paths.state) || (existsSync(paths.members) && !existsSync(paths.adopted)))
+    throw refused(`${paths.root} already contains a cluster. Start it with \`understudy up\`, or choose another directory with --data`);
+}
+
+async function settingsOfServer(settings: Settings, dataDirectory: string): Promise<Settings> {
+  const binDir = settings.binDir ?? (await programsOfServer(dataDirectory));
+  const memberPort = (await readPostmasterFile(dataDirectory))?.port ?? settings.memberPort;
+  return { ...settings, provider: 'system', binDir, memberPort };
+}
+
+async function judgeAndAdopt(site: Site): Promise<AdoptionReport> {
+  const { config, connection, dataDirectory, paths } = site;
+  const { host, memberPort: port, replicas } = config.settings;
+  const secrets = existsSync(paths.secrets) ? readSecrets(paths.secrets) : NO_SECRETS;
+  const found = await lookAtServer(connection, { dataDirectory, credentials: secrets, host, port });
+  const record = site.known ?? (await recordOf(found));
+  const facts = await readCopyFacts(connection, record);
+  const findings = judgeLocalAdoption(found, await wishOf(config, { ...site, secrets }, found), facts);
+  const ports = await choosePorts(site.loaded, null);
+  const report = { member: MEMBER, role: found.standing.kind, findings, steps: stepsOf(site, record, ports.router) };
+  if (findings.some(({ level }) => level === 'stop')) return { ...report, outcome: 'refused' };
+  requireSpace(paths.root, replicas, Number((await connection.query(SIZE))[0]?.[0]?.['bytes']));
+  if (site.request.mode === 'look') return { ...report, outcome: 'possible' };
+  const server = { member: MEMBER, dataDirectory, settings: inheritedSettings(facts.configured) };
+  await perform(site, { record, server, ports, state: await stateOf(site, found, ports) });
+  return { ...report, outcome: 'adopted' };
+}
+
+interface Plan {
+  readonly record: AdoptionRecord;
+  readonly server: AdoptedServer;
+  readonly ports: PreparedCluster['ports'];
+  readonly state: ClusterState;
+}
+
+async function perform(
+  { config, paths, provider, account, connection, request }: Site,
+  { record, server, ports, state }: Plan,
+): Promise<void> {
+  for (const folder of [paths.root, paths.run, paths.log]) makeFolder(folder);
+  const lock = lockDirectory(paths.lock);
+  try {
+    // Another command may have been faster.
+    requireNoCluster(paths);
+    writeMarker(paths, { ...markerOf(config.settings, provider), binDir: provider.binDirectory, port: ports.router, httpPort: ports.http });
+    writeAdoptedServer(paths, server);
+    makeFolder(paths.members);
+    const secrets = existsSync(paths.secrets) ? readSecrets(paths.secrets) : createSecrets(paths.secrets, SUPERUSER_ROLE);
+    const options = agentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
+    const spec = await prepareServer(options, provider, account, record);
+    await writeAdoption(account, options.directory, record);
+    await adoptPrimary({ spec, record, connection, say: request.say });
+    await disableDebianStart(record);
+    // Last, because the state is what lets `up` start.
+    await EmbeddedStore.create(paths.state, state).close();
+  } finally {
+    lock.release();
+  }
+}
+
+/** The members that `up` would create, with the running server in place of the first. */
+async function stateOf({ loaded, config }: Site, { systemId, standing }: FoundServer, ports: Plan['ports']): Promise<ClusterState> {
+  const { name, members, durability } = await firstState(loaded.settings, ports);
+  const spec = { ...members[MEMBER]!, port: config.settings.memberPort };
+  const state = adoptedState(null, { name, spec, durability, systemId, timeline: standing.timeline, promisedTerm: 0, atMs: Date.now() });
+  return { ...state, members: { ...members, [MEMBER]: spec } };
+}
+
+function stepsOf({ config: { settings }, paths }: Site, record: AdoptionRecord, routerPort: number): readonly string[] {
+  return [
+    `Create the superuser ${SUPERUSER_ROLE}, and the roles and the small database that Understudy uses itself.`,
+    `Add marked lines to ${record.configFile} and ${record.hbaFile}, and reload. There is no restart.`,
+    `Make the server the primary, ${MEMBER}. It stays in ${record.dataDirectory}, on port ${settings.memberPort}.`,
+    `Create ${settings.replicas} ${settings.replicas === 1 ? 'replica' : 'replicas'} in ${paths.root}, and start the router on port ${routerPort}.`,
+  ];
+}

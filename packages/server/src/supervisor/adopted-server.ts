@@ -1,0 +1,51 @@
+import { existsSync, readFileSync } from 'node:fs';
+import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
+import * as z from 'zod';
+import { isAdopted } from '../postgres/adoption/record.ts';
+import { writeDurably } from '../store/durable-file.ts';
+import { type ClusterPaths, memberDirectory } from './paths.ts';
+
+/** The user's own server, around which `adopt` built a cluster on one machine. */
+export interface AdoptedServer {
+  readonly member: MemberId;
+  readonly dataDirectory: string;
+  /** Its settings at that time, which the other members start from. */
+  readonly settings: PostgresSettings;
+}
+
+const schema = z.object({ member: z.string(), dataDirectory: z.string(), settings: z.record(z.string(), z.string()) });
+
+/** Null: Understudy created all servers of this cluster. The file outlives a release. Throws `state-corrupt`. */
+export function readAdoptedServer({ adopted: path }: ClusterPaths): AdoptedServer | null {
+  if (!existsSync(path)) return null;
+  try {
+    return schema.parse(JSON.parse(readFileSync(path, 'utf8')));
+  } catch (error) {
+    throw new UnderstudyError('state-corrupt', { path, why: 'it cannot be read' }, { cause: error });
+  }
+}
+
+/** Mode 0600, because a setting such as archive_command may contain a password. */
+export function writeAdoptedServer(paths: ClusterPaths, server: AdoptedServer): void {
+  writeDurably(paths.adopted, `${JSON.stringify(server, null, 2)}\n`, 0o600);
+}
+
+/** Whether the server's files are still set up for this cluster. False after a release. */
+export function isManaged(paths: ClusterPaths, { member }: AdoptedServer): boolean {
+  return isAdopted(memberDirectory(paths, member));
+}
+
+/** Guards a command that would replace the user's data, or leave the server waiting for replicas that are gone. Throws `adopted-server`. */
+export function protectAdoptedServer(paths: ClusterPaths, command: string): void {
+  const server = readAdoptedServer(paths);
+  if (server !== null && isManaged(paths, server))
+    throw new UnderstudyError('adopted-server', { command, id: server.member, path: server.dataDirectory });
+}
+
+/** A cluster cannot start before its adoption is complete, or after its release. Throws `adoption-unfinished`, `server-returned`. */
+export function requireCompleteAdoption(paths: ClusterPaths): void {
+  const server = readAdoptedServer(paths);
+  if (server === null) return;
+  if (!existsSync(paths.state)) throw new UnderstudyError('adoption-unfinished', { path: server.dataDirectory });
+  if (!isManaged(paths, server)) throw new UnderstudyError('server-returned', { path: server.dataDirectory });
+}
