@@ -1,4 +1,4 @@
-import { existsSync, readFileSync, renameSync } from 'node:fs';
+import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
@@ -34,7 +34,8 @@ describe.skipIf(!existsSync(DEBIAN_BIN)).each(['debian', 'plain'] as const)('one
     await asApp(server.port, 'create table orders as select 1 as id');
   });
   afterAll(async () => {
-    await cluster.destroy();
+    await cluster.command('down');
+    rmSync(cluster.parent, { recursive: true, force: true });
     if (existsSync(join(server.data, 'postmaster.pid'))) own.stop(server);
     own.remove();
   });
