@@ -103,6 +103,7 @@ describe('the guided tour', () => {
     ['reads-and-writes', /reads \(\d+ %\)/],
     ['refused-write', /SQLSTATE 25006/],
     ['add-replica', /n4 copied and following[\s\S]*with 3 replicas\s*\d+ writes a second/],
+    ['viral-post', /the primary alone\s*\d+ reads and \d+ writes a second[\s\S]*n4\s*0 → \d+ reads a second/],
     ['lag', /is behind/],
     ['stale-read', /gives “The post” after/],
     ['failover', /acknowledged and lost\s*0/],
@@ -123,7 +124,7 @@ describe('the guided tour', () => {
     await page.getByRole('group', { name: chapter.question }).getByRole('button', { name: chapter.choices[chapter.right]! }).click();
     await page.getByText('Right.', { exact: true }).waitFor();
     await screenshot(page, `tour-${id}`);
-    if (id === 'names') return await page.getByText('10 of 10 questions right').waitFor();
+    if (id === 'names') return await page.getByText('11 of 11 questions right').waitFor();
     // Enter goes on.
     await page.locator('button:focus', { hasText: 'Next:' }).waitFor();
     await page.keyboard.press('Enter');
@@ -138,6 +139,8 @@ describe('the guided tour', () => {
     await page.getByRole('button', { name: 'Most frequent' }).click();
     await page.locator('.statement-read summary').first().dispatchEvent('click');
     expect(await page.locator('.statement-read [open] p').first().innerText()).toMatch(/^n\d: \S/);
+    const explain = await page.locator('.statement-read [open] .explain-command code').first().innerText();
+    expect((await cluster.command('psql', '--', '-Atc', explain)).stdout).toContain('on posts');
   });
 
   it('ends, and leaves nothing of the blog behind', async () => {

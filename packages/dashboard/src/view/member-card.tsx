@@ -96,7 +96,7 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
           {member.lagBytes === null ? '–' : `${formatBytes(member.lagBytes)} · ${formatDuration(member.lagMs ?? 0)}`}
         </Row>
       ) : (
-        <Row name="It is" tint="lagging">
+        <Row name="Status" tint="lagging">
           {member.detail}
         </Row>
       )}

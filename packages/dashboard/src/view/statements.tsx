@@ -4,6 +4,7 @@ import { type ShapeOrder, sortedShapes } from '../model/shapes.ts';
 import { filterStatements, fits, type ShownStatement, type StatementFilter } from '../model/statements.ts';
 import { dialog, token } from '../state/store.ts';
 import { shapes, statementFilter, statements, statementView, unwatchStatements, watching, watchStatements } from '../state/watch.ts';
+import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
 /** More than anybody reads. */
@@ -98,7 +99,7 @@ function Shapes({ order }: { readonly order: ShapeOrder }): JSX.Element {
           <td>{members.join(' ')}</td>
           <td>
             <details>
-              <summary title="Explain why it runs there">
+              <summary title="Show why it runs there, and how to get its plan">
                 <code>{text}</code>
               </summary>
               {members.map(member => (
@@ -106,6 +107,7 @@ function Shapes({ order }: { readonly order: ShapeOrder }): JSX.Element {
                   <b>{member}</b>: {reasons[member]}
                 </p>
               ))}
+              <ExplainCommand text={text} />
             </details>
           </td>
           <td>{formatCount(count)}</td>

@@ -29,7 +29,7 @@ export function Verdict(): JSX.Element {
             <li key={notice.title} class={`tone-${notice.tone}`}>
               <ToneIcon tone={notice.tone} />
               <span>
-                <strong>{notice.title}</strong> <Prose text={notice.text} />
+                <strong>{notice.title.replace(/[.]$/, '')}.</strong> <Prose text={notice.text} />
               </span>
             </li>
           ))}
@@ -55,7 +55,7 @@ function Facts(): JSX.Element {
         <dt>Primary</dt>
         <dd>{known ? (known.primary ?? 'none') : '–'}</dd>
         <dd class="aside" title={leads?.reason}>
-          {leads ? `since ${formatClock(leads.endedAtMs)}: ${leads.reason}` : '\u00a0'}
+          {leads ? `since ${formatClock(leads.endedAtMs)}` : '\u00a0'}
         </dd>
       </div>
       <div>
@@ -79,7 +79,7 @@ function ArchiveFact({ archive }: { readonly archive: ArchiveStatus }): JSX.Elem
   const { fact, aside } = archiveFact(archive, Date.now());
   return (
     <div>
-      <dt>Can be had back</dt>
+      <dt>Restorable</dt>
       <dd title="understudy restore --to TIME, understudy fork --at TIME">{fact}</dd>
       <dd class="aside" title={archive.to}>
         {aside}
@@ -100,5 +100,5 @@ function durabilityInWords({
   if (mode === 'async') return 'commits wait for no replica (async)';
   return acks === 0
     ? 'no replica has to acknowledge'
-    : `${acks === cohort.length ? formatList(cohort) : `${acks} of ${cohort.join(', ')}`} must hold a commit first`;
+    : `waits for ${acks === cohort.length ? formatList(cohort) : `${acks} of ${cohort.join(', ')}`}`;
 }

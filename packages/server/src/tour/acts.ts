@@ -4,11 +4,12 @@ import { phasesMs } from '../api/failover-meter.ts';
 import type { RouterStatus } from '../api/types.ts';
 import { asyncLoss } from './async-loss.ts';
 import { SCHEMA } from './blog.ts';
-import { memberUrl, withClient } from './connections.ts';
+import { lastRoute, memberUrl, withClient } from './connections.ts';
 import { delayed } from './delay.ts';
 import { Ledger, whileWriting } from './ledger.ts';
 import type { ChapterId } from './script.ts';
 import { primaryOf, replicasOf, requireReplicas, type Stage, until } from './stage.ts';
+import { viralPost } from './viral-post.ts';
 import { WRITERS, writesPerSecond } from './write-rate.ts';
 
 /** What each chapter does to the running cluster. All that it finds is measured while it is done. */
@@ -16,6 +17,7 @@ export const ACTS: Readonly<Record<ChapterId, (stage: Stage) => Promise<void>>> 
   'reads-and-writes': readsAndWrites,
   'refused-write': refusedWrite,
   'add-replica': addReplica,
+  'viral-post': viralPost,
   lag,
   'stale-read': staleRead,
   failover,
@@ -76,11 +78,6 @@ async function refusedWrite({ facade, found }: Stage): Promise<void> {
     await client.query(insert);
     found('INSERT through the router', `done, by ${await lastRoute(client)}`);
   });
-}
-
-async function lastRoute(client: pg.Client): Promise<string> {
-  const { rows } = await client.query<Record<string, string>>('show understudy.last_route');
-  return Object.values(rows[0] ?? {})[0] ?? 'nobody';
 }
 
 async function addReplica(stage: Stage): Promise<void> {

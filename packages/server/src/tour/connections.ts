@@ -34,3 +34,9 @@ export function memberUrl(facade: ClusterFacade, id: string): string {
   }
   return url.href;
 }
+
+/** Who answered this client's last statement, and why: `n2: a read, …`. */
+export async function lastRoute(client: pg.Client): Promise<string> {
+  const { rows } = await client.query<Record<string, string>>('show understudy.last_route');
+  return Object.values(rows[0] ?? {})[0] ?? 'nobody';
+}

@@ -17,6 +17,7 @@ export const CHAPTER_IDS = [
   'reads-and-writes',
   'refused-write',
   'add-replica',
+  'viral-post',
   'lag',
   'stale-read',
   'failover',
@@ -71,6 +72,22 @@ export const SCRIPT: readonly ChapterWords[] = [
     right: 2,
     answer:
       'Each replica replays all writes, so one more does not take any of them off the primary. For more writes you need a bigger primary, or have to split the data.',
+  },
+  {
+    id: 'viral-post',
+    title: 'A post goes viral',
+    idea: 'A blog has about 100 reads for every write, so reads overload a single server first. Replicas take those reads off the primary. To size a cluster, divide the peak reads by what one server can answer, and add one replica in case a server fails.',
+    doing:
+      'A crowd reads one post. Reads a second are measured twice: with the primary answering all of them, and with the replicas sharing them.',
+    question: 'Say one server can answer 5,000 reads a second. A viral post brings 15,000 reads and 150 writes a second. What do you run?',
+    choices: [
+      'One primary and four replicas, each on its own machine.',
+      'Three primaries, so that the writes are shared too.',
+      'One primary and four replicas, all on the same machine.',
+    ],
+    right: 0,
+    answer:
+      'Three replicas carry the reads, and the fourth covers a failure. One primary easily takes 150 writes a second. Replicas on the same machine add no capacity, because they share its CPU.',
   },
   {
     id: 'lag',

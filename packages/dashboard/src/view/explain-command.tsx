@@ -1,0 +1,16 @@
+import type { JSX } from 'preact';
+import { explainCommand } from '../model/explain.ts';
+
+/** The EXPLAIN for a statement. One click selects all of it, which also works where the page may not use the clipboard. */
+export function ExplainCommand({ text }: { readonly text: string }): JSX.Element | null {
+  const command = explainCommand(text);
+  if (command === null) return null;
+  return (
+    <p class="explain-command">
+      For the query plan, run this in psql as the application’s role, not as a superuser:
+      <code>{command}</code>
+      Values were removed and lists shortened, so check it against your query. GENERIC_PLAN needs PostgreSQL 16; on older versions, leave it
+      out and fill in values.
+    </p>
+  );
+}

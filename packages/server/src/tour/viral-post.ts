@@ -1,0 +1,71 @@
+import { availableParallelism } from 'node:os';
+import type pg from 'pg';
+import { SCHEMA } from './blog.ts';
+import { lastRoute, withClient } from './connections.ts';
+import { requireReplicas, type Stage } from './stage.ts';
+
+const READERS = 8;
+const READS_PER_WRITE = 100;
+const WARM_UP_MS = 500;
+const MEASURED_MS = 1500;
+
+const READ = `select title, body from ${SCHEMA}.posts where id = 1`;
+const WRITE = `insert into ${SCHEMA}.comments(post, words) values (1, 'Well said.')`;
+
+/** Measures the same crowd twice: with every read on the primary, as a single server would have it, and with reads on the replicas. */
+export async function viralPost(stage: Stage): Promise<void> {
+  const { facade, found } = stage;
+  const replicas = requireReplicas(facade.status(), 1);
+  found(
+    'the crowd',
+    `${READERS} clients read one post and ask who answered, over and over; one comment for every ${READS_PER_WRITE} reads`,
+  );
+  const alone = await crowd(facade.url('router'), 'primary');
+  found('the primary alone', ratesOf(alone));
+  const spread = await crowd(facade.url('router'), 'auto');
+  found(`with ${replicas.map(({ id }) => id).join(', ')}`, ratesOf(spread));
+  const { members, primary } = facade.status();
+  for (const { id } of members)
+    found(
+      id === primary ? `${id}, the primary` : id,
+      `${perSecond(alone.readsBy.get(id) ?? 0)} → ${perSecond(spread.readsBy.get(id) ?? 0)} reads a second`,
+    );
+  found(
+    'keep in mind',
+    `all servers and clients share this machine (CPU cores: ${availableParallelism()}), so the total may even fall. It grows when each replica has its own machine`,
+  );
+}
+
+interface Tally {
+  reads: number;
+  writes: number;
+  readonly readsBy: Map<string, number>;
+}
+
+const perSecond = (count: number): number => Math.round((count * 1000) / MEASURED_MS);
+const ratesOf = ({ reads, writes }: Tally): string => `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
+
+/** Counts what is answered within the measured time. All clients have ended when this settles, even if one failed. */
+async function crowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
+  const tally: Tally = { reads: 0, writes: 0, readsBy: new Map() };
+  const fromMs = performance.now() + WARM_UP_MS;
+  const untilMs = fromMs + MEASURED_MS;
+  const visit = async (client: pg.Client): Promise<void> => {
+    await client.query(`set understudy.route = '${route}'`);
+    while (performance.now() < untilMs) {
+      await client.query(READ);
+      const nowMs = performance.now();
+      if (nowMs < fromMs || nowMs > untilMs) continue;
+      // The router's own counters arrive in batches, and include the blog's other readers.
+      const [member = ''] = (await lastRoute(client)).split(':');
+      tally.readsBy.set(member, (tally.readsBy.get(member) ?? 0) + 1);
+      tally.reads += 1;
+      if (tally.reads % READS_PER_WRITE !== 0) continue;
+      await client.query(WRITE);
+      tally.writes += 1;
+    }
+  };
+  const visits = Array.from({ length: READERS }, () => withClient(url, visit));
+  await Promise.all(visits).finally(() => Promise.allSettled(visits));
+  return tally;
+}
