@@ -19,7 +19,9 @@ it.skipIf(!existsSync(DEBIAN_BIN))('a local server is adopted without etcd, and 
     own.remove();
   });
   const pid = own.pid(server);
-  expectDone(await cluster.command('adopt', `--pgdata=${server.data}`, `--port=${cluster.port}`, `--http-port=${cluster.httpPort}`));
+  expectDone(
+    await cluster.command('adopt', '--replicas=1', `--pgdata=${server.data}`, `--port=${cluster.port}`, `--http-port=${cluster.httpPort}`),
+  );
   expect((await cluster.command('destroy', '--yes')).stderr).toContain('is your own server');
   expectDone(await cluster.command('release', '--yes'));
   expectDone(await cluster.command('destroy', '--yes'));

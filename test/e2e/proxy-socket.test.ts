@@ -75,7 +75,7 @@ describe.skipIf(!hasProgram('etcd'))('a proxy whose port is held open by somebod
     const file = start(openSync(join(directory, 'proxy.yaml'), 'r'), 1);
     const outcome = await file.ended;
     expect(outcome.code).toBe(1);
-    expect(outcome.stderr).toContain('Cannot listen on the socket from systemd: descriptor 3 is no TCP socket');
+    expect(outcome.stderr).toContain('Cannot listen on the socket from systemd: descriptor 3 is not a TCP socket');
     expect(outcome.stderr).toContain('ListenStream=');
 
     const { handle, port } = held();

@@ -39,7 +39,7 @@ function primaryPlace({ found, wish, state }: AdoptionInputs): readonly Finding[
     if (others.length === 0 && (state.proposal === null || state.proposal.by === wish.member)) return [running];
     return [
       stop(
-        `Members ${Object.keys(state.members).join(', ')} have begun to make a new cluster in this store.`,
+        `Members ${Object.keys(state.members).join(', ')} have started to create a new cluster in this store.`,
         'Stop their services, and choose another `cluster` name in all files, or remove the keys of this one from etcd.',
       ),
     ];
@@ -49,14 +49,14 @@ function primaryPlace({ found, wish, state }: AdoptionInputs): readonly Finding[
     return [
       stop(
         `Member ${rule.primary} leads this cluster in term ${rule.term}, and this server is a primary, too.`,
-        `Two primaries are two histories. Stop the one that is not to stay; as a standby of ${rule.primary} (pg_rewind, or a new copy) it can be adopted.`,
+        `Two primaries diverge. Stop the one that you do not want to keep; as a standby of ${rule.primary} (pg_rewind, or a new copy) it can be adopted.`,
       ),
     ];
   if (rule.timeline !== standing.timeline)
     return [
       stop(
         `The cluster knows ${wish.member} on timeline ${rule.timeline}, and it writes timeline ${standing.timeline}.`,
-        'It was promoted by something else meanwhile. Find out by what, and end that.',
+        'Something else has promoted it. Find that tool and disable it.',
       ),
     ];
   return [running, ok(`The cluster knows it as its primary already (term ${rule.term}).`)];
@@ -78,7 +78,7 @@ function replicaPlace({ found, wish, state, leader }: AdoptionInputs): readonly 
     return [
       stop(
         `${wish.member} has promised term ${wish.promisedTerm} before, and this cluster is in term ${rule.term}.`,
-        'Its directory is of another cluster: choose another `data` in its file.',
+        'Its directory belongs to another cluster: choose another `data` in its file.',
       ),
     ];
   // What it has promised to take no WAL from, it is not given to follow.
@@ -87,8 +87,8 @@ function replicaPlace({ found, wish, state, leader }: AdoptionInputs): readonly 
   if (leader === null || leader.kind === 'silent')
     return [
       stop(
-        `${rule.primary} does not let its replicas in: ${leader?.why ?? 'it was not asked'}.`,
-        `Start the service of ${rule.primary}, and see that port and address of it can be reached from here.`,
+        `${rule.primary} does not accept replication connections: ${leader?.why ?? 'it was not asked'}.`,
+        `Start the service of ${rule.primary}, and check that its address and port can be reached from here.`,
       ),
     ];
   return [ok(`It is a replica, system identifier ${found.systemId}.`), ...history(found, rule.primary, leader)];
@@ -99,7 +99,10 @@ function history(found: FoundServer, primary: string, leader: Extract<LeaderAnsw
   if (standing.kind !== 'replica') return [];
   if (leader.systemId !== found.systemId)
     return [
-      stop(`${primary} has the system identifier ${leader.systemId}, this server ${found.systemId}.`, 'They are no copies of each other.'),
+      stop(
+        `${primary} has the system identifier ${leader.systemId}, this server ${found.systemId}.`,
+        'They are not copies of the same database.',
+      ),
     ];
   const end = standing.walEnd;
   if (end === null)
@@ -111,7 +114,7 @@ function history(found: FoundServer, primary: string, leader: Extract<LeaderAnsw
   if (!isAncestor(end, ahead))
     return [
       stop(
-        `Its WAL ends at ${formatLsn(end.lsn)} on timeline ${end.timeline}, which is no part of the history of ${primary} (timeline ${leader.end.timeline}).`,
+        `Its WAL ends at ${formatLsn(end.lsn)} on timeline ${end.timeline}, which is not part of the history of ${primary} (timeline ${leader.end.timeline}).`,
         'It cannot follow as it is. Stop it, move its data away, and start the service of this member: that takes a new copy.',
       ),
     ];
@@ -121,13 +124,13 @@ function history(found: FoundServer, primary: string, leader: Extract<LeaderAnsw
         'It does not stream now.',
         'It will stream from the primary if that still has the WAL it needs; else the service takes a new copy.',
       );
-  return [ok(`All that it holds is part of the history of ${primary}.`), streaming];
+  return [ok(`All its WAL is part of the history of ${primary}.`), streaming];
 }
 
 function otherCluster({ systemId }: FoundServer, state: ClusterState): Finding {
   return stop(
     `The store holds the cluster ${state.name} with the system identifier ${state.systemId}; this server has ${systemId}.`,
-    'They are no copies of each other. Choose another `cluster` name for this one.',
+    'They are not copies of the same database. Choose another `cluster` name for this one.',
   );
 }
 
@@ -137,14 +140,14 @@ function programs({ found, wish }: AdoptionInputs): readonly Finding[] {
     findings.push(
       stop(
         `It is PostgreSQL ${found.version}, and the programs in ${wish.programs.directory} are PostgreSQL ${wish.programs.version}.`,
-        `Name those of PostgreSQL ${found.major}: provider: system, binDir: /usr/lib/postgresql/${found.major}/bin.`,
+        `Use the programs of PostgreSQL ${found.major}: provider: system, binDir: /usr/lib/postgresql/${found.major}/bin.`,
       ),
     );
   else if (wish.programs.refusal !== null)
     findings.push(
       stop(
-        `The programs in ${wish.programs.directory} were built without what it compresses its data with: ${wish.programs.refusal}.`,
-        'Name those that it runs with: binDir in the file.',
+        `The programs in ${wish.programs.directory} lack a compression method that it uses: ${wish.programs.refusal}.`,
+        'Set binDir to the programs that it runs with.',
       ),
     );
   else findings.push(ok(`PostgreSQL ${found.version}; the programs in ${wish.programs.directory} fit.`));
@@ -165,8 +168,8 @@ function programs({ found, wish }: AdoptionInputs): readonly Finding[] {
   if (found.settings['wal_log_hints'] !== 'on' && found.settings['data_checksums'] !== 'on')
     findings.push(
       note(
-        'wal_log_hints is off, and there are no checksums: until the next restart it cannot be rewound, only copied anew.',
-        '`understudy restart`, once all members are there.',
+        'wal_log_hints is off, and there are no checksums: until the next restart it cannot be rewound, only copied again.',
+        '`understudy restart`, once all members have joined.',
       ),
     );
   if (found.isMountPoint)
@@ -189,9 +192,8 @@ function otherManagers({ found }: AdoptionInputs): readonly Finding[] {
       ),
     );
   if (found.settings['promote_trigger_file'])
-    findings.push(stop('promote_trigger_file is set: something else may promote it.', 'Set it to nothing, and reload.'));
-  if (found.startsByItself !== null)
-    findings.push(note(`${found.startsByItself} has Debian start it with the machine; it is set to disabled.`));
+    findings.push(stop('promote_trigger_file is set: something else may promote it.', 'Clear it, and reload.'));
+  if (found.startsByItself !== null) findings.push(note(`${found.startsByItself} makes Debian start it at boot. That will be disabled.`));
   return findings;
 }
 
@@ -200,8 +202,8 @@ function access({ found, wish }: AdoptionInputs): readonly Finding[] {
   if (found.unreachable !== null)
     findings.push(
       stop(
-        `It cannot be connected to at ${wish.host}:${wish.port}: ${found.unreachable}.`,
-        `host and memberPort of the file are to be where it listens (listen_addresses = '${found.settings['listen_addresses']}', port = ${found.settings['port']}).`,
+        `It cannot be reached at ${wish.host}:${wish.port}: ${found.unreachable}.`,
+        `The settings host and memberPort must match where it listens (listen_addresses = '${found.settings['listen_addresses']}', port = ${found.settings['port']}).`,
       ),
     );
   else if (found.settings['port'] !== String(wish.port))
@@ -211,10 +213,10 @@ function access({ found, wish }: AdoptionInputs): readonly Finding[] {
     findings.push(note(`The role ${role} has a password of its own, and keeps it: \`understudy url\` shows none.`));
   if (found.superuser === 'not-superuser')
     findings.push(
-      stop(`The role ${role} is there and no superuser.`, 'Name another one: "superuserRole" in secrets.json, on all machines.'),
+      stop(`The role ${role} exists, but is not a superuser.`, 'Name another one: "superuserRole" in secrets.json, on all machines.'),
     );
   for (const fault of found.fileFaults)
-    findings.push(stop(`Its files hold an error: ${fault}.`, 'Correct it: PostgreSQL would not take what is added.'));
+    findings.push(stop(`Its configuration has an error: ${fault}.`, 'Correct it: until then, PostgreSQL cannot reload its configuration.'));
   return findings;
 }
 
@@ -222,9 +224,9 @@ function replicationSettings({ found, wish }: AdoptionInputs): readonly Finding[
   const { settings, standing } = found;
   const findings: Finding[] = [];
   if (settings['wal_level'] === 'minimal')
-    findings.push(stop('wal_level is minimal: nobody can stream from it.', 'Set it to replica, and restart.'));
+    findings.push(stop('wal_level is minimal: replicas cannot stream from it.', 'Set it to replica, and restart.'));
   if (standing.kind === 'replica' && settings['hot_standby'] === 'off')
-    findings.push(stop('hot_standby is off: the replica answers nobody.', 'Set it to on, and restart.'));
+    findings.push(stop('hot_standby is off: the replica accepts no connections.', 'Set it to on, and restart.'));
   if (settings['fsync'] === 'off') findings.push(warn('fsync was off: it is set to on.'));
   const senders = standing.kind === 'primary' ? standing.senders.length : 0;
   const room: readonly (readonly [string, number])[] = [
@@ -257,7 +259,7 @@ function whatIsKept({ found }: AdoptionInputs): readonly Finding[] {
     findings.push(
       warn(
         `Roles with MD5 passwords cannot log in through a router: ${named(md5Roles)}.`,
-        "Set their passwords anew with password_encryption = 'scram-sha-256'; connections to the servers themselves go on as they are.",
+        "Reset their passwords with password_encryption = 'scram-sha-256'; direct connections to the servers are not affected.",
       ),
     );
   const logical = slots.filter(slot => slot.kind === 'logical' && !slot.failover).map(slot => slot.name);
@@ -288,13 +290,13 @@ function whatChanges({ found, wish }: AdoptionInputs): readonly Finding[] {
   if (standing.kind === 'primary' && standing.senders.length > 0)
     findings.push(
       note(
-        `Replicas that stream from it: ${named(standing.senders.map(({ name, address }) => `${name} (${address || 'local'})`))}. They go on, and are to be adopted next.`,
+        `Replicas that stream from it: ${named(standing.senders.map(({ name, address }) => `${name} (${address || 'local'})`))}. They keep streaming, but are not managed until they are adopted.`,
       ),
     );
   if (settings['synchronous_commit'] !== 'on')
     findings.push(warn(`synchronous_commit was ${settings['synchronous_commit']}: it is set to on.`));
   if (settings['restore_command'] && standing.kind === 'replica')
-    findings.push(note('restore_command is set to nothing: a replica takes WAL by its stream alone.'));
+    findings.push(note('restore_command will be cleared: replicas get WAL only by streaming.'));
   if (wish.hasTls && settings['ssl'] === 'on')
     findings.push(
       warn(
@@ -303,7 +305,7 @@ function whatChanges({ found, wish }: AdoptionInputs): readonly Finding[] {
       ),
     );
   if (settings['logging_collector'] === 'on')
-    findings.push(note('From its next restart on it logs to postgres.log in the directory of the member.'));
+    findings.push(note('After its next restart, it logs to postgres.log in the directory of the member.'));
   return findings;
 }
 

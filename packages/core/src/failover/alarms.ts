@@ -57,7 +57,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   },
   'election-waits': {
     sentence: 'An election is waiting for members that may have the newest commits.',
-    remedy: 'Nothing has to be done: the election continues when they answer.',
+    remedy: 'No action is needed: the election continues when they answer.',
   },
   'needs-accept-data-loss': {
     sentence: 'The primary is gone, and no other member is known to have every acknowledged commit.',
@@ -140,7 +140,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   },
   'replica-damaged': {
     sentence: 'Data on a replica is damaged. The replica gets no reads, and is copied again from the primary.',
-    remedy: 'Nothing has to be done. If it happens again, its disk or memory is failing.',
+    remedy: 'No action is needed. If it happens again, its disk or memory is failing.',
   },
   'primary-damaged': {
     sentence: 'Data on the primary is damaged. There is no automatic action, because it could lose more data.',
@@ -148,7 +148,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   },
   'tablespace-shared': {
     sentence: 'A replica has written to the files of another member. It is copied again.',
-    remedy: 'Nothing has to be done.',
+    remedy: 'No action is needed.',
   },
   'collation-changed': {
     sentence:

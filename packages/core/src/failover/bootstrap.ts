@@ -17,15 +17,15 @@ export function bootstrap(view: View, nowMs: number): readonly Decision[] {
   if (chosenMember(view, owners, nowMs) !== view.self) return [];
   if (state.proposal?.by !== view.self) {
     const proposal = { term: askedTerm(state) + 1, by: view.self, trigger: 'bootstrap', atMs: view.wallMs, noticedMs: 0 } as const;
-    return [changeStore({ ...state, proposal }, `The cluster is new: ${view.self} is to make or bring its data.`)];
+    return [changeStore({ ...state, proposal }, `The cluster is new: ${view.self} will initialize it.`)];
   }
   const { server } = report;
   if (server.kind === 'absent' && state.systemId === null)
-    return [decision({ kind: 'initdb' }, 'The cluster is new, and this member comes first: make its data directory.')];
+    return [decision({ kind: 'initdb' }, 'The cluster is new, and this member comes first: create its data directory.')];
   if (server.kind !== 'stopped' || report.systemId === null) return [];
   const next = firstState(view, report.systemId, server.timeline);
   return [
-    changeStore(next, `${view.self} leads term ${next.rule?.term}: the data of the cluster is here.`, {
+    changeStore(next, `${view.self} leads term ${next.rule?.term}: it has the cluster's data.`, {
       systemId: report.systemId,
       timeline: server.timeline,
     }),

@@ -60,7 +60,7 @@ export function keepCohort(view: View, rule: Rule, server: PrimaryServer, nowMs:
   const inForce = parseSynchronousNames(server.synchronousNames, rule.term);
   const target = desiredSet(view, rule, server, nowMs);
   const inputs = { store: describe(rule), postgres: server.synchronousNames, target: describe(target) };
-  if (inForce === null) return [setNames(rule, rule, 'The synchronous names are not those of this term.', inputs)];
+  if (inForce === null) return [setNames(rule, rule, 'synchronous_standby_names does not match this term.', inputs)];
   const blocked = rule.acks > 0 && rule.cohort.every(id => nowMs - (view.local.streamedAtMs[id] ?? 0) > view.config.replicaTimeoutMs);
   const alarms = blocked && sameSet(target, rule) ? [alarm('writes-blocked', { cohort: rule.cohort.join(',') })] : [];
   const step = nextCohortStep(rule, inForce, target);
@@ -68,12 +68,14 @@ export function keepCohort(view: View, rule: Rule, server: PrimaryServer, nowMs:
     case 'done':
       return alarms;
     case 'postgres':
-      return [setNames(rule, step.set, `PostgreSQL is to wait for ${describe(step.set)}.`, inputs), ...alarms];
+      return [setNames(rule, step.set, `Make commits wait for ${describe(step.set)}.`, inputs), ...alarms];
     case 'store': {
       if (!server.synchronousNamesInForce) return alarms;
       if (step.barrier && !barrierPassed(view, rule, server, inForce)) {
         const noted = view.local.namesInForceSince?.names === server.synchronousNames;
-        return noted ? alarms : [setNames(rule, inForce, 'Find the position at which these names came into force.', inputs), ...alarms];
+        return noted
+          ? alarms
+          : [setNames(rule, inForce, 'Find the LSN at which the new synchronous_standby_names took effect.', inputs), ...alarms];
       }
       const next = { ...rule, cohort: step.set.cohort, acks: step.set.acks };
       return [changeStore({ ...view.state, rule: next }, `The cohort becomes ${describe(step.set)}.`, inputs), ...alarms];

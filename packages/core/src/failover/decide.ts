@@ -55,7 +55,7 @@ function paused(view: View): readonly Decision[] {
   const { rule, intent } = view.state;
   const server = selfReport(view)?.server;
   if (rule !== null && rule.primary !== view.self && server?.kind === 'primary' && server.synchronousNames === '')
-    return [decision({ kind: 'fence' }, `Member ${rule.primary} leads term ${rule.term}, and this primary waits for nobody.`)];
+    return [decision({ kind: 'fence' }, `Member ${rule.primary} leads term ${rule.term}, and this primary has no synchronous replica.`)];
   if (intent === null || view.local.busy || rule === null) return [];
   return [dropIntent(view, `The ${intent.kind} is refused: the cluster is paused.`)];
 }

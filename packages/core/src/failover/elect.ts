@@ -35,9 +35,13 @@ function answerElection(view: View, rule: Rule, nowMs: number): readonly Decisio
   const server = selfReport(view)?.server;
   const term = askedTerm(view.state);
   if (server?.kind === 'replica' && (server.followsAs !== null || server.receiver !== null))
-    return [decision({ kind: 'isolate' }, `Term ${term} recruits: stop taking WAL from the old primary.`, { term })];
+    return [decision({ kind: 'isolate' }, `Election for term ${term}: stop receiving WAL from the old primary.`, { term })];
   if (server?.kind === 'starting' && server.closed)
-    return [decision({ kind: 'fence' }, `Term ${term} recruits: a closed replica can only be started anew to take no more WAL.`, { term })];
+    return [
+      decision({ kind: 'fence' }, `Election for term ${term}: this replica accepts no connections, so restart it to stop streaming.`, {
+        term,
+      }),
+    ];
   if (server?.kind !== 'stopped' || !repairDue(view, nowMs)) return [];
   // A clean stop answers as it is, and starting would take that answer back for a while. A crashed primary whose replicas can do without it
   // would only take the processor from them, and its agent, busy with the start, could not end the election that it asked for.
@@ -45,7 +49,9 @@ function answerElection(view: View, rule: Rule, nowMs: number): readonly Decisio
   const isNeedless = (server.cleanShutdown && !server.crashed) || isReplaced;
   const waitMs = isNeedless ? view.config.electionTimeoutMs / 2 : 0;
   if (nowMs - view.local.seen.proposalAtMs < waitMs) return [];
-  return [decision({ kind: 'start-isolated' }, `Term ${term} recruits: start as an isolated replica to see where its WAL ends.`, { term })];
+  return [
+    decision({ kind: 'start-isolated' }, `Election for term ${term}: start as an isolated replica to see where its WAL ends.`, { term }),
+  ];
 }
 
 /** Any agent may end the election, from the reports and the store's state alone. */
@@ -120,7 +126,7 @@ function choose(view: View, rule: Rule, recruits: readonly Recruit[], nowMs: num
     const able = best.filter(recruit => recruit.ready && mayLead(view.state.members[recruit.id]));
     const roomy = able.filter(recruit => recruit.hasRoom);
     const winner = preferred(view, roomy.length > 0 ? roomy : able);
-    if (winner) return { kind: 'winner', winner, lostBytes: 0, why: `${set.map(r => r.id).join(', ')} suffice` };
+    if (winner) return { kind: 'winner', winner, lostBytes: 0, why: `enough members answered (${set.map(r => r.id).join(', ')})` };
   }
   const lossy = chooseWithLoss(view, rule, recruits, leaders, nowMs);
   if (lossy) return lossy;
@@ -188,7 +194,7 @@ function elect(view: View, rule: Rule, choice: Extract<Choice, { kind: 'winner' 
   const { state } = view;
   const { winner, lostBytes, why } = choice;
   const next = newRule(view, rule, winner, recruits);
-  const reason = `${winner.id} leads term ${next.term}: its WAL goes furthest among the recruits, and ${why}.`;
+  const reason = `${winner.id} is elected for term ${next.term}: it has the newest WAL of the candidates, and ${why}.`;
   return changeStore(electedState(state, next, reason, lostBytes, view.wallMs), reason, {
     term: next.term,
     primary: winner.id,

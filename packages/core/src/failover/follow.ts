@@ -82,7 +82,7 @@ function startReplica(view: View, rule: Rule, leader: PrimaryServer | null, nowM
   const isOpening = !rule.established && nowMs - view.local.seen.ruleAtMs < view.config.electionTimeoutMs / 2;
   if (isOpening && !rule.cohort.includes(view.self)) return [];
   if (attempts >= 3 && leader !== null && fault === 'unknown' && !isAnotherCopied(view, nowMs))
-    return [clone(view, rule.primary, `It did not start ${attempts} times.`), ...repairAlarm(view)];
+    return [clone(view, rule.primary, `It failed to start ${attempts} times.`), ...repairAlarm(view)];
   const alarms =
     leader === null && attempts >= view.config.repairAttempts ? [alarm('replica-cannot-start', { attempts })] : repairAlarm(view);
   return [decision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }), ...alarms];
@@ -91,27 +91,32 @@ function startReplica(view: View, rule: Rule, leader: PrimaryServer | null, nowM
 /** A closed replica cannot be told to follow somebody else and be believed: it is started anew. */
 function followWhileClosed(rule: Rule, { closed }: Extract<ServerReport, { kind: 'starting' }>): readonly Decision[] {
   if (!closed || (closed.followsAs !== null && parseFollowName(closed.followsAs)?.term === rule.term)) return [];
-  return [decision({ kind: 'fence' }, `It follows ${closed.followsAs ?? 'nobody'} and is closed, but term ${rule.term} rules.`)];
+  return [
+    decision(
+      { kind: 'fence' },
+      `It follows ${closed.followsAs ?? 'nobody'} and accepts no connections, but the current term is ${rule.term}.`,
+    ),
+  ];
 }
 
 function followAsReplica(view: View, rule: Rule, server: ReplicaServer, leader: PrimaryServer | null, nowMs: number): readonly Decision[] {
   if (server.followsAs !== null && parseFollowName(server.followsAs)?.term !== rule.term)
-    return [decision({ kind: 'isolate' }, `It follows as ${server.followsAs}, but term ${rule.term} rules.`)];
+    return [decision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but the current term is ${rule.term}.`)];
   if (leader === null) return server.receiver?.streaming ? [] : followElected(view, rule, server, nowMs);
   const source = sourceOf(view, rule, server, nowMs);
   if (source.kind === 'member' && server.followsAs !== null && server.followsAs !== source.applicationName)
-    return [decision({ kind: 'isolate' }, `It follows as ${server.followsAs}, and is to follow ${source.id} now.`)];
+    return [decision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but should now follow ${source.id}.`)];
   if (server.receiver?.streaming) return [];
   const leaderEnd = endOfLeader(leader, server);
   const end = server.walEnd;
   const isAsked = server.followsAs !== null;
   if (isHoldingBack(view.state.members[view.self], server)) {
     // Whether it may follow as it is shows when it has applied what it has: nobody counts on it, and it is repaired then like any other.
-    return isAsked ? [] : followSource(view, rule, source, end, 'once the WAL that is here has been applied');
+    return isAsked ? [] : followSource(view, rule, source, end, 'once the local WAL has been replayed');
   }
   if (end === null) return [];
   if (!isAncestor(end, leaderEnd)) return rejoin(view, rule, end, leaderEnd, nowMs);
-  return isAsked ? starved(view, rule, nowMs) : followSource(view, rule, source, end, 'the history of the term contains all that is here');
+  return isAsked ? starved(view, rule, nowMs) : followSource(view, rule, source, end, 'this server has not diverged from it');
 }
 
 function followSource(view: View, rule: Rule, source: Source, end: WalPosition | null, why: string): readonly Decision[] {
@@ -136,7 +141,7 @@ function followElected(view: View, rule: Rule, server: ReplicaServer, nowMs: num
   if (electedEnd === null || end === null || !isAncestor(end, electedEnd)) return [];
   if (replayLsn === null || (receiveLsn !== null && receiveLsn > replayLsn)) return [];
   const source = { id: rule.primary, applicationName: streamName(view.self, rule.term) };
-  const reason = `Follow ${rule.primary}, elected for term ${rule.term}, so as to be connected when it is promoted.`;
+  const reason = `Follow ${rule.primary}, elected for term ${rule.term}, to be connected by the time it is promoted.`;
   return followMember(view, rule, source, end, reason);
 }
 

@@ -22,7 +22,7 @@ export function serveIntent(view: View, rule: Rule, server: PrimaryServer, nowMs
   const { intent } = view.state;
   if (intent === null) return [];
   if (intent.fromTerm < rule.term)
-    return [dropIntent(view, `The ${intent.kind} was asked for in term ${intent.fromTerm}, and term ${rule.term} rules by now.`)];
+    return [dropIntent(view, `The ${intent.kind} was requested in term ${intent.fromTerm}, but the current term is ${rule.term}.`)];
   switch (intent.kind) {
     case 'switchover':
       return switchover(view, rule, server, intent, nowMs);
@@ -46,7 +46,7 @@ function switchover(view: View, rule: Rule, server: PrimaryServer, intent: Switc
   const waitedMs = nowMs - view.local.seen.intentAtMs;
   const { drainTimeoutMs } = view.config;
   if (!view.local.routersDrained && waitedMs < drainTimeoutMs) return [];
-  const reason = `Switchover to ${target}: ${view.local.routersDrained ? 'no transaction is open' : 'the time for open transactions is over'}; shut down cleanly.`;
+  const reason = `Switchover to ${target}: ${view.local.routersDrained ? 'no transaction is open' : 'open transactions have run out of time'}; shut down cleanly.`;
   return [decision({ kind: 'shutdown', deadlineMs: drainTimeoutMs }, reason, { target, waitedMs: Math.round(waitedMs) })];
 }
 
@@ -96,5 +96,5 @@ export function failover(view: View, rule: Rule, intent: Intent, nowMs: number):
       : 'too few members answer to be sure of every commit (see --accept-data-loss)';
     return [dropIntent(view, `Failover refused: ${advice}. Nothing was changed.`)];
   }
-  return [raiseTerm(view, 'operator', 0, `The operator orders a failover${intent.acceptDataLoss ? ' and accepts the loss of data' : ''}.`)];
+  return [raiseTerm(view, 'operator', 0, `An operator requested a failover${intent.acceptDataLoss ? ' and accepted data loss' : ''}.`)];
 }

@@ -27,23 +27,23 @@ export function lead(view: View, rule: Rule, server: PrimaryServer, nowMs: numbe
 function open(view: View, rule: Rule, server: PrimaryServer, nowMs: number): readonly Decision[] | null {
   const opened = view.local.open;
   if (opened === null || opened.term !== rule.term)
-    return [decision({ kind: 'begin-confirm', term: rule.term }, `This server leads term ${rule.term}: note where its WAL stands.`)];
+    return [decision({ kind: 'begin-confirm', term: rule.term }, `This server leads term ${rule.term}: record its current LSN.`)];
   const holders = holdersOf(server, rule, rule.cohort, opened.barrierLsn);
   const inputs = { barrierLsn: opened.barrierLsn.toString(), holders, acks: rule.acks };
   const names = parseSynchronousNames(server.synchronousNames, rule.term);
   if (!rule.established && (names === null || !sameSet(names, rule)))
-    return [setNames(rule, rule, `PostgreSQL waits for others than term ${rule.term} names.`)];
+    return [setNames(rule, rule, `The synchronous replicas do not match term ${rule.term}.`)];
   if (holders < rule.acks || server.flushLsn < opened.barrierLsn) {
     const stalled = establishingStalled(view, rule, nowMs);
     if (stalled !== null) return [stalled];
     return opened.confirmed ? null : rule.established ? keepCohort(view, rule, server, nowMs) : [];
   }
   if (!rule.established) {
-    const reason = `Term ${rule.term} is established: ${holders} of its cohort hold the start of its timeline.`;
+    const reason = `Term ${rule.term} is established: ${holders} of its cohort flushed the start of its timeline.`;
     return [changeStore(establishedState(view.state, rule, opened.atWallMs, view.wallMs), reason, inputs)];
   }
   if (opened.confirmed) return null;
-  return [decision({ kind: 'confirm', term: rule.term }, `Enough replicas have everything that this primary shows.`, inputs)];
+  return [decision({ kind: 'confirm', term: rule.term }, `Enough replicas have every commit that is visible on this primary.`, inputs)];
 }
 
 function establishedState(state: ClusterState, rule: Rule, promotedAtMs: number, wallMs: number): ClusterState {

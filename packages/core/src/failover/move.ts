@@ -24,7 +24,7 @@ export function nextMoveStep(state: ClusterState, reports: HeardReports, { from,
   if (successor === undefined) return { kind: 'wait', why: `${to} has not joined yet: start \`understudy member\` on the other machine` };
   if (state.members[from] === undefined) return { kind: 'done' };
   if (state.members[from].lifecycle === 'leaving') return { kind: 'wait', why: `${from} is leaving` };
-  if (view.primary === null) return { kind: 'wait', why: 'there is no open primary' };
+  if (view.primary === null) return { kind: 'wait', why: 'no primary is accepting writes' };
   if (!successor.isWell) return { kind: 'wait', why: `${to} is ${successor.detail ?? 'not ready yet'}` };
   if (view.primary === from)
     return successor.mayLead

@@ -12,7 +12,7 @@ export function obligations(view: View, nowMs: number): readonly Decision[] {
   const decisions: Decision[] = [];
   if (asked > view.local.promisedTerm)
     decisions.push(
-      decision({ kind: 'promise', term: asked }, `Term ${asked} was asked for: promise to take no WAL of older terms.`, {
+      decision({ kind: 'promise', term: asked }, `Term ${asked} was proposed: promise to reject WAL from older terms.`, {
         promisedTerm: view.local.promisedTerm,
         askedTerm: asked,
       }),
@@ -67,8 +67,8 @@ function silentReplicaReason(view: View, rule: Rule, forMs: number): string | nu
 /** A running primary leads its term, or it goes: a newer term asked for is enough. */
 function staleReason(view: View, rule: Rule): string | null {
   const newest = Math.max(askedTerm(view.state), view.local.promisedTerm);
-  if (newest > rule.term) return `Term ${newest} was asked for: the primary of term ${rule.term} steps down.`;
-  return rule.primary === view.self ? null : `Member ${rule.primary} leads term ${rule.term}: this primary is of an older term.`;
+  if (newest > rule.term) return `Term ${newest} was proposed: the primary of term ${rule.term} steps down.`;
+  return rule.primary === view.self ? null : `Member ${rule.primary} leads term ${rule.term}: this primary belongs to an older term.`;
 }
 
 /**
@@ -76,7 +76,7 @@ function staleReason(view: View, rule: Rule): string | null {
  * nobody else registered there is nobody to keep away.
  */
 function leaseReason(view: View, rule: Rule, nowMs: number): string | null {
-  return leaseHolds(view, rule, nowMs) ? null : `The lease ran out, and no replica guards the commits of this primary (acks 0).`;
+  return leaseHolds(view, rule, nowMs) ? null : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;
 }
 
 export function leaseHolds(view: View, rule: Rule, nowMs: number): boolean {

@@ -14,7 +14,7 @@ export function release(view: View, { done }: Release): readonly Decision[] {
   const primary = state.rule?.primary ?? null;
   if (done.includes(self)) return [decision({ kind: 'end-release' }, 'This server continues without Understudy.')];
   if (primary !== null && primary !== self && !done.includes(primary)) return [];
-  if (!local.isReleased) return [decision({ kind: 'release' }, 'An operator releases the cluster: make this server a plain one.')];
+  if (!local.isReleased) return [decision({ kind: 'release' }, 'An operator released the cluster: stop managing this server.')];
   const next = { ...state, released: { ...state.released!, done: [...done, self].sort() } };
   return [changeStore(next, `${self} continues without Understudy.`, { member: self })];
 }
@@ -30,5 +30,5 @@ export function releaseRefusal(state: ClusterState, reports: HeardReports): stri
   if (leaving !== undefined) return `${leaving.id} is leaving`;
   const unwell = members.find(({ isWell }) => !isWell);
   if (unwell !== undefined) return `${unwell.id} is ${unwell.detail}; bring it back, or remove it`;
-  return primary === null ? 'there is no open primary' : null;
+  return primary === null ? 'no primary is accepting writes' : null;
 }

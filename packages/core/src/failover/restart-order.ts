@@ -20,7 +20,7 @@ export function servePrimaryRestart(view: View, intent: RestartIntent, nowMs: nu
   const waitedMs = nowMs - view.local.seen.intentAtMs;
   const { drainTimeoutMs } = view.config;
   if (!view.local.routersDrained && waitedMs < drainTimeoutMs) return [];
-  const reason = `Restart of the primary: ${view.local.routersDrained ? 'no transaction is open' : 'the time for open transactions is over'}; shut down cleanly.`;
+  const reason = `Restart of the primary: ${view.local.routersDrained ? 'no transaction is open' : 'open transactions have run out of time'}; shut down cleanly.`;
   return [decision({ kind: 'shutdown', deadlineMs: drainTimeoutMs }, reason, { waitedMs: Math.round(waitedMs) })];
 }
 
@@ -37,7 +37,12 @@ export function serveReplicaRestart(view: View, rule: Rule, nowMs: number): read
   if (!commitsGoOn(view, rule, nowMs))
     return [refuse(view, intent, `without ${view.self} fewer than ${rule.acks} replicas could acknowledge a commit`)];
   if (nowMs - view.local.seen.intentAtMs < REPLICA_DRAIN_HEARTBEATS * view.config.heartbeatMs) return [];
-  return [decision({ kind: 'shutdown', deadlineMs: view.config.drainTimeoutMs }, 'Restart of this replica by order: shut down cleanly.')];
+  return [
+    decision(
+      { kind: 'shutdown', deadlineMs: view.config.drainTimeoutMs },
+      'An operator requested a restart of this replica: shut down cleanly.',
+    ),
+  ];
 }
 
 /** Null while the server that is to be replaced still runs; else the order is done, or it cannot be told yet. */

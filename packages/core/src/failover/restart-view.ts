@@ -51,7 +51,7 @@ function candidateOf(state: ClusterState, rule: Rule, spec: MemberSpec, reports:
 
 /** What its agent has not said yet, without which it cannot be told whether it is due. */
 function unknownOf(scope: RestartScope, report: MemberReport): string | null {
-  return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not looked into yet' : null;
+  return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
 }
 
 /** Null when the member does what it should. */

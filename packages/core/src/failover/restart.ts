@@ -20,9 +20,13 @@ export function becomePrimary(view: View, rule: Rule, server: ServerReport, nowM
       return startStopped(view, rule, server, nowMs);
     case 'starting': {
       if (server.closed)
-        return [decision({ kind: 'fence' }, `This member leads term ${rule.term}: a closed replica is started anew to follow nobody.`)];
+        return [
+          decision({ kind: 'fence' }, `This member leads term ${rule.term}: it accepts no connections, so restart it to stop streaming.`),
+        ];
       const slow = server.sinceMs >= view.config.electionTimeoutMs && couldReplace(view, rule, nowMs);
-      return slow ? [raiseTerm(view, 'primary-exited', server.sinceMs, 'The primary is still recovering, and others are ready.')] : [];
+      return slow
+        ? [raiseTerm(view, 'primary-exited', server.sinceMs, 'The primary is still recovering, and a replica can take over.')]
+        : [];
     }
     case 'absent':
       return replaceOr(view, rule, nowMs, 0, 'The data directory of the primary is gone.', 'primary-data-missing');
@@ -39,12 +43,12 @@ export function becomePrimary(view: View, rule: Rule, server: ServerReport, nowM
 
 function promoteReplica(view: View, rule: Rule, server: Extract<ServerReport, { kind: 'replica' }>, nowMs: number): readonly Decision[] {
   if (server.followsAs !== null || server.receiver !== null)
-    return [decision({ kind: 'isolate' }, `This member leads term ${rule.term}: it follows nobody.`)];
+    return [decision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
   const end = isolatedWalEnd(server);
   if (end === null || !leaseHolds(view, rule, nowMs)) return [];
   // A second promotion onto the same timeline would make two histories with one number.
   if (end.timeline >= rule.timeline)
-    return [raiseTerm(view, 'primary-exited', 0, `Timeline ${rule.timeline} was begun before; only a new term may write on.`)];
+    return [raiseTerm(view, 'primary-exited', 0, `Timeline ${rule.timeline} has been used before; writes can only resume in a new term.`)];
   return [
     decision(
       { kind: 'promote', term: rule.term, timeline: rule.timeline, synchronousNames: synchronousNames(rule, rule.term) },
@@ -66,7 +70,7 @@ function startStopped(view: View, rule: Rule, server: Extract<ServerReport, { ki
         view,
         'primary-exited',
         0,
-        `PostgreSQL of the primary ${server.crashed ? 'has exited' : 'does not start'}, and others are ready.`,
+        `PostgreSQL on the primary ${server.crashed ? 'has exited' : 'does not start'}, and a replica can take over.`,
       ),
     ];
   // One that needs room to start does so when there is some: nobody is to give up its data for that.
@@ -79,7 +83,7 @@ function startStopped(view: View, rule: Rule, server: Extract<ServerReport, { ki
   const names = synchronousNames(rule, rule.term);
   const start = decision(
     { kind: 'start-primary', term: rule.term, synchronousNames: names },
-    `Start the primary of term ${rule.term} again: nobody else leads.`,
+    `Start the primary of term ${rule.term} again: there is no other primary.`,
     { term: rule.term, crashed: server.crashed, attempts },
   );
   return [start, ...alarms];
@@ -87,17 +91,17 @@ function startStopped(view: View, rule: Rule, server: Extract<ServerReport, { ki
 
 function hung(view: View, rule: Rule, forMs: number, nowMs: number): readonly Decision[] {
   if (forMs < view.config.hangTimeoutMs) return [];
-  const reason = `PostgreSQL of the primary has not answered for ${Math.round(forMs)} ms.`;
+  const reason = `PostgreSQL on the primary has not answered for ${Math.round(forMs)} ms.`;
   if (couldReplace(view, rule, nowMs)) return [raiseTerm(view, 'primary-unresponsive', forMs, reason)];
   return forMs >= PATIENT_TIMEOUTS * view.config.hangTimeoutMs
-    ? [decision({ kind: 'fence' }, `${reason} Nobody can take over: start it anew.`)]
+    ? [decision({ kind: 'fence' }, `${reason} No replica can take over: restart it.`)]
     : [];
 }
 
 function failing(view: View, rule: Rule, server: Extract<ServerReport, { kind: 'failing' }>, nowMs: number): readonly Decision[] {
   if (server.forMs < view.config.hangTimeoutMs) return [];
   if (flapBlocked(view, nowMs)) return [alarm('primary-failing', { blockedByEarlierFailover: true })];
-  const reason = `The primary's disk has taken no fsync for ${Math.round(server.forMs)} ms.`;
+  const reason = `The primary's disk has not completed an fsync for ${Math.round(server.forMs)} ms.`;
   return replaceOr(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
@@ -117,7 +121,12 @@ export function leadWithoutRoom(view: View, rule: Rule, nowMs: number): Decision
     id => id === view.self || nowMs - (view.local.fullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
   );
   if (isNews) return alarm('primary-disk-full');
-  return raiseTerm(view, 'primary-failing', forMs, `The primary's disk has been full for ${Math.round(forMs)} ms, and others have room.`);
+  return raiseTerm(
+    view,
+    'primary-failing',
+    forMs,
+    `The primary's disk has been full for ${Math.round(forMs)} ms, and a replica has free space.`,
+  );
 }
 
 function replaceOr(view: View, rule: Rule, nowMs: number, noticedMs: number, reason: string, code: AlarmCode): readonly Decision[] {

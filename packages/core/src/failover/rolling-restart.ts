@@ -46,7 +46,7 @@ export type RestartStep =
 export function nextRestartStep(view: RestartView): RestartStep {
   const leader = view.members.find(({ id }) => id === view.primary);
   const away = view.members.find(({ isWell }) => !isWell);
-  if (leader === undefined) return { kind: 'wait', why: 'there is no open primary' };
+  if (leader === undefined) return { kind: 'wait', why: 'no primary is accepting writes' };
   if (away !== undefined) return { kind: 'wait', why: `${away.id} is ${away.detail ?? 'not back yet'}` };
   const due = view.members.filter(member => member.isDue && member !== leader);
   const fitting = due.filter(member => fits(member, leader));

@@ -11,7 +11,7 @@ export function restartWithMore(view: View, nowMs: number): readonly Decision[] 
   if (lacks === null || view.local.busy || selfReport(view)?.operation != null) return [];
   const isBefore = (id: string): boolean => id < view.self && isLive(view, id, nowMs) && lacksOf(view, id) !== null;
   if (!electionUnderWay(view.state) && Object.keys(view.state.members).some(isBefore)) return [];
-  const reason = `PostgreSQL has stopped replaying, since it was started with less than its primary (${lacks.join('; ')}): start it again with as much.`;
+  const reason = `PostgreSQL has stopped replaying, because some of its settings are lower than on the primary (${lacks.join('; ')}): restart it with matching values.`;
   return [decision({ kind: 'shutdown', deadlineMs: view.config.drainTimeoutMs }, reason)];
 }
 

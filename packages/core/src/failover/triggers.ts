@@ -96,7 +96,7 @@ function troubleOfReplicas(view: View, rule: Rule, nowMs: number): Trouble | nul
     trigger: 'primary-unheard',
     noticedMs: silentMs,
     sinceMs: nowMs - silentMs + view.config.streamVetoMs,
-    reason: `${by.join(', ')} lost the primary ${rule.primary} ${Math.round(silentMs)} ms ago and reach each other: nobody is left who could acknowledge its commits.`,
+    reason: `${by.join(', ')} lost the primary ${rule.primary} ${Math.round(silentMs)} ms ago but can reach each other: no replica is left to acknowledge its commits.`,
   };
 }
 

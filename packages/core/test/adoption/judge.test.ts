@@ -87,14 +87,18 @@ describe('a running server that is to be adopted', () => {
 
   it.each<[string, Partial<AdoptionInputs>, RegExp]>([
     ['of another major version', { found: found({ major: 14, version: '14.9' }) }, /^stop: It is PostgreSQL 14\.9, and/],
-    ['that the programs cannot read', { wish: { ...WISH, programs: { ...WISH.programs, refusal: 'invalid value' } } }, /built without/],
+    [
+      'that the programs cannot read',
+      { wish: { ...WISH, programs: { ...WISH.programs, refusal: 'invalid value' } } },
+      /lack a compression method/,
+    ],
     ['of another account', { found: found({ owner: { uid: 7, name: 'pg' } }) }, /belongs to the account pg/],
     ['whose account cannot reach its member', { wish: { ...WISH, canEnterDirectory: false } }, /cannot enter \/var\/lib\/understudy\/n1/],
     ['run by Patroni', { found: found({ patroniSessions: 2 }) }, /^stop: Patroni runs this server/],
     ['that something else may promote', { found: found({}, { promote_trigger_file: '/tmp/x' }) }, /promote_trigger_file/],
-    ['that listens elsewhere', { found: found({ unreachable: 'ECONNREFUSED' }) }, /cannot be connected to at 10\.0\.0\.1:5432/],
+    ['that listens elsewhere', { found: found({ unreachable: 'ECONNREFUSED' }) }, /cannot be reached at 10\.0\.0\.1:5432/],
     ['on another port', { found: found({}, { port: '5433' }) }, /listens on port 5433/],
-    ['whose superuser is none', { found: found({ superuser: 'not-superuser' }) }, /no superuser/],
+    ['whose superuser is none', { found: found({ superuser: 'not-superuser' }) }, /not a superuser/],
     ['with an error in its files', { found: found({ fileFaults: ['pg_hba.conf line 3: x'] }) }, /pg_hba\.conf line 3/],
     ['that nobody can stream from', { found: found({}, { wal_level: 'minimal' }) }, /wal_level is minimal/],
     ['without room for senders', { found: found({}, { max_wal_senders: '3' }) }, /max_wal_senders is 3/],
@@ -108,7 +112,7 @@ describe('a running server that is to be adopted', () => {
     ['beside another primary', { state: RULED }, /n9 leads this cluster in term 7, and this server is a primary, too/],
     ['of another cluster', { state: stateOf({ systemId: '7' }) }, /system identifier 7; this server has 42/],
     ['that was promoted meanwhile', { state: stateOf({ systemId: '42' }) }, /knows n1 on timeline 4, and it writes timeline 3/],
-    ['while others make a cluster', { state: stateOf({ rule: null, systemId: null }) }, /have begun to make a new cluster/],
+    ['while others make a cluster', { state: stateOf({ rule: null, systemId: null }) }, /have started to create a new cluster/],
     ['a replica before its primary', { found: found(replica(500n)) }, /there is no cluster in the store yet/],
     [
       'a replica of another cluster',
@@ -119,15 +123,15 @@ describe('a running server that is to be adopted', () => {
     [
       'a replica that the primary does not let in',
       { found: found(replica(500n)), state: RULED, leader: { kind: 'silent', why: 'no entry' } },
-      /n9 does not let its replicas in: no entry/,
+      /n9 does not accept replication connections: no entry/,
     ],
     [
       'a replica of another system',
       { found: found(replica(500n)), state: RULED, leader: { ...LEADER, systemId: '8' } as never },
       /identifier 8/,
     ],
-    ['a replica that went another way', { found: found(replica(300n, 2)), state: RULED, leader: LEADER }, /no part of the history of n9/],
-    ['a replica on a newer timeline', { found: found(replica(600n, 5)), state: RULED, leader: LEADER }, /no part of the history of n9/],
+    ['a replica that went another way', { found: found(replica(300n, 2)), state: RULED, leader: LEADER }, /not part of the history of n9/],
+    ['a replica on a newer timeline', { found: found(replica(600n, 5)), state: RULED, leader: LEADER }, /not part of the history of n9/],
     ['a replica that still replays', { found: found(replica(null)), state: RULED, leader: LEADER }, /Where its WAL ends is not known/],
     [
       'a replica during an election',

@@ -57,7 +57,7 @@ function toNotice({ code, member, message }: Warning): Notice {
 
 function lostContact(contact: Contact, known: boolean): Notice | null {
   if (contact.kind !== 'lost') return null;
-  const last = known ? ' What is shown is the last that was known.' : '';
+  const last = known ? ' This is the last known state.' : '';
   return {
     tone: 'danger',
     title: 'No contact',
@@ -104,7 +104,7 @@ function archiveFails({ archive }: StatusDocument): Notice | null {
   return {
     tone: 'warning',
     title: 'The archive fails',
-    text: `Nothing reaches it: ${archive.why ?? 'it does not say why'}. The servers keep their WAL for it, but not without end.`,
+    text: `Nothing reaches it: ${archive.why ?? 'it does not say why'}. The servers keep their WAL for it, but only up to a limit.`,
   };
 }
 

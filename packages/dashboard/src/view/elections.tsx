@@ -5,11 +5,11 @@ import { elections } from '../state/store.ts';
 
 /** What each phase is called, and what happens in it. */
 const PHASE_WORDS: Readonly<Record<PhaseName, readonly [label: string, meaning: string]>> = {
-  detect: ['Detect', 'from the first sign of trouble until somebody raises the term'],
+  detect: ['Detect', 'from the first sign of trouble until an election starts'],
   recruit: ['Recruit', 'members promise to take no more WAL from the old primary'],
   choose: ['Choose', 'the most advanced of them is elected'],
   promote: ['Promote', 'it opens a new timeline'],
-  establish: ['Establish', 'enough replicas hold the point of promotion'],
+  establish: ['Establish', 'enough replicas have flushed the promotion point'],
   switch: ['Switch', 'the router sends writes there'],
 };
 

@@ -55,7 +55,7 @@ export function Events(): JSX.Element {
           <EventEntry key={event.id} event={event} />
         ))}
         {found.length === 0 && (
-          <li class="empty">{events.value.length === 0 ? 'Nothing has happened yet.' : 'No event fits the filter.'}</li>
+          <li class="empty">{events.value.length === 0 ? 'Nothing has happened yet.' : 'No events match the filter.'}</li>
         )}
       </ol>
     </section>

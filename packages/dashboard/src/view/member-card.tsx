@@ -27,12 +27,7 @@ export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Eleme
     >
       <header>
         <h3>
-          <button
-            type="button"
-            class="member-name"
-            onClick={() => (dialog.value = { kind: 'member', id: member.id })}
-            title="All that is known of it"
-          >
+          <button type="button" class="member-name" onClick={() => (dialog.value = { kind: 'member', id: member.id })} title="Show details">
             {member.id}
           </button>
         </h3>

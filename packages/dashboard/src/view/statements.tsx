@@ -21,7 +21,7 @@ export function Statements(): JSX.Element {
       <header class="panel-head">
         <h2 id="statements-title">Routed statements</h2>
         <span class="aside" role="status">
-          {state ? (state.why ?? `${formatCount(state.seen)} seen since you look`) : 'a live sample, without literals'}
+          {state ? (state.why ?? `${formatCount(state.seen)} seen so far`) : 'a live sample, without literals'}
         </span>
         <button type="button" class="button" aria-pressed={state !== null} onClick={toggle}>
           <Icon name={state ? 'pause' : 'play'} /> {state ? 'Stop' : 'Watch'}

@@ -32,8 +32,8 @@ export function Tour(): JSX.Element | null {
         <h2 id="tour-title">Guided tour</h2>
         <span class="aside" role="status">
           {known.workload
-            ? `a small blog works: ${formatRate(known.workload.readsPerSecond)} reads/s, ${formatRate(known.workload.writesPerSecond)} writes/s, ${formatCount(known.workload.failed)} errors`
-            : 'with the first chapter a small blog begins to work on this cluster'}
+            ? `a small blog is running: ${formatRate(known.workload.readsPerSecond)} reads/s, ${formatRate(known.workload.writesPerSecond)} writes/s, ${formatCount(known.workload.failed)} errors`
+            : 'the first chapter starts a small blog on this cluster'}
         </span>
       </header>
       <nav class="chapters" aria-label="Chapters">

@@ -264,7 +264,11 @@ export class Performer {
       await server.resumeReplay(SETTINGS_DEADLINE_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
     } catch (error) {
       const killed = await server.fence();
-      say('server-fenced', `It could not be shown to take no more WAL (${(error as Error).message}), so it was killed.`, { killed });
+      say(
+        'server-fenced',
+        `The agent could not confirm that it had stopped receiving WAL (${(error as Error).message}), so it was killed.`,
+        { killed },
+      );
     }
   }
 

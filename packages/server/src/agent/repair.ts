@@ -163,7 +163,7 @@ async function tryRewind(context: PerformerContext, source: Source, slot: string
   if (!context.isAlone() && (await linkedTablespaces(server.spec.paths.dataDirectory)).length > 0) return false;
   try {
     const bytes = await rewind(server.spec, { source, slotName: slot, signal });
-    say('rewind-finished', `${member} was rewound to the point where its timeline and that of ${source.from} divide.`, { bytes });
+    say('rewind-finished', `${member} was rewound to the point where its timeline and that of ${source.from} diverged.`, { bytes });
     return true;
   } catch (error) {
     // A copy would not get through either, and the data is worth keeping for the next attempt.

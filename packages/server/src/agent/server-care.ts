@@ -41,9 +41,7 @@ export class ServerCare {
     const { server, now, choreTime, say } = ports;
     this.#ports = ports;
     this.#findings = new Findings(now, say);
-    this.#ground = new OwnGround(server, choreTime, what =>
-      say('objects-restored', `Set as Understudy needs it, after a change: ${what.join('; ')}.`),
-    );
+    this.#ground = new OwnGround(server, choreTime, what => say('objects-restored', `Restored what Understudy needs: ${what.join('; ')}.`));
     this.#damage = new DamageWatch(server, now, choreTime);
     this.#collations = new CollationWatch(server, choreTime);
     this.#tablespaces = new TablespaceWatch(server, ({ location }, outcome) => {

@@ -125,7 +125,7 @@ export class SourceWatch {
     this.#looking = true;
     this.#beganAtMs = this.#now();
     void this.#look(state, state.standby.source, report, isLeader)
-      .catch((error: Error) => this.#log(`the source could not be looked at: ${error.message}`))
+      .catch((error: Error) => this.#log(`the source could not be checked: ${error.message}`))
       .finally(() => {
         this.#looking = false;
         this.#onNews();

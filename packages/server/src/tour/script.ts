@@ -146,7 +146,7 @@ export const SCRIPT: readonly ChapterWords[] = [
   {
     id: 'return',
     title: 'The old primary comes back',
-    idea: 'The old primary may have WAL that nobody else has. So it must not simply go on. It joins the new term as a replica. What differs is saved in a separate directory, and its data is rewound or copied anew.',
+    idea: 'The old primary may have WAL that nobody else has. So it must not simply go on. It joins the new term as a replica. What differs is saved in a separate directory, and its data is rewound or copied again.',
     doing: 'Nothing is done to it. The tour watches until it follows the new primary.',
     question: 'What if it came back and still believed that it was the primary?',
     choices: [

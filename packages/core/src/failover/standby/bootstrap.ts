@@ -18,7 +18,7 @@ export function bootstrapStandby(view: View, nowMs: number): readonly Decision[]
   if (chosenMember(view, owners, nowMs) !== self) return [];
   if (state.proposal?.by !== self) {
     const proposal = { term: askedTerm(state) + 1, by: self, trigger: 'bootstrap', atMs: view.wallMs, noticedMs: 0 } as const;
-    return [changeStore({ ...state, proposal }, `The standby cluster is new: ${self} is to copy the source.`)];
+    return [changeStore({ ...state, proposal }, `The standby cluster is new: ${self} will copy the source.`)];
   }
   const facts = view.local.source ?? null;
   if (report.server.kind === 'absent') {
@@ -27,11 +27,11 @@ export function bootstrapStandby(view: View, nowMs: number): readonly Decision[]
     if (source === null || facts.systemId === null) return [sourceAlarm(facts)];
     if (state.systemId === null)
       return [
-        changeStore({ ...state, systemId: facts.systemId }, 'The source has told which cluster it is.', { systemId: facts.systemId }),
+        changeStore({ ...state, systemId: facts.systemId }, 'The source reported its system identifier.', { systemId: facts.systemId }),
       ];
-    return [copySource(view, source, null, 'The standby cluster begins with it.'), ...repairAlarm(view)];
+    return [copySource(view, source, null, 'The first member of the standby cluster.'), ...repairAlarm(view)];
   }
   if (report.server.kind !== 'stopped' || report.systemId === null || report.systemId !== state.systemId) return [];
-  const reason = `${self} is the standby leader: the copy of the source is here.`;
+  const reason = `${self} is the standby leader: it has the copy of the source.`;
   return [changeStore(underLeader(state, self, 'bootstrap', reason, view.wallMs), reason, { systemId: report.systemId })];
 }

@@ -33,7 +33,7 @@ function standbyDuties(view: View, rule: Rule): readonly Decision[] {
   const asked = askedTerm(view.state);
   const decisions: Decision[] = [];
   if (asked > view.local.promisedTerm)
-    decisions.push(decision({ kind: 'promise', term: asked }, `Term ${asked} was asked for: promise to take no WAL of older terms.`));
+    decisions.push(decision({ kind: 'promise', term: asked }, `Term ${asked} was proposed: promise to reject WAL from older terms.`));
   const server = selfReport(view)?.server;
   const reason = server === undefined ? null : fenceReason(view, server);
   if (reason !== null) decisions.push(decision({ kind: 'fence' }, reason, { ruleTerm: rule.term }));
@@ -74,7 +74,7 @@ function cannotLead(report: MemberReport): string | null {
     case 'unresponsive':
       return 'does not answer';
     case 'failing':
-      return 'has a disk that fails';
+      return 'has a failing disk';
     case 'starting':
     case 'primary':
     case 'replica':

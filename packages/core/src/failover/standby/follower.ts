@@ -36,7 +36,7 @@ function startFollower(view: View, rule: Rule, leader: WalPosition | null, nowMs
   const { attempts, fault } = view.local.repair;
   if (!repairDue(view, nowMs)) return repairAlarm(view);
   if (attempts >= 3 && leader !== null && fault === 'unknown')
-    return [clone(view, rule.primary, `It did not start ${attempts} times.`), ...repairAlarm(view)];
+    return [clone(view, rule.primary, `It failed to start ${attempts} times.`), ...repairAlarm(view)];
   return [decision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }), ...repairAlarm(view)];
 }
 
@@ -44,7 +44,7 @@ function streamFromLeader(view: View, rule: Rule, server: ReplicaServer, leader:
   const applicationName = cascadeName(view.self, rule.term, rule.primary);
   if (server.followsAs !== null && server.followsAs !== applicationName)
     return [
-      decision({ kind: 'isolate' }, `It follows as ${server.followsAs}, and ${rule.primary} is the standby leader of term ${rule.term}.`),
+      decision({ kind: 'isolate' }, `It streams as ${server.followsAs}, and ${rule.primary} is the standby leader of term ${rule.term}.`),
     ];
   if (server.receiver?.streaming || leader === null) return [];
   const source = { id: rule.primary, applicationName };
@@ -63,7 +63,7 @@ function rejoinLeader(view: View, rule: Rule, end: WalPosition, fromLsn: bigint,
   const spec = view.state.members[rule.primary];
   if (spec === undefined || !repairDue(view, nowMs)) return repairAlarm(view);
   const action = { kind: 'rejoin', primary: rule.primary, host: spec.host, port: spec.port, fromLsn, toLsn: end.lsn } as const;
-  const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the history of the source forked off: keep that aside, then rewind or clone.`;
+  const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the history of the source forked off: save that WAL, then rewind or clone.`;
   return [decision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(end.lsn) }), ...repairAlarm(view)];
 }
 
@@ -72,6 +72,6 @@ function starved(view: View, rule: Rule, end: WalPosition, leader: WalPosition, 
   const sinceMs = starvedSinceMs(view);
   const isBehind = leader.timeline > end.timeline || leader.lsn > end.lsn;
   if (!isBehind || nowMs - sinceMs < STARVED_TIMEOUTS * view.config.replicaTimeoutMs || !repairDue(view, nowMs)) return repairAlarm(view);
-  const why = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader has no longer what it needs.`;
+  const why = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader no longer has the WAL that it needs.`;
   return [clone(view, rule.primary, why), ...repairAlarm(view)];
 }

@@ -37,7 +37,7 @@ export function followSource(view: View, rule: Rule, server: ServerReport, nowMs
 function startLeader(view: View, nowMs: number): readonly Decision[] {
   const { attempts, fault } = view.local.repair;
   if (!repairDue(view, nowMs)) return repairAlarm(view);
-  if (attempts >= 3 && fault === 'unknown') return copyOr(view, null, `It did not start ${attempts} times.`, nowMs);
+  if (attempts >= 3 && fault === 'unknown') return copyOr(view, null, `It failed to start ${attempts} times.`, nowMs);
   return [decision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }), ...repairAlarm(view)];
 }
 
@@ -45,7 +45,7 @@ function streamFromSource(view: View, rule: Rule, server: ReplicaServer, nowMs: 
   const facts = view.local.source ?? null;
   const applicationName = standbyStreamName(view.self, rule.term);
   if (server.followsAs !== null && server.followsAs !== applicationName)
-    return [decision({ kind: 'isolate' }, `It follows as ${server.followsAs}, and leads the standby cluster in term ${rule.term}.`)];
+    return [decision({ kind: 'isolate' }, `It streams as ${server.followsAs}, and leads the standby cluster in term ${rule.term}.`)];
   if (facts === null) return [];
   const source = chooseSource(facts.servers, server.followsAt ?? null);
   if (source === null) return server.receiver?.streaming ? [] : [sourceAlarm(facts)];
@@ -53,7 +53,7 @@ function streamFromSource(view: View, rule: Rule, server: ReplicaServer, nowMs: 
   if (server.receiver?.streaming && source.role === 'replica' && source.timeline <= server.timeline) return [];
   const at = addressText(source);
   if (server.followsAs !== null && !(server.followsAt && isSameAddress(server.followsAt, source)))
-    return [decision({ kind: 'isolate' }, `The source is to be followed at ${at} now, a ${source.role} on timeline ${source.timeline}.`)];
+    return [decision({ kind: 'isolate' }, `Switch to the source at ${at}, a ${source.role} on timeline ${source.timeline}.`)];
   if (server.receiver?.streaming) return [];
   const end = server.walEnd;
   if (end === null) return [];
@@ -80,7 +80,7 @@ function unserved(view: View, server: ReplicaServer, source: SeenSource, nowMs: 
   const end = server.walEnd;
   if (end === null || source.lsn <= end.lsn || nowMs - sinceMs < STARVED_TIMEOUTS * view.config.replicaTimeoutMs) return repairAlarm(view);
   if (source.slotLsn === null || source.slotLsn <= end.lsn) return [alarm('source-silent', { source: addressText(source) })];
-  return copyOr(view, null, `The source has no longer the WAL after ${formatLsn(end.lsn)}.`, nowMs);
+  return copyOr(view, null, `The source no longer has the WAL after ${formatLsn(end.lsn)}.`, nowMs);
 }
 
 /** A new copy of the source. What is here is kept until it is complete, and the other members go on with what they have. */

@@ -33,7 +33,7 @@ export function addHelpers(program: Command, define: Define): void {
   define(
     program,
     'report',
-    'Write one file with everything that a helper needs to see, without secrets.',
+    'Write one file with everything needed to diagnose a problem, without secrets.',
     () => import('../commands/report.ts'),
   ).option('--to <file>', 'the file (default: ./understudy-report-TIME.json)');
   define(

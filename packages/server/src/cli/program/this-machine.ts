@@ -48,7 +48,7 @@ export function addLifecycle(program: Command, define: Define): void {
       'Finish `up --from postgres://… --follow`: take over the last writes of that server, and start the cluster.',
       () => import('../commands/switch.ts'),
     )
-      .option('--accept-data-loss', 'if that server is lost: go on with what has arrived from it')
+      .option('--accept-data-loss', 'if that server is lost: continue with the data received so far')
       .option(...DRY_RUN),
   );
   hideUrl(define(program, 'down', 'Stop the cluster cleanly.', () => import('../commands/down.ts')).option(...DRY_RUN));
@@ -72,7 +72,7 @@ The result has everything that was committed by then, and nothing that was commi
   const restore = define(
     program,
     'restore',
-    'Set the cluster back to an earlier moment. Asks before it changes anything, and keeps the current data.',
+    'Restore the cluster to an earlier point in time. Asks before it changes anything, and keeps the current data.',
     () => import('../commands/restore.ts'),
   )
     .option('--to <time>', 'the moment to go back to')

@@ -29,7 +29,7 @@ export function bindHandle(address: string, port: number, family: 4 | 6): BoundH
 /** The socket behind a descriptor that this process was handed, and its address. Throws, with the reason, when nobody can connect to it. */
 export function openHandle(fd: number): { readonly handle: BoundHandle; readonly address: BoundAddress } {
   const handle = creator()(null, 0, null, fd);
-  if (typeof handle === 'number' || typeof handle.getsockname !== 'function') throw new Error(`descriptor ${fd} is no TCP socket`);
+  if (typeof handle === 'number' || typeof handle.getsockname !== 'function') throw new Error(`descriptor ${fd} is not a TCP socket`);
   const at: Partial<BoundAddress> = {};
   const failure = handle.getsockname(at);
   if (failure !== 0) throw new Error(`descriptor ${fd} has no address (${getSystemErrorName(failure)})`);

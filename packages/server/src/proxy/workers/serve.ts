@@ -180,7 +180,7 @@ function draftOf(event: RouterEvent, term: number): EventDraft {
     case 'held':
       return draft('router-held', `The router holds statements: ${event.reason}.`);
     case 'released':
-      return draft('router-released', `The router sends on what it held for ${Math.round(event.heldMs)} ms.`);
+      return draft('router-released', `The router resumed after holding statements for ${Math.round(event.heldMs)} ms.`);
     case 'interrupted':
       return { ...draft('work-interrupted', describeInterrupted(event.counts)), term: event.term, inputs: event.counts };
     case 'warning':
