@@ -70,7 +70,7 @@ describe.skipIf(!hasProgram('etcd') || !existsSync(DEBIAN_BIN))('a cluster that 
     expect(look.stdout).toContain('It is a primary on timeline 1');
     expect(look.stdout).toContain('Roles with MD5 passwords cannot log in through a router: legacy.');
     expect(look.stdout).toContain('Replicas that stream from it: beta (127.0.0.1), gamma (127.0.0.1)');
-    expect(look.stdout).toContain('start.conf has Debian start it with the machine');
+    expect(look.stdout).toContain('start.conf makes Debian start it at boot');
     const early = await n2.adopt();
     expect(early).toMatchObject({ code: 6 });
     expect(early.stderr).toContain('there is no cluster in the store yet');

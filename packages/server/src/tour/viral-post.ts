@@ -6,8 +6,9 @@ import { requireReplicas, type Stage } from './stage.ts';
 
 const READERS = 8;
 const READS_PER_WRITE = 100;
-const WARM_UP_MS = 500;
-const MEASURED_MS = 1500;
+/** Counted, not timed: on a busy machine, logins and cold caches would otherwise make the first measurement look worse. */
+const WARM_UP_READS = 100;
+const MEASURED_MS = 1000;
 
 const READ = `select title, body from ${SCHEMA}.posts where id = 1`;
 const WRITE = `insert into ${SCHEMA}.comments(post, words) values (1, 'Well said.')`;
@@ -48,16 +49,17 @@ const ratesOf = ({ reads, writes }: Tally): string => `${perSecond(reads)} reads
 /** Counts what is answered within the measured time. All clients have ended when this settles, even if one failed. */
 async function crowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
   const tally: Tally = { reads: 0, writes: 0, readsBy: new Map() };
-  const fromMs = performance.now() + WARM_UP_MS;
-  const untilMs = fromMs + MEASURED_MS;
+  let coldClients = READERS;
+  let untilMs = Number.POSITIVE_INFINITY;
   const visit = async (client: pg.Client): Promise<void> => {
     await client.query(`set understudy.route = '${route}'`);
-    while (performance.now() < untilMs) {
+    await client.query(WRITE);
+    for (let reads = 1; performance.now() < untilMs; reads++) {
       await client.query(READ);
-      const nowMs = performance.now();
-      if (nowMs < fromMs || nowMs > untilMs) continue;
       // The router's own counters arrive in batches, and include the blog's other readers.
       const [member = ''] = (await lastRoute(client)).split(':');
+      if (reads === WARM_UP_READS && --coldClients === 0) untilMs = performance.now() + MEASURED_MS;
+      if (coldClients > 0 || performance.now() > untilMs) continue;
       tally.readsBy.set(member, (tally.readsBy.get(member) ?? 0) + 1);
       tally.reads += 1;
       if (tally.reads % READS_PER_WRITE !== 0) continue;
@@ -66,6 +68,9 @@ async function crowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
     }
   };
   const visits = Array.from({ length: READERS }, () => withClient(url, visit));
-  await Promise.all(visits).finally(() => Promise.allSettled(visits));
+  await Promise.all(visits).finally(() => {
+    untilMs = 0;
+    return Promise.allSettled(visits);
+  });
   return tally;
 }
