@@ -184,7 +184,7 @@ describe('a running server that is to be adopted', () => {
       /^note: wal_log_hints is off/,
       /^note: Physical slots of others: r1/,
       /^note: Replicas that stream from it: r1 \(10\.0\.0\.2\)/,
-      /^note: .*start\.conf has Debian start it/,
+      /^note: .*start\.conf makes Debian start it/,
     ])
       expect(
         said.some(line => words.test(line)),
