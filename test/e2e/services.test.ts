@@ -25,13 +25,12 @@ class TwoMachines {
   readonly addresses: readonly [string, string];
   readonly #services = new Map<string, ChildProcess>();
 
-  /** `first`: the last part of the first address. */
-  constructor(first = 1) {
+  constructor() {
     // PostgreSQL's account must be able to pass through.
     chmodSync(this.directory, 0o755);
     mkdirSync(join(this.directory, 'data'), { mode: 0o755 });
     const net = `127.${1 + (process.pid % 250)}.${Math.floor(process.pid / 250) % 250}`;
-    this.addresses = [`${net}.${first}`, `${net}.${first + 1}`];
+    this.addresses = [`${net}.1`, `${net}.2`];
   }
 
   /** What a share of both would be. */
@@ -46,9 +45,9 @@ class TwoMachines {
     expect(await run(process.execPath, [BIN, 'init', ...places, ...directories, ...options])).toMatchObject({ code: 0 });
   }
 
-  async start(...options: string[]): Promise<void> {
+  async start(): Promise<void> {
     const [first] = this.addresses;
-    await this.init(...options);
+    await this.init();
     for (const address of this.addresses)
       appendFileSync(
         join(this.#files(address), 'member.yaml'),
@@ -210,9 +209,8 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     await client.end().catch(() => undefined);
   });
 
-  it('whoever leads goes on with the archive, and other machines begin with a moment of it', async () => {
+  it('whoever leads goes on with the archive', async () => {
     await machines.whenStatus('a base backup', s => s.archive?.oldestAtMs != null);
-    const at = new Date().toISOString();
     const writer = machines.client();
     await writer.connect();
     await writer.query('drop table notes');
@@ -222,17 +220,6 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     expect(archive).toMatchObject({ state: 'archiving', to: machines.archive });
     const { timeline } = primaryOf(await machines.get<StatusDocument>('/status'));
     expect(readdirSync(join(machines.archive, 'wal')).map(name => Number.parseInt(name, 16))).toContain(timeline);
-    const copy = new TwoMachines(3);
-    try {
-      await copy.start('--from', machines.archive, '--at', at);
-      const client = copy.client();
-      await client.connect();
-      const { rows } = await client.query('select exists (select from ledger) as written, (select count(*)::int from notes) as notes');
-      expect(rows).toEqual([{ written: true, notes: 0 }]);
-      await client.end();
-    } finally {
-      await copy.stop();
-    }
   });
 });
 

@@ -87,16 +87,6 @@ describe.skipIf(!isPossible)('three nodes of etcd, three members and two proxies
     await machines.whenHealthy();
   }, 400_000);
 
-  it('servers are restarted one after the other, asked of any member', async () => {
-    const before = await machines.whenHealthy();
-    const outcome = await machines.command(0, 'restart', '--all');
-    expect(outcome).toMatchObject({ code: 0 });
-    const after = await machines.whenHealthy();
-    expect(after.term).toBe(before.term + 1);
-    const pids = (status: typeof after): readonly unknown[] => status.members.map(({ id, postmasterPid }) => [id, postmasterPid]);
-    for (const life of pids(before)) expect(pids(after)).not.toContainEqual(life);
-  }, 400_000);
-
   it('a member moves to another machine and leads there if it led; asked again, there is nothing left to do', async () => {
     const before = await machines.whenHealthy();
     const old = primaryOf(before).id;

@@ -76,6 +76,11 @@ export class Network {
     this.#nft(address, rules);
   }
 
+  /** Pulls its cable. Behind a cut its kernel still answers ARP, also for an address that has moved to another machine. */
+  unplug(address: string): void {
+    ip('-n', this.#namespace(address), 'link', 'set', 'eth0', 'down');
+  }
+
   /** Takes all cuts of this machine back. */
   heal(address: string): void {
     this.#nft(address, [

@@ -1,15 +1,22 @@
-import { chmodSync, mkdirSync, readdirSync, writeFileSync } from 'node:fs';
+import { appendFileSync, chmodSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
+import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
+import { fetchTrusting } from '../../packages/server/src/cli/https-fetch.ts';
+import { readSecrets, type Secrets } from '../../packages/server/src/supervisor/secrets.ts';
 import { expectDone, hasProgram, type Outcome, run } from '../support/program.ts';
-import { until } from '../support/wait.ts';
+import { until, untilStatus } from '../support/wait.ts';
 import { DebianMachine } from './debian.ts';
 import { Network } from './network.ts';
 import { type Block, blocksOf } from './page.ts';
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url));
-const STARTING_MS = 120_000;
+const ANSWER_MS = 10_000;
+
+/** For member.yaml: all machines share a few cores, and one that stands still for a moment is not to be taken for lost. */
+export const PATIENT =
+  'failover: { leaseMs: 4000, hangTimeoutMs: 10000, streamVetoMs: 4000, electionTimeoutMs: 12000, replicaTimeoutMs: 10000 }';
 
 /** Copies to a machine instead of ssh, which is nothing of ours. */
 const SCP = `#!/bin/bash
@@ -32,8 +39,15 @@ export function newReader() {
   const layer = join(network.directory, 'installed');
   const blocks = blocksOf('three-machines.md');
 
+  /** Machines that have taken the place of one that the pages name. */
+  const successors = new Map<number, number>();
+  const addressOf = (n: number): string => network.address(successors.get(n) ?? n);
   const addressed = (text: string): string =>
-    text.replaceAll(/\b10\.([012])\.0\.(\d+)\b/g, (_, region: string, n: string) => network.address(Number(n) + (region === '2' ? 10 : 0)));
+    text.replaceAll(/\b10\.([012])\.0\.(\d+)\b/g, (_, region: string, n: string) => addressOf(Number(n) + (region === '2' ? 10 : 0)));
+  const written = (...path: string[]): string => join(trusted, 'understudy-machines', ...path);
+  const secrets = (): Secrets => readSecrets(written('ca', 'secrets.json'));
+  /** Adds to the member.yaml of a machine, before it is copied there. */
+  const edit = (n: number, lines: string): void => appendFileSync(written(addressOf(n), 'member.yaml'), `${lines}\n`);
   const inSection = (section: string): readonly Block[] => blocks.filter(block => block.section === section);
 
   /** On the machine that the reader trusts: this one. */
@@ -51,12 +65,18 @@ export function newReader() {
     return machine;
   };
 
+  const destroy = (n: number): void => {
+    machines.get(network.address(n))!.destroy();
+    machines.delete(network.address(n));
+  };
+
   /** `together`: on all machines at once, where their order is not what is tested. */
   const follow = async (
     section: string,
     onMachines: readonly DebianMachine[],
     order: 'together' | 'in-turn' = 'together',
   ): Promise<string> => {
+    if (inSection(section).length === 0) throw new Error(`the page has no commands under "${section}"`);
     let said = '';
     for (const { place, commands } of inSection(section)) {
       if (place === 'checkout') continue;
@@ -73,29 +93,50 @@ export function newReader() {
     return said;
   };
 
-  const whenHealthy = (asked: number, count = 3): Promise<StatusDocument> =>
-    until(
-      `a healthy cluster of ${count}`,
-      async () => {
-        const { stdout } = await type(`understudy status --json --ca understudy-machines/ca/ca.crt --url https://10.0.0.${asked}:8008`);
-        const status = stdout.startsWith('{') ? (JSON.parse(stdout) as StatusDocument) : null;
-        return status?.verdict === 'healthy' && status.members.length === count ? status : null;
-      },
-      STARTING_MS,
-    ).catch(async (error: Error) => {
+  // What is asked again and again is asked from this process: a program for each question would take a core from the machines.
+  const statusAt = async (n: number): Promise<StatusDocument | null> => {
+    const ask = fetchTrusting(readFileSync(written('ca', 'ca.crt'), 'utf8'));
+    const answer = await ask(`https://${addressOf(n)}:8008/status`, { headers: {}, signal: AbortSignal.timeout(ANSWER_MS) });
+    const body = await answer.json();
+    return answer.ok ? (body as StatusDocument) : null;
+  };
+
+  const whenStatus = (asked: number, what: string, fits: (status: StatusDocument) => boolean): Promise<StatusDocument> =>
+    untilStatus(what, fits, [() => statusAt(asked)]).catch(async (error: Error) => {
       const journals = await Promise.all(
         [...machines.values()].map(machine => machine.run('journalctl -n 25 --no-pager -o cat -u "understudy-*"')),
       );
       throw new Error(`${error.message}\n${journals.map(({ stdout }) => stdout).join('\n---\n')}`, { cause: error });
     });
 
-  /** What the proxy of a machine answers, as soon as it does. */
+  const whenHealthy = (asked: number, count = 3): Promise<StatusDocument> =>
+    whenStatus(asked, `a healthy cluster of ${count}`, ({ verdict, members }) => verdict === 'healthy' && members.length === count);
+
+  /** What the proxy of a machine answers to one statement, as `psql -At` prints it. */
+  const query = async (n: number, text: string, password = secrets().superuser): Promise<string> => {
+    const login = { host: addressOf(n), user: 'postgres', password, database: 'postgres' };
+    const client = new pg.Client({ ...login, connectionTimeoutMillis: ANSWER_MS, types: { getTypeParser: () => String } });
+    try {
+      await client.on('error', () => undefined).connect();
+      return (await client.query({ text, rowMode: 'array' })).rows.map(row => row.join('|')).join('\n');
+    } finally {
+      await client.end();
+    }
+  };
+
+  /** The same, as soon as it answers. */
   const answerOf = (n: number, sql: string): Promise<string> => {
-    const password = `$(node -p 'require("./understudy-machines/ca/secrets.json").superuser')`;
-    return until(`an answer by the proxy on machine ${n}`, async () => {
-      const { code, stdout } = await type(`PGPASSWORD=${password} psql -X -qAt -h 10.0.0.${n} -U postgres -c "${sql}" postgres`);
-      return code === 0 ? stdout.trim() : null;
-    });
+    let last = '';
+    const note = ({ message }: Error): null => {
+      last = message;
+      return null;
+    };
+    return until(
+      `an answer by the proxy on machine ${n}`,
+      () => query(n, sql).catch(note),
+      undefined,
+      () => last,
+    );
   };
 
   const install = async (): Promise<void> => {
@@ -130,5 +171,25 @@ export function newReader() {
       understudy ${command} --ca /etc/understudy/ca.crt --url https://10.0.0.${n}:8008`,
     );
 
-  return { network, machines, trusted, layer, begin, boot, inSection, type, typeOn, operate, follow, whenHealthy, answerOf };
+  return {
+    network,
+    machines,
+    trusted,
+    layer,
+    begin,
+    boot,
+    inSection,
+    type,
+    typeOn,
+    operate,
+    follow,
+    whenStatus,
+    whenHealthy,
+    query,
+    answerOf,
+    successors,
+    secrets,
+    edit,
+    destroy,
+  };
 }
