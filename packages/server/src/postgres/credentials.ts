@@ -2,7 +2,7 @@ import { createHmac } from 'node:crypto';
 
 /** The generated passwords of a cluster. The same on all members, since they lie in the database that they share. */
 export interface Credentials {
-  /** Of the superuser that was made for people, as it was at the beginning: they may have changed it. */
+  /** Of the superuser that was made for people, as it was generated: they may have changed it. */
   readonly superuser: string;
   /** Its name: `postgres`, or another one in a cluster that Understudy has adopted. */
   readonly superuserRole: string;
@@ -14,6 +14,8 @@ export interface Credentials {
   readonly source?: string;
   /** Of the agents' role in other generations of the secrets: a server may not have replayed a rotation yet. */
   readonly otherAgentPasswords?: readonly string[];
+  /** Those of them from before the superuser's password was rotated: a server that still has one has yet to get `superuser`. */
+  readonly agentPasswordsBeforeSuperuser?: readonly string[];
 }
 
 /** The superuser of a cluster that Understudy made: it belongs to people, and nothing of Understudy's rests on it. */

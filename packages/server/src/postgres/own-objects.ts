@@ -133,6 +133,7 @@ export class OwnObjects {
     for (const role of roles) {
       const row = rows.find(({ name }) => name === role.name);
       if (row && this.#isWell(row, role)) continue;
+      if (role.name === AGENT_ROLE) await rotateSuperuser(connection, this.#credentials, row?.['secret'] ?? '');
       await restoreRole(connection, role, row !== undefined);
       restored.push(`the role ${role.name}`);
     }
@@ -162,6 +163,21 @@ export class OwnObjects {
     }
     return row['well'] === 't';
   }
+}
+
+/**
+ * The superuser belongs to people, so its password is set once for a rotation, and not kept. The agents' secret tells whether that is still to do: it changes right afterwards,
+ * which holds across a crash or a failover too. A role that was dropped, or left without a password, stays so.
+ */
+async function rotateSuperuser(connection: Connection, credentials: Credentials, agentSecret: string): Promise<void> {
+  const { superuser, superuserRole, agentPasswordsBeforeSuperuser = [] } = credentials;
+  if (!agentPasswordsBeforeSuperuser.some(password => isPasswordOf(agentSecret, password))) return;
+  const secret = (await one(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`))?.[
+    'rolpassword'
+  ];
+  // The same password with a new salt would void the keys that routers hold for their clients.
+  if (secret && !isPasswordOf(secret, superuser))
+    await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${verifierOf(superuser)}'`);
 }
 
 async function restoreRole(connection: Connection, { name, attributes, password }: OwnRole, isThere: boolean): Promise<void> {

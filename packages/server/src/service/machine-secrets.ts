@@ -27,6 +27,11 @@ export class MachineSecrets {
     return [this.#file.newest, ...this.#file.earlier].filter(secrets => secrets !== this.current);
   }
 
+  /** Those that the cluster has left behind. */
+  get retired(): readonly Secrets[] {
+    return this.#file.earlier.slice(this.#file.earlier.indexOf(this.current) + 1);
+  }
+
   /** The newest that this machine has. */
   get generation(): number {
     return this.#file.generation;

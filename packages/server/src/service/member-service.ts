@@ -268,9 +268,14 @@ export class MemberService {
   }
 
   get #agentOptions(): AgentOptions {
-    const { current, others } = this.#parts.secrets;
+    const { current, others, retired } = this.#parts.secrets;
     const options = agentOptions(this.#config, { ...this.#parts, secrets: current });
-    return { ...options, credentials: { ...options.credentials, otherAgentPasswords: others.map(other => agentLogin(other).password) } };
+    const credentials = {
+      ...options.credentials,
+      otherAgentPasswords: others.map(other => agentLogin(other).password),
+      agentPasswordsBeforeSuperuser: retired.filter(old => old.superuser !== current.superuser).map(old => agentLogin(old).password),
+    };
+    return { ...options, credentials };
   }
 
   #startMember(): MemberProcess {

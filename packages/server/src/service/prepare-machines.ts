@@ -14,12 +14,13 @@ export interface PreparedMachines {
 
 /**
  * Writes a directory for each address, and one for the authority. `new`: the directory must hold no authority yet. `renew`: authority, secrets and edited files stay,
- * and every machine gets a new certificate. `rotate`: new secrets as well. `superuserRole`: of new secrets. Throws `not-our-directory`, `no-cluster`.
+ * and every machine gets a new certificate. `rotate`: new secrets as well, but for the superuser's password. `rotate-all`: that too.
+ * `superuserRole`: of new secrets. Throws `not-our-directory`, `no-cluster`.
  */
 export async function prepareMachines(
   directory: string,
   layout: Layout,
-  how: 'new' | 'renew' | 'rotate',
+  how: 'new' | 'renew' | 'rotate' | 'rotate-all',
   superuserRole?: string,
 ): Promise<PreparedMachines> {
   const pair = { cert: join(directory, 'ca', 'ca.crt'), key: join(directory, 'ca', 'ca.key') };
@@ -36,7 +37,8 @@ export async function prepareMachines(
     writeFileSync(pair.cert, authority.cert);
     createSecrets(secrets, superuserRole);
   }
-  if (how === 'rotate') rotateSecrets(secrets);
+  if (how === 'rotate') rotateSecrets(secrets, 'own');
+  if (how === 'rotate-all') rotateSecrets(secrets, 'all');
   const addresses = addressesOf(layout);
   const files = new WrittenFiles(directory);
   for (const address of addresses) {

@@ -59,10 +59,11 @@ export function createSecrets(path: string, superuserRole: string = SUPERUSER, r
   return secrets;
 }
 
-/** Gives the file a new generation. The superuser's password stays: it belongs to people, and applications may use it. Throws `state-corrupt`. */
-export function rotateSecrets(path: string): void {
+/** Gives the file a new generation. `own` leaves the superuser's password as it is: applications may log in with it. Throws `state-corrupt`. */
+export function rotateSecrets(path: string, which: 'own' | 'all' = 'own'): void {
   const { generation, newest, earlier } = readGenerations(path);
-  const next = { ...newest, replication: password(), router: password(), token: password() };
+  const superuser = which === 'all' ? password() : newest.superuser;
+  const next = { ...newest, superuser, replication: password(), router: password(), token: password() };
   const content = { ...next, generation: generation + 1, earlier: [newest, ...earlier].slice(0, EARLIER_KEPT) };
   writeDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
 }

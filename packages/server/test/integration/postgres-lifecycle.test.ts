@@ -1,6 +1,7 @@
 import { execFileSync } from 'node:child_process';
 import { lstat, readFile, rm, stat } from 'node:fs/promises';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { agentLogin, type Credentials } from '../../src/postgres/credentials.ts';
 import { signalAll } from '../../../../test/support/freeze.ts';
 import { PostgresServer, serverProcesses } from '../../src/postgres/index.ts';
 import {
@@ -100,6 +101,23 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     const router = await connect(member, 'understudy_router', CREDENTIALS.router, 'understudy_agent');
     expect((await router.query("SELECT can_login FROM understudy.user_secret('dba')")).rows).toEqual([{ can_login: true }]);
     await router.end();
+  });
+
+  test("a rotation sets the superuser's password once, and then leaves it to people", async () => {
+    const rotated = { ...CREDENTIALS, superuser: 'rotated', agentPasswordsBeforeSuperuser: [agentLogin(CREDENTIALS).password] };
+    const keep = (credentials: Credentials): Promise<unknown> => {
+      member.server.useCredentials(credentials);
+      return eventually(async () => (await member.server.keepOwnObjects(5000).catch(() => null))?.length === 0, 'all is put right');
+    };
+    await keep(rotated);
+    await expect(connect(member)).rejects.toMatchObject({ code: '28P01' });
+    const dba = await connect(member, 'postgres', 'rotated');
+    await dba.query(`ALTER ROLE postgres PASSWORD ${dba.escapeLiteral(CREDENTIALS.superuser)}`);
+    await dba.query('ALTER ROLE understudy_agent CONNECTION LIMIT 50');
+    await dba.end();
+    await keep(rotated);
+    expect(await sql(member, 'SELECT 1 AS n')).toEqual([{ n: 1 }]);
+    await keep(CREDENTIALS);
   });
 
   test('is observed while somebody holds a catalogue, and still takes connections', async () => {

@@ -18,14 +18,22 @@ export interface InitOptions extends TargetOptions {
   readonly superuser: string;
   readonly renew?: boolean;
   readonly rotate?: boolean;
+  readonly rotateAll?: boolean;
   readonly from?: string;
   readonly at?: string;
 }
 
+/** Either choice can surprise: one leaves a leaked password valid, the other shuts applications out. */
+const ABOUT_SUPERUSER = {
+  rotate: "The superuser's password is unchanged. If secrets.json has leaked, run this again with --rotate-all.",
+  'rotate-all':
+    "The superuser's password changes once all machines have the new secrets.json. Applications that log in with it will need the new one, from that file.",
+};
+
 /** Writes what each machine of a larger cluster needs: configuration files, its certificate, the shared secrets. */
 export async function run(context: CommandContext, options: InitOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.out);
-  const how = options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
+  const how = options.rotateAll ? 'rotate-all' : options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
   const layout = { ...layoutOf(options, lastLayout(directory)), ...restoreOf(options, context.cwd) };
   const { addresses, kept } = await prepareMachines(directory, layout, how, options.superuser);
   context.terminal.out(
@@ -35,6 +43,7 @@ export async function run(context: CommandContext, options: InitOptions): Promis
           `${directory}/ca/  stays where it is safe: whoever has ca.key can make members\n` +
           kept.map(name => `${directory}/${name}  was edited and stays; ${name}.new is what would have been written\n`).join(''),
   );
+  if (how === 'rotate' || how === 'rotate-all') context.terminal.err(`${ABOUT_SUPERUSER[how]}\n`);
   return EXIT.ok;
 }
 

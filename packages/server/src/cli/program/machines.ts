@@ -84,6 +84,7 @@ export function addMachines(program: Command, define: Define): void {
     )
     .option('--renew', 'keep the certificate authority and the secrets, and issue new certificates')
     .option('--rotate', "like --renew, and also create a new token and new passwords for the cluster's own roles")
+    .option('--rotate-all', 'like --rotate, and also create a new password for the superuser, which applications may be using')
     .option('--from <archive>', 'start the new cluster with the data of an archive: a directory on the first member, or s3://bucket/prefix')
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)');
   hideTarget(init);
