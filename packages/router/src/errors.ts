@@ -30,7 +30,7 @@ export const wrongPassword = (user: string): RouterFailure => fatal('28P01', `pa
 export const noUser = (): RouterFailure => fatal('28000', 'no PostgreSQL user name specified in startup packet');
 export const protocolViolation = (message: string): RouterFailure => fatal('08P01', message);
 export const unsupportedProtocol = (message: string): RouterFailure => fatal('0A000', message);
-export const internalError = (): RouterFailure => fatal('XX000', 'internal error of the router');
+export const internalError = (): RouterFailure => fatal('XX000', 'internal router error');
 export const tooManyClients = (): RouterFailure => fatal('53300', 'sorry, too many clients already');
 export const tooManyClientsOfRole = (user: string): RouterFailure => fatal('53300', `too many connections for role "${user}"`);
 export const tooManyFailedLogins = (): RouterFailure =>
@@ -65,7 +65,7 @@ export const standbyLevel = (source: string): RouterFailure =>
     '55000',
     `this standby cluster follows ${source} and cannot know its newest commits, so it has no reads at level strong or session`,
     undefined,
-    "SET understudy.consistency = 'eventual' or 'bounded', or read at the primary cluster.",
+    "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
 export const holdFull = (): RouterFailure => error('53400', 'too many statements are already waiting for a primary');
 export const noServer = (why: string): RouterFailure => error('57P03', `no server can take this statement: ${why}`);
@@ -74,7 +74,7 @@ export const queueTimedOut = (waitedMs: number, connections: number): RouterFail
   error(
     '53300',
     `no server connection became free within ${waitedMs} ms`,
-    `All ${connections} connections of this user and database are in use.`,
+    `All ${connections} connections for this user and database are in use.`,
     'Shorten the transactions, or raise proxy.poolSize.',
   );
 export const canceled = (): RouterFailure => error('57014', 'canceling statement due to user request');
@@ -84,7 +84,7 @@ export const rolledBack = (why: string): RouterFailure =>
   error(
     '57P01',
     'the primary was lost: the open transaction is rolled back',
-    `It was not done again: ${why}.`,
+    `It was not replayed: ${why}.`,
     'Roll back, then run the transaction again.',
   );
 /** `why` nobody can say it. */
@@ -93,14 +93,14 @@ export const outcomeUnknown = (why: string): RouterFailure =>
     '08007',
     'the primary was lost before it confirmed: the outcome of the transaction is unknown',
     `It may or may not be committed: ${why}.`,
-    'Read the data to find out before it is run again.',
+    'Check the data before you run it again.',
   );
 export const notReplicated = (): RouterFailure =>
   error(
     '08007',
     'the wait for replicas was cancelled: the outcome of the transaction is unknown',
     'It is committed on the primary, but a failover may lose it.',
-    'Read the data to find out before it is run again.',
+    'Check the data before you run it again.',
   );
 /** 40001: drivers and frameworks run the whole transaction again on it. */
 export const cannotGoOn = (why: string): RouterFailure =>

@@ -90,7 +90,7 @@ export class WalFeeder {
     const last = this.#segments[next - 1]?.name ?? 'the base backup';
     throw new ArchiveError(
       'archive-damaged',
-      `PostgreSQL cannot read on after ${last}, but the archive has WAL up to ${this.#segments.at(-1)!.name}`,
+      `PostgreSQL cannot read past ${last}, but the archive has WAL up to ${this.#segments.at(-1)!.name}`,
     );
   }
 

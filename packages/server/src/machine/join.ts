@@ -38,9 +38,9 @@ export async function planJoin(machine: Machine, mayReplace: boolean): Promise<J
     steps: [
       ...before,
       ...(missing.length > 0 ? [{ what: `Put ${missing.join(', ')} into /etc/systemd/system.`, do: () => installUnits(missing) }] : []),
-      ...(idle.length > 0 ? [{ what: `Start ${idle.join(', ')}, now and with the machine.`, do: () => startServices(idle) }] : []),
+      ...(idle.length > 0 ? [{ what: `Start ${idle.join(', ')}, now and at boot.`, do: () => startServices(idle) }] : []),
     ],
-    remarks: different.map(name => `/etc/systemd/system/${name} is not the one of this release, and was left alone.`),
+    remarks: different.map(name => `/etc/systemd/system/${name} differs from this release's version and was left unchanged.`),
   };
 }
 

@@ -22,16 +22,16 @@ export async function planLeave(machine: Machine, removeMember: RemoveMember | n
   const others = endpoints.filter(endpoint => endpoint !== node?.clientUrl);
   return [
     ...(removeMember
-      ? [{ what: "Take this machine's member out of the cluster, with its data; one that leads hands over first.", do: removeMember }]
+      ? [{ what: "Take this machine's member out of the cluster, with its data. A primary switches over first.", do: removeMember }]
       : []),
     ...(node && own ? [{ what: `Take ${node.name} out of etcd.`, do: () => removeNode(others, tls, own.ID) }] : []),
     ...(hasSystemd() && busyServices(parts).length > 0
-      ? [{ what: `Stop ${parts.join(', ')}, now and for good.`, do: () => stopServices(parts) }]
+      ? [{ what: `Stop ${parts.join(', ')} permanently.`, do: () => stopServices(parts) }]
       : []),
     ...(node?.hasData
       ? [
           {
-            what: `Delete ${node.dataDirectory}, which is of no use to anybody then.`,
+            what: `Delete ${node.dataDirectory}, which is no longer needed.`,
             do: () => rmSync(node.dataDirectory, { recursive: true, force: true }),
           },
         ]

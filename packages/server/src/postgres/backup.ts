@@ -136,7 +136,7 @@ export async function readAbout(directory: string): Promise<BackupAbout> {
 /** Throws `clone-unverified` with what differs, if anything does. */
 export function requireMatch(mismatches: readonly string[]): void {
   if (mismatches.length === 0) return;
-  throw new PostgresError('clone-unverified', 'the backup does not agree with its manifest', { detail: mismatches.join('\n') });
+  throw new PostgresError('clone-unverified', 'the backup does not match its manifest', { detail: mismatches.join('\n') });
 }
 
 /** Writes what arrives as it is, and reads it at the same time as what it will be read as later. */

@@ -145,7 +145,7 @@ async function checkSource(connection: Connection, spec: ServerSpec, systemId: s
   if (refusal !== null) {
     throw new PostgresError(
       'clone-failed',
-      `the programs in ${spec.provider.binDirectory} were built without what the source compresses its data with: ${refusal}`,
+      `the programs in ${spec.provider.binDirectory} were built without the compression method that the source uses: ${refusal}`,
     );
   }
 }
@@ -258,7 +258,7 @@ class Receiver implements BackupSink {
     const received = new Map((await Promise.all(this.#archives)).flatMap(digests => [...digests]));
     const mismatches = this.#compare(received);
     if (mismatches.length > 0)
-      throw new PostgresError('clone-unverified', 'the copy does not agree with its manifest', { detail: mismatches.join('\n') });
+      throw new PostgresError('clone-unverified', 'the copy does not match its manifest', { detail: mismatches.join('\n') });
     this.#onProgress({ bytesDone: this.#bytesDone, bytesTotal: this.#bytesTotal });
     return { bytes: this.#bytesDone, files: received.size };
   }

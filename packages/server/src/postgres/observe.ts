@@ -65,7 +65,7 @@ const WRITE = `SELECT pg_catalog.pg_current_wal_insert_lsn() AS insert_lsn, pg_c
 export async function observe(connection: Connection, dataDirectory: string, major: number): Promise<Observation> {
   // A promotion in the middle of a look would mix two roles: then it is taken again, and there is no second promotion.
   const seen = (await look(connection, dataDirectory, major)) ?? (await look(connection, dataDirectory, major));
-  if (!seen) throw new PostgresError('server-not-accepting', 'the server changes its role');
+  if (!seen) throw new PostgresError('server-not-accepting', 'the server is changing its role');
   return seen;
 }
 

@@ -61,7 +61,7 @@ export async function awaitPromotion(
     },
     { intervalMs: POLL_MS, deadlineMs },
   );
-  if (segment === null) throw new PostgresError('promote-timeout', `the promotion was not done within ${deadlineMs} ms`);
+  if (segment === null) throw new PostgresError('promote-timeout', `the promotion did not finish within ${deadlineMs} ms`);
   const promoted = Number.parseInt(segment.slice(0, 8), 16);
   if (timeline !== null && promoted !== timeline) {
     throw new PostgresError('timeline-unavailable', `the promotion took timeline ${promoted}, not ${timeline}`);

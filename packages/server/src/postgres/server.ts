@@ -266,7 +266,7 @@ export class PostgresServer {
     const settings = await removeOverrides(account, paths.dataDirectory, provider.version.major);
     const changed = [
       ...((await keepOwnRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : []),
-      ...(settings.length > 0 ? [`${settings.join(', ')}, on which failover rests`] : []),
+      ...(settings.length > 0 ? [`${settings.join(', ')}, which failover depends on`] : []),
     ];
     if (changed.length > 0 && this.#postmaster) this.reload();
     await keepStreamingPassword(this.#spec);
@@ -480,7 +480,7 @@ export class PostgresServer {
   }
 
   #running(): Postmaster {
-    if (!this.#postmaster) throw new PostgresError('not-running', `no postmaster runs in ${this.spec.paths.dataDirectory}`);
+    if (!this.#postmaster) throw new PostgresError('not-running', `no postmaster is running in ${this.spec.paths.dataDirectory}`);
     return this.#postmaster;
   }
 

@@ -75,5 +75,5 @@ export function startFailure(port: number, logTail: string): PostgresError {
   if (/Address already in use/.test(detail)) return new PostgresError('port-in-use', `port ${port} is taken`, { detail });
   if (/No space left on device/.test(detail))
     return new PostgresError('disk-full', 'PostgreSQL did not start: the disk is full', { detail });
-  return new PostgresError('start-failed', 'PostgreSQL ended while it started', { detail });
+  return new PostgresError('start-failed', 'PostgreSQL exited during startup', { detail });
 }

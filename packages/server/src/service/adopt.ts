@@ -270,17 +270,17 @@ async function withStore<T>({ etcd }: ServiceSettings, use: (state: ClusterState
 function stepsOf({ name, settings }: ServiceSettings, { standing, settings: { hba_file, config_file } }: FoundServer): readonly string[] {
   const files = [
     `Lines at the end of ${config_file} include the settings of ${name}; the file itself stays as it is.`,
-    `Lines at the front of ${hba_file} let in Understudy's own roles; the rules that are there stay.`,
-    'They are read by a reload. What waits for a restart waits for `understudy restart`.',
+    `Lines at the top of ${hba_file} admit Understudy's own roles; existing rules are kept.`,
+    'A reload applies them. Settings that need a restart wait for `understudy restart`.',
   ];
   if (standing.kind === 'primary')
     return [
-      'The roles of Understudy are made, or given their passwords.',
+      'The Understudy roles are created, or their passwords are set.',
       ...files,
-      `The cluster ${settings.cluster} begins in the store with ${name} as its primary, on timeline ${standing.timeline}. Commits wait for no replica yet.`,
+      `The cluster ${settings.cluster} is created in the store with ${name} as its primary, on timeline ${standing.timeline}. Commits wait for no replica yet.`,
     ];
   return [
-    `A slot for ${name} is made on the primary.`,
+    `A slot for ${name} is created on the primary.`,
     ...files,
     'It streams from the primary under its new name; the slot that it used before is dropped.',
   ];

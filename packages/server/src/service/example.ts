@@ -20,7 +20,7 @@ name: ${kind === 'member' ? 'n1' : 'p1'}
 data: /var/lib/understudy/${kind === 'member' ? 'n1' : 'p1'}
 # Address on which it listens and under which the others reach it.
 host: 10.0.0.1
-# Passwords of the cluster's own roles and the token of operations, the same on all machines; made by \`understudy init\`.
+# Passwords of the cluster's own roles and the token for operations, the same on all machines; made by \`understudy init\`.
 secrets: secrets.json
 # Certificates between the machines. Without them nothing is encrypted.
 machineTls:

@@ -162,7 +162,7 @@ export class MemberService {
     this.#context.say(`Member ${name} runs; its API listens on port ${api.port}.`);
     await ended;
     if (this.#isReleased) {
-      this.#context.say('The cluster was released: PostgreSQL goes on by itself, and this service ends.');
+      this.#context.say('The cluster was released: PostgreSQL keeps running, and this service exits.');
       await this.#member.abandon();
     } else {
       this.#context.say('Stopping…');
@@ -185,7 +185,7 @@ export class MemberService {
   #warnOfSource({ standby, rule }: ClusterState): void {
     if (this.#sourceOfFile === null || standby || rule === null) return;
     this.#context.say(
-      'The file names a source (standby.of), but this cluster takes writes itself: that is left alone. See `understudy demote`.',
+      'The file names a source (standby.of), but this cluster takes writes itself, so the setting is ignored. See `understudy demote`.',
     );
   }
 
@@ -245,7 +245,7 @@ export class MemberService {
   }
 
   #tellJoin(before: ClusterState, after: ClusterState): void {
-    const cause = { by: this.#config.name, atMs: Date.now(), reason: `${this.#config.name} was started and joins.`, inputs: {} };
+    const cause = { by: this.#config.name, atMs: Date.now(), reason: `${this.#config.name} has started and is joining.`, inputs: {} };
     for (const event of eventsOfChange(before, after, cause)) this.#events.append(event);
   }
 

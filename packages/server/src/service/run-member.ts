@@ -37,7 +37,7 @@ export async function runMember(config: ServiceSettings, context: ServiceContext
   requireVersion(paths, provider.version.major, provider.version.text);
   for (const folder of [paths.root, paths.run, paths.log, paths.members]) makeFolder(folder);
   for (const opened of await openWay(account, paths.root))
-    context.say(`${opened} was closed to the account ${account?.name}, which runs PostgreSQL: it may pass through now.`);
+    context.say(`${opened} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`);
   const lock = lockDirectory(paths.lock);
   try {
     writeMarker(paths, markerOf(config.settings, provider));

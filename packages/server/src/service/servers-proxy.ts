@@ -65,7 +65,7 @@ export async function runServersProxy(
   onReload(config.file, stop, () => {
     void reloaded(config, reload, secrets).then(
       options => tell({ kind: 'reload', options }),
-      (error: Error) => say(`The proxy keeps the settings that it has: ${error.message}`),
+      (error: Error) => say(`The proxy keeps its current settings: ${error.message}`),
     );
   });
   const stopped = new Promise<void>(resolve => stop.addEventListener('abort', () => resolve(), { once: true }));
@@ -96,7 +96,7 @@ function hear(said: FromProxy, say: (message: string) => void, fail: (error: Err
     case 'event':
       return say(said.event.message);
     case 'reload-failed':
-      return say(`The proxy goes on with its settings as they were: ${said.message}`);
+      return say(`The proxy keeps its current settings: ${said.message}`);
     case 'failed':
       return fail(new UnderstudyError('internal-error', { why: said.message }));
     case 'stats':

@@ -16,10 +16,10 @@ export interface WaitingApi {
  * Throws `port-taken`.
  */
 export async function openWaitingApi({ settings, httpTls, machineTls, etcd }: ServiceSettings): Promise<WaitingApi> {
-  let why = `the first answer of ${etcd.endpoints.join(', ')} is waited for`;
+  let why = `no response yet from ${etcd.endpoints.join(', ')}`;
   const app = new Hono();
   app.get('/liveness', c =>
-    c.json({ member: null, role: null, state: null, timeline: null, lagBytes: null, message: 'the member waits for the store' }),
+    c.json({ member: null, role: null, state: null, timeline: null, lagBytes: null, message: 'the member is waiting for the store' }),
   );
   app.all('*', c => c.json(errorAnswer(new UnderstudyError('store-unreachable', { why })), 503));
   const tls = httpTls === 'machine' && machineTls ? apiTls(machineTls) : null;

@@ -45,7 +45,7 @@ export async function releaseServer(spec: ServerSpec, running: RunningServer, de
     await writeFileAtomically(account, autoFile, releasedAutoConf(auto, record?.originals.auto ?? '', settings));
     await releaseFiles(spec, record);
     const faults = await fileFaults(connection);
-    if (faults.length > 0) throw new PostgresError('release-failed', `PostgreSQL would not take its files: ${faults.join('; ')}`);
+    if (faults.length > 0) throw new PostgresError('release-failed', `PostgreSQL rejected its config files: ${faults.join('; ')}`);
   });
   running.reload();
   if (upstream !== null) await whenStreaming(running, plainConninfo(spec, upstream), deadlineMs);
@@ -137,7 +137,7 @@ async function whenStreaming(running: RunningServer, conninfo: string, deadlineM
     },
     { intervalMs: POLL_MS, deadlineMs },
   );
-  if (streams === null) throw new PostgresError('release-failed', `it did not stream by its plain settings within ${deadlineMs} ms`);
+  if (streams === null) throw new PostgresError('release-failed', `it did not stream with its plain settings within ${deadlineMs} ms`);
 }
 
 /** Those kept for other members in case they follow this one would hold its WAL for ever. Those in use stay. */

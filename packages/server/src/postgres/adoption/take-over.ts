@@ -82,7 +82,7 @@ export async function takeOverFiles(
   const faults = await fileFaults(connection);
   if (faults.length > 0) {
     await putFiles(record, { config, hba, auto });
-    throw new UnderstudyError('adoption-failed', { why: `PostgreSQL would not take its files, which were put back: ${faults.join('; ')}` });
+    throw new UnderstudyError('adoption-failed', { why: `PostgreSQL rejected its files, which were put back: ${faults.join('; ')}` });
   }
   const reload = (): Promise<unknown> => connection.query('SELECT pg_catalog.pg_reload_conf()');
   await reload();

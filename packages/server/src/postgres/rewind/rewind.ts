@@ -55,7 +55,7 @@ interface Fetched {
  */
 export async function rewind(spec: ServerSpec, { source: address, slotName, signal }: RewindOptions): Promise<number> {
   const { dataDirectory } = spec.paths;
-  if (await findPostmaster(dataDirectory)) throw new PostgresError('already-running', `a postmaster runs in ${dataDirectory}`);
+  if (await findPostmaster(dataDirectory)) throw new PostgresError('already-running', `a postmaster is running in ${dataDirectory}`);
   // Children of a dead postmaster may still write.
   await fenceServer(dataDirectory, FENCE_DEADLINE_MS);
   const within = (deadlineMs: number) => ({ deadlineMs, applicationName: 'understudy_rewind', ...(signal ? { signal } : {}) });

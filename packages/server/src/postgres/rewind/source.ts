@@ -27,7 +27,7 @@ export async function lookAtSource(ask: Ask): Promise<RewindSource> {
     `SELECT *, pg_is_in_recovery() AS is_standby, current_setting('full_page_writes') AS images, current_setting('data_checksums') AS checksums,
       current_setting('server_version_num')::int / 10000 AS major FROM pg_control_init(), pg_control_system()`,
   );
-  if (facts['is_standby'] !== 'f') throw impossible('the source is no primary');
+  if (facts['is_standby'] !== 'f') throw impossible('the source is not a primary');
   if (facts['images'] !== 'on') throw impossible('the source runs without full_page_writes');
   const [system = {}] = await ask('IDENTIFY_SYSTEM');
   const timeline = Number(system['timeline']);

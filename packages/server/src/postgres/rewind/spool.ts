@@ -17,7 +17,7 @@ export async function spool(file: FileHandle, ranges: readonly Range[], read: Re
     const lengths = batches.shift()!;
     const bytes = lengths.reduce<number>((sum, length) => sum + (length ?? 0), 0);
     const { buffer, bytesRead } = await file.read(Buffer.allocUnsafe(bytes), 0, bytes, position);
-    if (bytesRead < bytes) throw new Error('what was fetched cannot be read again');
+    if (bytesRead < bytes) throw new Error('the fetched data cannot be read back');
     position += bytes;
     let at = 0;
     return lengths.map(length => (length === null ? null : buffer.subarray(at, (at += length))));
