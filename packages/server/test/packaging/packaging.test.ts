@@ -53,7 +53,7 @@ describe('what is packaged', () => {
   });
 
   test('nothing gets into the image but the packages: no checkout, and no secrets that lie in it', () => {
-    const copied = read('docker/Dockerfile').match(/^(COPY|ADD) .+$/gm);
+    const copied = read('docker/Dockerfile').match(/^(COPY|ADD) (?!--from=).+$/gm);
     expect(copied).toEqual(['COPY understudy-packages/ /tmp/packages/']);
     const context = read('../.dockerignore')
       .split('\n')

@@ -1,0 +1,120 @@
+import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { parseAllDocuments } from 'yaml';
+import { isPossible, newReader } from '../machines/reader.ts';
+import { expectDone, hasProgram, run } from '../support/program.ts';
+import { until } from '../support/wait.ts';
+
+const read = (path: string): string => readFileSync(new URL(`../../packaging/${path}`, import.meta.url), 'utf8');
+
+const MANIFESTS = read('kubernetes/understudy.yaml');
+const objects = parseAllDocuments(MANIFESTS).map(document => document.toJS());
+const podSpec = (role: string) =>
+  objects.find(({ kind, metadata }) => kind === 'StatefulSet' && metadata.name === `understudy-${role}`).spec.template.spec;
+const [MAKE_TOOLS = '', ...RUNS] = [
+  ...read('docker/Dockerfile')
+    .replaceAll('\\\n', '')
+    .matchAll(/^RUN (.*)$/gm),
+].map(([, line]) => line!);
+
+/** By the number of their machine. The nodes of etcd run beside the members. */
+const PODS = new Map([
+  [1, { name: 'understudy-member-0', role: 'member', hosts: 'understudy-member-0.understudy-members etcd-0.etcd' }],
+  [2, { name: 'understudy-member-1', role: 'member', hosts: 'understudy-member-1.understudy-members etcd-1.etcd' }],
+  [3, { name: 'understudy-member-2', role: 'member', hosts: 'understudy-member-2.understudy-members etcd-2.etcd' }],
+  [4, { name: 'understudy-proxy-0', role: 'proxy', hosts: 'understudy-proxy-0.understudy' }],
+]);
+const MEMBERS = [1, 2, 3];
+
+/** There is no engine here: the Dockerfile's RUN lines prepare machines in namespaces, and this test does what a kubelet does with the manifests. */
+describe.skipIf(!isPossible || !hasProgram('micromamba'))('the image and the Kubernetes manifests', () => {
+  const reader = newReader();
+  const { network, machines, trusted, layer, typeOn } = reader;
+  const machine = (n: number) => machines.get(network.address(n))!;
+  const made = (...path: string[]): string => join(trusted, 'machines-of-pods', ...path);
+
+  async function prepare(n: number): Promise<void> {
+    const { name, hosts } = PODS.get(n)!;
+    const [own, etcd] = hosts.split(' ');
+    const names = [...PODS].map(([number, pod]) => `10.0.0.${number} ${pod.hosts}`).join('\n');
+    // The base image has neither Debian's PostgreSQL nor anybody with the ID 999.
+    await typeOn(
+      n,
+      `systemctl stop etcd 'postgresql*'; sed -i '/^postgres:/d; /:999:/d' /etc/passwd /etc/group /etc/shadow /etc/gshadow
+      echo '${names}' >>/etc/hosts; ln -s /opt/installed/tools /opt/postgresql; mkdir /etc/understudy /etc/understudy-secret
+      ${RUNS.join('\n')}`,
+    );
+    for (const [file, text] of Object.entries<string>(objects.find(({ kind }) => kind === 'ConfigMap').data))
+      writeFileSync(machine(n).path(`/etc/understudy/${file}`), text);
+    const secret = {
+      'ca.crt': 'ca/ca.crt',
+      'secrets.json': 'ca/secrets.json',
+      [`${name}.crt`]: `${own}/machine.crt`,
+      [`${name}.key`]: `${own}/machine.key`,
+    };
+    for (const [file, from] of Object.entries(secret)) cpSync(made(from), machine(n).path(`/etc/understudy-secret/${file}`));
+    if (etcd) cpSync(made(etcd), machine(n).path('/srv/etcd'), { recursive: true });
+  }
+
+  /** Volumes get the modes of `fsGroup` at every start, as drivers do that ignore its policy. */
+  async function start(n: number): Promise<void> {
+    const { name, role } = PODS.get(n)!;
+    const { securityContext, containers, terminationGracePeriodSeconds } = podSpec(role);
+    writeFileSync(machine(n).path('/srv/args'), containers[0].args[0]);
+    await typeOn(
+      n,
+      `chgrp -R ${securityContext.fsGroup} /var/lib/understudy /etc/understudy-secret; chmod 0440 /etc/understudy-secret/*
+      chmod -R g+rwX /var/lib/understudy; find /var/lib/understudy -type d -exec chmod g+s {} +
+      systemd-run --unit understudy-pod --uid ${securityContext.runAsUser} --gid ${securityContext.runAsGroup} --setenv HOSTNAME=${name} \
+        -p KillMode=mixed -p TimeoutStopSec=${terminationGracePeriodSeconds} sh /srv/args`,
+    );
+  }
+
+  const probe = async (n: number, which: 'liveness' | 'readiness'): Promise<boolean> => {
+    const { path } = podSpec('member').containers[0][`${which}Probe`].httpGet;
+    return (await machine(n).run(`curl -fsk --max-time 5 https://${network.address(n)}:8008${path}`)).code === 0;
+  };
+  const whenProbed = (n: number, which: 'liveness' | 'readiness'): Promise<true> =>
+    until(`the ${which} of pod ${n}`, async () => ((await probe(n, which)) ? true : null));
+
+  const client = (command: string): Promise<string> =>
+    typeOn(
+      4,
+      `PGHOST=10.0.0.4 PGUSER=postgres PGPASSWORD='${JSON.parse(readFileSync(made('ca', 'secrets.json'), 'utf8')).superuser}' ${command}`,
+    );
+
+  beforeAll(async () => {
+    await reader.begin([...PODS.keys()]);
+    expectDone(await run('sh', ['-c', MAKE_TOOLS.replaceAll('/opt/postgresql', join(layer, 'tools'))], { limitMs: 300_000 }));
+    const [names, init] = MANIFESTS.split('\n').flatMap(line => (line.startsWith('#   ') ? [line.slice(1)] : []));
+    mkdirSync(made());
+    expectDone(await reader.type(`${names}\n${init!.replace('--out machines', `--out ${made()} --data-dir /srv/etcd-data`)}`));
+    await Promise.all([...PODS.keys()].map(prepare));
+  });
+  afterAll(() => network.remove());
+
+  it('members are live, and not ready, while etcd is away', async () => {
+    await Promise.all([...PODS.keys()].map(start));
+    for (const n of MEMBERS) await whenProbed(n, 'liveness');
+    expect(await probe(1, 'readiness')).toBe(false);
+  });
+
+  it('become a cluster by their DNS names', async () => {
+    for (const n of MEMBERS)
+      await typeOn(n, 'systemd-run --unit understudy-own-etcd --working-directory /srv/etcd etcd --config-file etcd.yaml');
+    for (const n of MEMBERS) await whenProbed(n, 'readiness');
+    await until('the proxy', () => client("psql -c 'select 1'").catch(() => null));
+    expect(await client("psql -c 'create table kept(n int)'")).toContain('CREATE TABLE');
+  });
+
+  it('are replaced one after the other, take writes meanwhile, and can be dumped', async () => {
+    for (const n of MEMBERS.toReversed()) {
+      await typeOn(n, 'systemctl stop understudy-pod');
+      await client(`psql -c 'insert into kept values (${n})'`);
+      await start(n);
+      await whenProbed(n, 'readiness');
+    }
+    expect(await client('pg_dump --table kept')).toContain('FROM stdin;\n3\n2\n1\n');
+  });
+});
