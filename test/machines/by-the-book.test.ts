@@ -95,8 +95,6 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     const status = await whenHealthy(4);
     expect(status.members.map(({ host }) => host).toSorted()).toEqual([1, 3, 4].map(n => network.address(n)));
     expect(await answerOf(4, 'select n from kept')).toBe('7');
-    // It has joined without the limit of the others, but a rolling restart wants it in the file.
-    await typeOn(4, `echo '${LIMIT}' >>/etc/understudy/member.yaml\nsystemctl restart understudy-member`);
     const nodes = await until('three nodes of etcd', async () => {
       const { code, stdout } = await fresh.run('understudy machine status --json');
       return code === 0 ? (JSON.parse(stdout) as { url: string }[]) : null;

@@ -1,3 +1,4 @@
+import { setTimeout as pause } from 'node:timers/promises';
 import type { Machines } from './machines.ts';
 
 /** What a fault works on: addresses of the machines at that moment. */
@@ -90,9 +91,39 @@ function setting(
 
 const PRIMARY_LOST = losing((_, { primary }) => [primary], 'yes');
 
+const STARVED_MS = 120_000;
+
+/** Each machine stands still for most of the time, at its own pace, so that every watch of the store falls behind. Afterwards the loss of whoever leads must still be noticed. */
+function starvingThenLosing(): NetworkFault {
+  let lost = '';
+  return {
+    demotes: 'yes',
+    lastsMs: LASTS_MS,
+    needs: 'nothing',
+    begin: async machines => {
+      const endMs = performance.now() + STARVED_MS;
+      const starve = async (address: string, i: number): Promise<void> => {
+        while (performance.now() < endMs) {
+          machines.network.signalAll(address, 'SIGSTOP');
+          await pause(200 + 150 * i);
+          machines.network.signalAll(address, 'SIGCONT');
+          await pause(100);
+        }
+      };
+      await Promise.all([...machines.etcd, ...machines.members].map(starve));
+      const { primary, term } = await machines.whenHealthy(120_000);
+      lost = machines.addressOf(primary!);
+      machines.lose(lost);
+      await machines.whenStatus('another primary', status => status.term > term && status.primary !== null);
+    },
+    end: machines => machines.bringBack(lost),
+  };
+}
+
 /** Everything that is done to the machines, by name. */
 export const FAULTS = {
   'primary-lost': PRIMARY_LOST,
+  'starved-then-primary-lost': starvingThenLosing(),
   'primary-cut-off': cutting('yes', ({ network }, { primary }) => network.cut(primary, 'all')),
   'primary-cut-from-etcd': cutting('no', ({ network, etcd }, { primary }) => network.cut(primary, etcd)),
   // All of them still reach the store, and the replicas each other.

@@ -48,12 +48,20 @@ export function nextRestartStep(view: RestartView): RestartStep {
   const away = view.members.find(({ isWell }) => !isWell);
   if (leader === undefined) return { kind: 'wait', why: 'no primary is accepting writes' };
   if (away !== undefined) return { kind: 'wait', why: `${away.id} is ${away.detail ?? 'not back yet'}` };
-  const due = view.members.filter(member => member.isDue && member !== leader);
+  const due = view.members.filter(member => member.isDue && member !== leader).map(member => raised(member, leader));
   const fitting = due.filter(member => fits(member, leader));
   const next = fitting.find(mayStart) ?? fitting[0];
   if (next !== undefined) return restartReplica(view, next);
   if (leader.isDue) return due.length > 0 ? restartInPlace(view, leader) : restartPrimary(view, leader);
-  return due[0] === undefined ? { kind: 'done' } : { kind: 'refused', why: misfit(due[0], leader) };
+  return { kind: 'done' };
+}
+
+/** A replica whose own files are behind is started with what its primary has and is going to keep (standby-needs.ts in the server). */
+function raised(member: RestartCandidate, leader: RestartCandidate | undefined): RestartCandidate {
+  if (member.limits === null || leader === undefined || member.id === leader.id) return member;
+  const kept = (name: string): number => Math.min(running(leader)[name] ?? 0, (leader.isDue ? configured : running)(leader)[name] ?? 0);
+  const limits = Object.entries(configured(member)).map(([name, value]) => [name, Math.max(value, kept(name))] as const);
+  return { ...member, limits: { ...member.limits, configured: Object.fromEntries(limits) } };
 }
 
 function restartReplica(view: RestartView, member: RestartCandidate): RestartStep {
@@ -94,7 +102,7 @@ function restartInPlace(view: RestartView, leader: RestartCandidate): RestartSte
 /** While this member is away, or leads, as many of the cohort are left as a commit waits for. */
 function staysProtected({ protects, acks, members }: RestartView, without: RestartCandidate): boolean {
   if (!protects || !without.inCohort) return true;
-  return acks > 0 && members.filter(member => member.inCohort && member !== without).length >= acks;
+  return acks > 0 && members.filter(member => member.inCohort && member.id !== without.id).length >= acks;
 }
 
 function unprotected({ acks }: RestartView, { id }: RestartCandidate): string {
@@ -109,11 +117,6 @@ function fits(member: RestartCandidate, primary: RestartCandidate): boolean {
 /** Whether the limits of one that is to lead are within those of a replica that runs. */
 function isWithin(leader: RestartCandidate, replica: RestartCandidate): boolean {
   return lacking(running(replica), running(leader)) === null;
-}
-
-function misfit(member: RestartCandidate, primary: RestartCandidate): string {
-  const name = lacking(configured(member), running(primary));
-  return `${member.id} would not start: its ${name} would be lower than on the primary ${primary.id}, where it is ${running(primary)[name ?? '']}. Change it there too.`;
 }
 
 type Limits = Readonly<Record<string, number>>;
@@ -134,7 +137,9 @@ function lacking(replica: Limits, primary: Limits): string | null {
 
 /** What the view should be once the step is done. */
 export function afterStep(view: RestartView, step: RestartStep): RestartView {
-  const renew = (id: MemberId): readonly RestartCandidate[] => view.members.map(member => (member.id === id ? renewed(member) : member));
+  const leader = view.members.find(({ id }) => id === view.primary);
+  const renew = (id: MemberId): readonly RestartCandidate[] =>
+    view.members.map(member => (member.id === id ? renewed(raised(member, leader)) : member));
   switch (step.kind) {
     case 'restart':
       return { ...view, members: renew(step.member) };

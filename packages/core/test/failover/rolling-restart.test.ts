@@ -99,12 +99,12 @@ describe('what is restarted next', () => {
     expect(nextRestartStep(view({}, [candidate('n1'), unknown]))).toMatchObject({ kind: 'wait' });
   });
 
+  it('takes a replica along whose own file has a lower limit than the primary keeps', () => {
+    const behind = candidate('n2', { limits: limits(200, 100) });
+    expect(words(view({}, [candidate('n1'), behind, candidate('n3')]))).toEqual(words(view({})));
+  });
+
   it('refuses what would leave a replica that does not start', () => {
-    const lonely = [candidate('n1', { isDue: false }), candidate('n2', { limits: limits(200, 100) }), candidate('n3', { isDue: false })];
-    expect(nextRestartStep(view({}, lonely))).toEqual({
-      kind: 'refused',
-      why: 'n2 would not start: its max_connections would be lower than on the primary n1, where it is 200. Change it there too.',
-    });
     const mixed = {
       running: { max_connections: 200, max_worker_processes: 8 },
       configured: { max_connections: 300, max_worker_processes: 4 },
