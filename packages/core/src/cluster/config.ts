@@ -4,7 +4,7 @@ export interface FailoverConfig {
   readonly heartbeatMs: number;
   /** A member that was not heard of for this long may be dead; a replica that still streams from it vetoes. */
   readonly leaseMs: number;
-  /** A server that has not answered a fresh connection for this long is taken to hang; one that was stopped by a signal, after a fifth of it. */
+  /** A server that has not answered a fresh connection for this long is taken to hang; one that was stopped by a signal, after an eighth of it. */
   readonly hangTimeoutMs: number;
   /** A replica's walreceiver that got a message within this time proves that its primary lives. */
   readonly streamVetoMs: number;

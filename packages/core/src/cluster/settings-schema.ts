@@ -102,7 +102,7 @@ const failover = z.strictObject({
   ),
   hangTimeoutMs: timing(
     'hangTimeoutMs',
-    'A server that has not answered new connections for this long counts as hanging. If a signal has stopped it, a fifth of this time is enough.',
+    'A server that has not answered new connections for this long counts as hanging. If a signal has stopped it, an eighth of this time is enough.',
   ),
   streamVetoMs: timing(
     'streamVetoMs',

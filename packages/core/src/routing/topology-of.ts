@@ -29,6 +29,7 @@ export function topologyOf(state: ClusterState, reports: ReadonlyMap<MemberId, M
   return {
     term: rule.term,
     ...(isFull(report) ? { isFull: true } : {}),
+    ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.restart ? { restart: report.restart } : {}),
     primary: primaryState(state, rule, reports, drain),

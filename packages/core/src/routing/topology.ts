@@ -52,6 +52,8 @@ export interface Topology {
   readonly isStale?: true;
   /** The disk of the primary is full, and nobody can take over: it takes no statement that would need room. */
   readonly isFull?: true;
+  /** The primary before this one was lost with its agent: nobody is there who would end its connections. */
+  readonly isFormerLost?: true;
   /** How transactions of the primary before are told from others; see MemberReport. Absent: not known. */
   readonly xidBoundary?: string;
   /** The primary was started again in this term; see MemberReport. */

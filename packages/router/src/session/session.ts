@@ -319,6 +319,10 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     const { head } = this.#parts.flights;
     const isUntold = head?.from === connection && head.commit !== null && head.commit.id === undefined;
     if (!isUntold) return connection.destroy(why);
+    const { isFormerLost, primary } = this.#parts.context.watch.topology;
+    // Nothing more comes from a machine that is lost. What has come already is read first.
+    if (isFormerLost && primary.kind === 'open' && connection.ending.way !== 'same-machine')
+      setImmediate(() => setImmediate(() => connection.lost || connection.destroy(why)));
     connection.expire(
       why,
       UNTOLD_MS,

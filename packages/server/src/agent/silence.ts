@@ -9,7 +9,7 @@ const WAITING_WEIGHT = 1 / 20;
 /** Silence of a starved server counts for this share: it will answer when its turn comes, and a restart would only add to the load. */
 const STARVED_WEIGHT = 1 / 8;
 /** Silence of a server that was stopped all the while counts so many times: the system itself says that no answer can come, so nobody needs to be patient for long. */
-const STOPPED_WEIGHT = 5;
+const STOPPED_WEIGHT = 8;
 
 /**
  * How much of a span of silence tells of a server that hangs, in milliseconds. A longer span than `limitMs` is one in which the observer did not

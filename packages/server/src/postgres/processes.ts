@@ -1,8 +1,13 @@
 import { execFile } from 'node:child_process';
-import { readdir, readFile, readlink, realpath } from 'node:fs/promises';
+import { readFileSync } from 'node:fs';
+import { readdir, readlink, realpath } from 'node:fs/promises';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 import { promisify } from 'node:util';
 
 const execFileAsync = promisify(execFile);
+
+/** Processes that are read in one turn of the event loop. */
+const BATCH = 200;
 
 /** A process of the operating system. Zombies do not count: they hold nothing any more. */
 export interface ProcessInfo {
@@ -37,20 +42,28 @@ export async function serverProcesses(dataDirectory: string): Promise<readonly P
 
 /** The process with this pid, or null when it is gone or a zombie. */
 export async function findProcess(pid: number): Promise<ProcessInfo | null> {
-  if (process.platform === 'linux') return await readProcess(pid);
+  if (process.platform === 'linux') return readProcess(pid);
   return (await listProcesses()).find(info => info.pid === pid) ?? null;
 }
 
 async function listProcesses(): Promise<readonly ProcessInfo[]> {
   if (process.platform !== 'linux') return parsePs((await execFileAsync('ps', ['-axo', 'pid=,ppid=,state=,lstart=,ucomm='])).stdout);
   const pids = (await readdir('/proc')).filter(name => /^\d+$/.test(name)).map(Number);
-  const found = await Promise.all(pids.map(readProcess));
-  return found.filter(info => info !== null);
+  const found: ProcessInfo[] = [];
+  for (let at = 0; at < pids.length; at += BATCH) {
+    found.push(...pids.slice(at, at + BATCH).flatMap(pid => readProcess(pid) ?? []));
+    await nextTurn();
+  }
+  return found;
 }
 
-async function readProcess(pid: number): Promise<ProcessInfo | null> {
-  const text = await readFile(`/proc/${pid}/stat`, 'utf8').catch(() => null);
-  return text === null ? null : parseStat(text);
+/** Synchronous: the file is made in memory, and the detours through the thread pool would take the processor from an election. */
+function readProcess(pid: number): ProcessInfo | null {
+  try {
+    return parseStat(readFileSync(`/proc/${pid}/stat`, 'utf8'));
+  } catch {
+    return null;
+  }
 }
 
 /** /proc/PID/stat (proc(5)); the name in parentheses may itself hold parentheses and blanks. Null for a zombie. */

@@ -15,7 +15,7 @@ test.each([
   ['the server waits for a processor', 250, vitals(100), vitals(200), 31.25],
   ['its processes wait for more than the span together', 250, vitals(100), vitals(2000), 31.25],
   ['it was stopped meanwhile, on a busy machine too', 250, vitals(100), vitals(400, true), 250],
-  ['it was stopped all the while', 50, vitals(100, true), vitals(400, true), 250],
+  ['it was stopped all the while', 50, vitals(100, true), vitals(400, true), 400],
   ['a child that had waited is gone', 250, vitals(100, false, { child: 900 }), vitals(100), 250],
   [
     'a child that had waited is gone, and another one waits',
@@ -50,7 +50,7 @@ test('adds up from the last answer on', () => {
   meter.measure(2000, vitals(110, true), false);
   expect(meter.countedMs).toBe(250 + 250 + 250 / 8 + 250);
   meter.measure(2100, vitals(110, true), false);
-  expect(meter.countedMs).toBe(250 + 250 + 250 / 8 + 250 + 5 * 100);
+  expect(meter.countedMs).toBe(250 + 250 + 250 / 8 + 250 + 8 * 100);
   meter.restart(2100);
   meter.measure(2200, vitals(110), false);
   expect(meter.countedMs).toBe(100);
