@@ -1,8 +1,9 @@
 /**
  * What a cluster costs that nobody uses: the CPU time of its processes while it has nothing to do, in percent of one core.
  *
- *   npm run bench:idle -- [--seconds 30] [--rounds 3] [--against CHECKOUT] [--out DIR]
+ *   npm run bench:idle -- [--seconds 30] [--settle 15] [--rounds 3] [--against CHECKOUT] [--out DIR]
  *
+ * `--settle`: seconds before the measurement. From the second minute on, for some minutes, the agents verify every page of the data, as they do once a day.
  * `--against`: a checkout of another build, which is measured in turn on the same machine.
  */
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
@@ -19,12 +20,10 @@ import { cpuMicroseconds, processTable } from '../lib/process-times.ts';
 import { markdownTable, publish } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
 
-/** A cluster that has just started still looks at much. */
-const SETTLE_MS = 15_000;
-
 const { values } = parseArgs({
   options: {
     seconds: { type: 'string', default: '30' },
+    settle: { type: 'string', default: '15' },
     rounds: { type: 'string', default: '3' },
     against: { type: 'string' },
     out: { type: 'string', default: 'bench-results' },
@@ -50,7 +49,7 @@ async function measure(bin: string): Promise<Shares> {
       const told = answer === null ? null : ((await answer.json()) as StatusDocument);
       return told?.verdict === 'healthy' ? told : null;
     });
-    await sleep(SETTLE_MS);
+    await sleep(Number(values.settle) * 1000);
     return await watch(status, supervisorPid(data));
   } finally {
     await command('down');

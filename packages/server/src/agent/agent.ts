@@ -25,8 +25,6 @@ const URGENT_INTERVAL_MS = 20;
 const STOPPED_INTERVAL_MS = 50;
 /** After something was done the agent stays alert for this long. */
 const ACTIVE_MS = 1000;
-/** Node's timers count whole milliseconds and may fire this much early, which would cost a round in which nothing is due. */
-const TIMER_EARLY_MS = 1;
 
 export interface AgentPorts {
   readonly store: Store;
@@ -63,8 +61,6 @@ export class Agent {
   /** Something has changed: decide now rather than at the next tick. */
   readonly #news = new Doorbell();
   readonly #rest: Rest;
-  /** When the primary's next report is overdue, if that is still to come. */
-  #overdueAtMs = Number.POSITIVE_INFINITY;
   #promisedAtMs = Number.NEGATIVE_INFINITY;
   #activeAtMs = Number.NEGATIVE_INFINITY;
   #stopping = false;
@@ -133,13 +129,23 @@ export class Agent {
     while (!this.#stopping) {
       await this.#lookIfDue();
       if (this.#stopping) break;
+      const steppedAtMs = monotonicMs();
       this.#step();
-      const dueAtMs = Math.min(this.#watcher.lookedAtMs + this.#intervalMs(), this.#overdueAtMs);
-      await this.#news.wait(Math.max(1, Math.ceil(dueAtMs - monotonicMs()) + TIMER_EARLY_MS));
+      await this.#untilNextRound(steppedAtMs);
     }
     this.#rest.end();
     this.#lookout.watch([]);
     unwatch();
+  }
+
+  /** Until there is news, a look is due, or a report of the primary becomes overdue. Each report that comes meanwhile puts that off. */
+  async #untilNextRound(steppedAtMs: number): Promise<void> {
+    const leftMs = (): number => {
+      const view = this.#view();
+      const overdue = view !== null && overdueAtMs(view) > steppedAtMs ? overdueAtMs(view) : Number.POSITIVE_INFINITY;
+      return Math.min(this.#watcher.lookedAtMs + this.#intervalMs(), overdue) - monotonicMs();
+    };
+    while ((await this.#news.wait(Math.max(1, Math.ceil(leftMs())))) === 'silence' && leftMs() > 0);
   }
 
   /** Something has happened that may call for a decision. */
@@ -225,7 +231,6 @@ export class Agent {
   }
 
   #step(): void {
-    this.#overdueAtMs = Number.POSITIVE_INFINITY;
     this.#watcher.measureSilence();
     const report = this.#ownReport();
     const now = monotonicMs();
@@ -246,7 +251,6 @@ export class Agent {
     const view = this.#view();
     if (!view) return;
     this.#lookout.watch(lookoutFor(view, this.#silentWhenSeenMs(), now).map(id => view.state.members[id]!));
-    if (overdueAtMs(view) > now) this.#overdueAtMs = overdueAtMs(view);
     const decisions = decide(view, now);
     if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#rest.end();
     this.#care.round(view, report, view.state.rule?.primary === view.self && this.#facts.openTerm === view.state.rule.term);

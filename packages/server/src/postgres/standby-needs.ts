@@ -53,6 +53,8 @@ export async function settingsForRecovery({ provider }: Pick<ServerSpec, 'provid
   const { needs } = await readControlFile(dataDirectory);
   return [
     ...(versionNumber(provider.version) >= FIRST_WITH_TABLESPACES_INSIDE ? ['allow_in_place_tablespaces=on'] : []),
+    // Before it begins, a recovery syncs each of a thousand files by itself.
+    ...(process.platform === 'linux' ? ['recovery_init_sync_method=syncfs'] : []),
     `max_prepared_transactions=${Math.max(PREPARED_MAX, needs?.['max_prepared_transactions'] ?? 0)}`,
   ];
 }
