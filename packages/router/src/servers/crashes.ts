@@ -33,13 +33,17 @@ export function noteSilence(server: Address): void {
   note(silent, keyOf(server), [...before.filter(atMs => now - atMs < WITHIN_MS), now]);
 }
 
-/** Whether the connection that ended without a word at that moment (monotonic) was that of a process that crashed. Resolves when it is known. */
-export async function hasCrashed(server: Address, atMs: number): Promise<boolean> {
+/**
+ * Whether the connection that ended without a word at that moment (monotonic) was that of a process that crashed. Resolves when it is known.
+ * `isReplaced`: another primary is open, which takes longer than a server needs to tell its sessions.
+ */
+export async function hasCrashed(server: Address, atMs: number, isReplaced: () => boolean): Promise<boolean> {
   const key = keyOf(server);
-  for (;;) {
+  for (let looks = 0; ; looks++) {
     if ((told.get(key) ?? 0) > atMs - WITHIN_MS) return true;
     const gone = (silent.get(key) ?? []).filter(other => Math.abs(other - atMs) < WITHIN_MS).length;
-    if (gone > 1 || performance.now() - atMs > WITHIN_MS) return false;
+    // Not at the first look: a router that was held up may not have read what the others were told.
+    if (gone > 1 || (looks > 1 && isReplaced()) || performance.now() - atMs > WITHIN_MS) return false;
     await new Promise(resolve => setTimeout(resolve, LOOK_MS));
   }
 }

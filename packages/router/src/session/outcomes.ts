@@ -218,7 +218,8 @@ export class Outcomes implements FlightObserver {
     // The client waits for the rest of a row: whatever it is told would be taken for that.
     if (from.isMidRow && lost[0]?.answered) return this.#loop.end();
     const [only] = lost;
-    if (from.ending.isSilent && only !== undefined) only.unit.suspectedSince = { server: from.address, atMs: performance.now() };
+    if (from.ending.isSilent && only !== undefined)
+      only.unit.suspectedSince = { server: from.address, atMs: performance.now(), ledTerm: from.role === 'primary' ? from.term : null };
     const isUndone = only !== undefined && hasNotCommitted(only);
     const obstacle = this.#obstacle(from, lost, isUndone);
     const isPlain = obstacle === null || from.role === 'replica' || lost.every(flight => wasGivenUp(flight, why));

@@ -29,8 +29,10 @@ export class Recovery {
   }
 
   /** One query that needs too much memory must not cost one server after the other. */
-  async clear(unit: ClientUnit, { server, atMs }: NonNullable<ClientUnit['suspectedSince']>): Promise<void> {
-    const isCause = await hasCrashed(server, atMs);
+  async clear(unit: ClientUnit, { server, atMs, ledTerm }: NonNullable<ClientUnit['suspectedSince']>): Promise<void> {
+    const { watch } = this.#parts.context;
+    const isReplaced = (): boolean => ledTerm !== null && watch.topology.term > ledTerm && watch.topology.primary.kind === 'open';
+    const isCause = await hasCrashed(server, atMs, isReplaced);
     unit.suspectedSince = null;
     if (isCause && (unit.lostCommit === null || unit.lostCommit.isUndone)) this.#wait.fail(unit, crashed());
   }

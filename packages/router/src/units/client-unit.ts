@@ -82,8 +82,8 @@ export interface ClientUnit {
   lastLoss: { readonly member: string; readonly atMs: number } | null;
   /** It must not share a connection with other clients' reads again. */
   alone: boolean;
-  /** It was running when its connection ended without a word: it may be what killed the server. */
-  suspectedSince: { readonly server: ServerAddress; readonly atMs: number } | null;
+  /** It was running when its connection ended without a word: it may be what killed the server. `ledTerm` null: that was a replica. */
+  suspectedSince: { readonly server: ServerAddress; readonly atMs: number; readonly ledTerm: number | null } | null;
   /** Its commit was lost with its server: what has become of it is asked before anything else. */
   lostCommit: LostCommit | null;
   /** It was sent in a transaction, where what fails cannot be run again. */

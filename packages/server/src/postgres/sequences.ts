@@ -1,8 +1,9 @@
 import { type Endpoint, withConnection } from './connection.ts';
+import { OWN_DATABASE } from './credentials.ts';
 
 /** More databases than these are left as they are: what is won is small, and each costs a login. */
 const MAX_DATABASES = 10;
-const DATABASES = `SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT ${MAX_DATABASES}`;
+const DATABASES = `SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate AND datname <> '${OWN_DATABASE}' ORDER BY oid LIMIT ${MAX_DATABASES}`;
 
 /** SEQ_LOG_VALS in sequence.c: so many numbers are written to the WAL at a time, before the first of them is given out. */
 const LOGGED_AHEAD = 32;
