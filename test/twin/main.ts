@@ -5,7 +5,7 @@
  *   npm run twin -- --script FILE        scenarios that are written down, as a shrunk difference is shown: see scenario.ts
  *   npm run twin -- --scripts            all of ./scripts: what was found once, and its relatives; with `--named WORD` those whose name has it
  *
- * `--batch N` seeds have their objects made at once; with `--batch 1 --statements 1` one seed is run. `--shrink N` makes the first N differences of each kind short, `--findings` puts them into files. `--against primary` compares with the primary
+ * `--batch N` seeds or scripts have their objects made at once; with `--batch 1 --statements 1` one seed is run. `--shrink N` makes the first N differences of each kind short, `--findings` puts them into files. `--against primary` compares with the primary
  * itself, past the router: what differs then is the tester's own fault. `--data DIR --keep` leaves both servers running for the next run.
  */
 import { mkdirSync, writeFileSync } from 'node:fs';
@@ -38,6 +38,7 @@ const { values } = parseArgs({
   },
 });
 
+const batch = Number(values.batch);
 const say = (line: string): void => void process.stderr.write(`${line}\n`);
 
 /** Of one kind. */
@@ -67,7 +68,6 @@ async function note(twin: Twin, scenario: Scenario, difference: Difference): Pro
 
 async function runSeeds(twin: Twin): Promise<void> {
   const features = featuresOf(values.only, values.without);
-  const batch = Number(values.batch);
   let [statements, ms] = [0, 0];
   for (let seed = Number(values.seed); statements < Number(values.statements); seed += batch) {
     const scenarios = Array.from({ length: batch }, (_, i) => generate(seed + i, features));
@@ -81,6 +81,7 @@ async function runSeeds(twin: Twin): Promise<void> {
       `up to seed ${seed + batch - 1}: ${statements} statements, ${perSecond} a second, ${[...found.values()].flat().length} differences`,
     );
   }
+  say(`it took ${twin.times()}`);
   for (const [kind, seeds] of [...found].sort(([, a], [, b]) => b.length - a.length))
     process.stdout.write(`${String(seeds.length).padStart(6)}  ${kind}  (seeds ${seeds.slice(0, 5).join(', ')})\n`);
 }
@@ -88,7 +89,9 @@ async function runSeeds(twin: Twin): Promise<void> {
 /** Those of the files whose name has the word; what differs is told, and put into `--findings`. */
 async function runScripts(twin: Twin, files: readonly string[]): Promise<void> {
   const scripts = files.flatMap(readScripts).filter(({ name }) => name.includes(values.named));
-  const differences = await twin.tryAll(scripts.map(({ scenario }) => scenario));
+  const differences: (Difference | null)[] = [];
+  for (let at = 0; at < scripts.length; at += batch)
+    differences.push(...(await twin.tryAll(scripts.slice(at, at + batch).map(({ scenario }) => scenario))));
   for (const [i, { name, isOpen, scenario }] of scripts.entries()) {
     const difference = differences[i]!;
     if (difference === null) {
@@ -106,8 +109,9 @@ try {
   const twin = new Twin(servers, values.against === 'primary' ? 'primary' : 'router');
   if (values.scripts) {
     await runScripts(twin, SCRIPTS);
-    await twin.renewDatabase();
-    await runScripts(twin, CAREFUL_SCRIPTS);
+    for (const file of CAREFUL_SCRIPTS) {
+      await runScripts(twin, [file]);
+    }
   } else await (values.script === undefined ? runSeeds(twin) : runScripts(twin, values.script));
 } finally {
   await (values.keep ? servers.letGo() : servers.stop());

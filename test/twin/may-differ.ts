@@ -9,8 +9,6 @@ export interface Exception {
   readonly why: string;
   /** Null: the twin never comes there. */
   readonly allows: ((seen: Seen) => boolean) | null;
-  /** The two sides may be in different states afterwards, though their answers do not show it. */
-  readonly diverges?: true;
 }
 
 /** One step that was answered differently; each message as compare.ts tells it. */
@@ -128,11 +126,10 @@ export const MAY_DIFFER: readonly Exception[] = [
     allows: null,
   },
   {
-    what: '`RESET` combined with other statements',
-    how: "In an open transaction, or in a session that holds its connection, statements after a RESET in the same query string or group see the server's default instead of the client's startup value. So does the rest of the transaction after a RESET in a function, or after `set_config(name, NULL, …)`. A search path that was reset in a transaction is formatted as SET formats it. If `ALTER ROLE … SET` ran after login, such a RESET may apply the new default.",
+    what: '`RESET` that the router cannot see',
+    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in a `DO` block of a session that holds its connection, the rest of the transaction sees the server's default instead of the client's startup value. A search path that was reset in a transaction is formatted as SET formats it. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
-    diverges: true,
-    allows: ({ step }) => /\b(?:reset (?:all|search_path)|discard all)(?:; |(?: \| [BDE] [^|]*?)+ \| E [^|]*\| [PB] )/.test(step),
+    allows: null,
   },
   {
     what: 'A single `INSERT`, `UPDATE` or `DELETE` as plain text',
@@ -209,6 +206,18 @@ export const MAY_DIFFER: readonly Exception[] = [
     why: 'The statement has to be prepared on this connection first, and that fails.',
     allows: ({ plain, router }) =>
       plain.filter((line, i) => !(line.startsWith('t ') && plain[i + 1]?.startsWith('E '))).join() === router.join(),
+  },
+  {
+    what: 'A prepared statement whose parameter type has been dropped',
+    how: 'The error may lack the context that names the parameter.',
+    why: 'The statement has to be prepared on this connection first, and that fails.',
+    allows: ({ plain, router }) => plain.map(line => line.replace(/(?<=cache lookup failed for type #) W:.*/, '')).join() === router.join(),
+  },
+  {
+    what: 'A prepared statement that a server would not parse again',
+    how: 'After `ALTER TYPE … ADD ATTRIBUTE`, or when a new temporary table hides its table, it may fail with 0A000, `cached plan must not change result type`. A server may go on with the old definition.',
+    why: 'The statement may have to be prepared on another connection, and has other columns there.',
+    allows: null,
   },
   {
     what: 'A malformed Bind in a failed transaction',

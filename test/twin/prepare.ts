@@ -7,38 +7,40 @@ import { type Names, named, type Scenario } from './scenario.ts';
 /** Longer than a router takes to learn of new functions. */
 const KNOWN_MS = 6_000;
 
-/** Makes the objects of these runs on both sides, and waits until the router knows them. False for those whose setup was refused. */
+/** Makes the objects of these runs on both sides, and waits until the router knows them. For each, the error of its setup; null: none. */
 export async function prepareRuns(
   plain: Door,
   other: Door,
   runs: readonly { readonly scenario: Scenario; readonly names: Names }[],
-): Promise<boolean[]> {
+): Promise<{ readonly refusals: readonly (string | null)[]; readonly usesReplicas: boolean }> {
   const sides = await Promise.all([plain, other].map(async door => (await Peer.login(door, 'postgres', {})).peer));
-  const made: boolean[] = [];
+  const refusals: (string | null)[] = [];
   for (const { scenario, names } of runs) {
     const text = ['begin', ...scenario.setup, 'commit'].map(sql => named(sql, names)).join(';\n');
     const answers = await Promise.all(sides.map(side => side.say([frontend.query(text)], 1)));
-    const isRefused = answers.flatMap(show).some(line => line.startsWith('E '));
-    if (isRefused) await Promise.all(sides.map(side => side.say([frontend.query('rollback')], 1)));
-    made.push(!isRefused);
+    const refusal = answers.flatMap(show).find(line => line.startsWith('E ')) ?? null;
+    if (refusal !== null) await Promise.all(sides.map(side => side.say([frontend.query('rollback')], 1)));
+    refusals.push(refusal);
   }
-  await whenKnown(sides[1]!);
+  const usesReplicas = await whenKnown(sides[1]!);
   for (const side of sides) side.leave();
-  return made;
+  return { refusals, usesReplicas };
 }
 
 /**
  * A router asks the catalogue from time to time, and sends what it does not know to the primary, where nothing can go wrong. Once it lets a replica run
- * the function that was made last it knows the others, too. A server that is no router says at once that it has no routes.
+ * the function that was made last it knows the others, too. A server that is no router says at once that it has no routes. False: not even that read is for replicas.
  */
-async function whenKnown(router: Peer): Promise<void> {
+async function whenKnown(router: Peer): Promise<boolean> {
   const ask = async (sql: string): Promise<string> => show(await router.say([frontend.query(sql)], 1)).join(' ');
   const name = `twin_known_${process.pid}_${Math.trunc(performance.now())}`;
   await ask(`create function ${name}() returns int stable language sql as 'select 1'`);
   for (const end = performance.now() + KNOWN_MS; performance.now() < end; await pause(50)) {
     await ask(`select ${name}()`);
     const route = await ask('show understudy.last_route');
-    if (route.startsWith('E') || route.includes('replica')) break;
+    if (route.startsWith('E') || route.includes('leads to')) return false;
+    if (route.includes('replica')) return true;
   }
   // It stays: to drop it would be another change to learn of.
+  return false;
 }

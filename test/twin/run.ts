@@ -143,7 +143,7 @@ export class TwinRun {
     const told = { plain: show(plain), router: show(router) };
     const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
     const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup });
-    if (exception !== null) return !exception.diverges && failures(told.plain) === failures(told.router) ? 'goes on' : null;
+    if (exception !== null) return failures(told.plain) === failures(told.router) ? 'goes on' : null;
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }
 

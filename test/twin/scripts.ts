@@ -14,7 +14,7 @@ const OPEN = ' (open)';
 
 /** What was found once, and its relatives. */
 export const SCRIPTS: readonly string[] = filesIn(fileURLToPath(new URL('./scripts', import.meta.url)));
-/** The same, with definitions that make the router careful with every statement of their database: they would hide the faults of the others. */
+/** The same, with definitions that make the router careful with every statement of their database: they would hide the faults of the others, so each file gets a database. */
 export const CAREFUL_SCRIPTS: readonly string[] = filesIn(fileURLToPath(new URL('./scripts/careful', import.meta.url)));
 
 /** The scripts of a file; one without a heading is one script, which is called as the file. */

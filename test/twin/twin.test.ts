@@ -1,6 +1,6 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { basename, join } from 'node:path';
 import { backend } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { usePatientClusters } from '../support/patient.ts';
@@ -105,13 +105,13 @@ b Q select * from t§`;
   });
 
   it.each([
-    { files: SCRIPTS, least: 200 },
-    { files: CAREFUL_SCRIPTS, least: 10 },
-  ])('answer the same where they once did not (more than $least scripts)', async ({ files, least }) => {
-    await twin.renewDatabase();
+    { what: 'ordinary definitions', files: SCRIPTS, least: 200 },
+    ...CAREFUL_SCRIPTS.map(file => ({ what: basename(file, '.txt'), files: [file], least: 0 })),
+  ])('answer the same where they once did not: $what', async ({ what, files, least }) => {
     const scripts = files.flatMap(readScripts).filter(({ isOpen }) => !isOpen);
     expect(scripts.length).toBeGreaterThan(least);
     const first = await twin.tryAll(scripts.map(({ scenario }) => scenario));
+    expect(twin.usesReplicas).toBe(!what.startsWith('every-'));
     // What a connection's former clients leave in sight, such as a portal's number, differs from run to run; a fault stays.
     const suspects = scripts.filter((_, i) => first[i] !== null);
     const again = await twin.tryAll(suspects.map(({ scenario }) => scenario));
@@ -119,7 +119,6 @@ b Q select * from t§`;
   });
 
   it('answer random sessions the same', async () => {
-    await twin.renewDatabase();
     const features = featuresOf(CLEAN);
     const scenarios = Array.from({ length: 40 }, (_, i) => generate(i + 1, features));
     const before = twin.statements;

@@ -3,9 +3,6 @@ import { TwinRun } from './run.ts';
 import { type Difference, type Scenario, SLOTS } from './scenario.ts';
 import type { TwinServers } from './servers.ts';
 
-/** So many have their objects in one database: the router reads all definitions again after each change of one. */
-const DATABASE_RUNS = 10;
-
 /** Runs scenarios, each on objects of its own. */
 export class Twin {
   readonly #servers: TwinServers;
@@ -13,7 +10,9 @@ export class Twin {
   /** Beyond those of any earlier process on the same servers. */
   #next = (Math.trunc(Date.now() / 100) % 1e8) * 100;
   statements = 0;
-  #inDatabase = 0;
+  /** False: a definition of the last scenarios has sent all reads to the primary, where little can go wrong. */
+  usesReplicas = false;
+  #isUsed = false;
   #preparingMs = 0;
   #runningMs = 0;
 
@@ -22,30 +21,31 @@ export class Twin {
     this.#against = against;
   }
 
-  /** What differed in each; null: nothing, or its objects cannot be made. */
+  /** What differed in each; null: nothing. A setup that is refused counts, too: nothing has been compared then. */
   async tryAll(scenarios: readonly Scenario[]): Promise<(Difference | null)[]> {
-    if (this.#inDatabase >= DATABASE_RUNS) await this.renewDatabase();
-    this.#inDatabase += scenarios.length;
+    // Definitions of earlier runs would make the router more careful than these alone do.
+    if (this.#isUsed) await this.#servers.renewDatabase();
+    this.#isUsed = true;
     const other = this.#servers[this.#against];
     const runs = scenarios.map(scenario => ({ scenario, names: { run: this.#next++, slot: this.#next % SLOTS } }));
     const startedMs = performance.now();
-    const made = await prepareRuns(this.#servers.plain, other, runs);
+    const { refusals, usesReplicas } = await prepareRuns(this.#servers.plain, other, runs);
+    this.usesReplicas = usesReplicas;
     const madeMs = performance.now();
     this.#preparingMs += madeMs - startedMs;
     const found: (Difference | null)[] = [];
     for (const [i, { scenario, names }] of runs.entries()) {
-      const outcome = made[i] ? await new TwinRun(this.#servers, other, names).run(scenario) : null;
-      this.statements += outcome?.statements ?? 0;
-      found.push(outcome?.difference ?? null);
+      const refusal = refusals[i];
+      if (refusal) {
+        found.push({ at: 0, step: 'setup', plain: ['refused', refusal], router: [], route: '' });
+        continue;
+      }
+      const { statements, difference } = await new TwinRun(this.#servers, other, names).run(scenario);
+      this.statements += statements;
+      found.push(difference);
     }
     this.#runningMs += performance.now() - madeMs;
     return found;
-  }
-
-  /** What comes next finds no definitions of what came before. */
-  async renewDatabase(): Promise<void> {
-    this.#inDatabase = 0;
-    await this.#servers.renewDatabase();
   }
 
   times(): string {

@@ -66,7 +66,11 @@ export const READS: readonly Kind[] = [
     weight: 1,
     make: () => `select relname from pg_class where relpersistence = 't' and pg_table_is_visible(oid) and relkind = 'r'`,
   },
-  { feature: 'locks', weight: 1, make: () => `select classid, objid, mode from pg_locks where locktype = 'advisory' and classid = ¤` },
+  {
+    feature: 'locks',
+    weight: 1,
+    make: () => `select classid, objid, mode from pg_locks where locktype = 'advisory' and classid = ¤ order by 2, 3`,
+  },
   {
     feature: 'ddl',
     weight: 1,

@@ -22,3 +22,4 @@ export * from './replica-transaction.ts';
 export * from './router-commands.ts';
 export * from './settings.ts';
 export * from './statement.ts';
+export { statementEnds } from './statement-ends.ts';

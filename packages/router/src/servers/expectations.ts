@@ -21,6 +21,8 @@ export interface Expectation {
   readonly rows: (string | null)[][] | null;
   /** Reads what a hidden message is answered with. */
   readonly read?: (type: number, chunk: Buffer, start: number, end: number) => void;
+  /** Of a message that the router has changed: what the client gets for a frame of the answer; null: nothing. */
+  readonly revise?: (frame: Buffer) => Buffer | null;
   /** Of a hidden message that was sent in order to fail: the error that the client gets for it. */
   readonly failsWith?: Buffer;
   /** Takes the error of a hidden message that no client is concerned with; without it the error is the client's. */

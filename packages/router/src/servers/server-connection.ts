@@ -404,7 +404,11 @@ export class ServerConnection implements FrameHandler {
     this.#answered = head;
     const answer = this.expectations.take(type);
     if (head?.hidden) this.#ownAnswer(head, answer, type, chunk, start, end);
-    else this.owner?.onAnswer(this, answer, type, chunk, start, end);
+    else if (head?.revise === undefined) this.owner?.onAnswer(this, answer, type, chunk, start, end);
+    else {
+      const frame = head.revise(chunk.subarray(start, end));
+      if (frame !== null) this.owner?.onAnswer(this, answer, type, frame, 0, frame.length);
+    }
     this.#give();
   }
 

@@ -23,7 +23,7 @@ import { listenAgain } from './listening.ts';
 import type { Outcomes } from './outcomes.ts';
 import { Recovery } from './recovery.ts';
 import { type Dispatch, Sender } from './sender.ts';
-import { goesOnBehindReset, resetsOf } from './resets.ts';
+import { codeMayReset, goesOnBehindReset, resetsOf } from './resets.ts';
 import { routeOf } from './route.ts';
 import { levelOf } from './router-state.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
@@ -69,6 +69,7 @@ export class Dispatcher {
     if (unit.suspectedSince !== null)
       return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.clear(unit, unit.suspectedSince));
     if (unit.lostCommit !== null) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.findOut(unit, unit.lostCommit));
+    if (unit.mayHaveOnlyRead) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.proveRead(unit));
     const behind = flights.last;
     if (unit.sent === 0 && behind?.from.expectations.isMidCopy === true) return this.#sender.send(unit, behind.from, 'behind a COPY');
     if (unit.sent === 0 && !this.#isReadyForResets(unit)) return 'blocked';
@@ -116,12 +117,13 @@ export class Dispatcher {
 
   /** Sees to it that the unit does not run under the server's defaults in the place of the client's (resets.ts). False: what is under way must be answered first. */
   #isReadyForResets(unit: ClientUnit): boolean {
-    const { flights, servers, state } = this.#parts;
+    const { evidence, flights, servers, state } = this.#parts;
     const { base } = state.settings;
     const { last } = flights;
     if (servers.hasOwnDefaults) return true;
     if (last !== undefined) return resetsOf(last.unit.effects, base).size === 0 && !goesOnBehindReset(unit, base);
-    if (goesOnBehindReset(unit, base) && !state.isPlaced && !state.pins.holds && servers.user.logins === 'shared') servers.logInWith(base);
+    if (state.isPlaced || state.pins.holds || servers.user.logins !== 'shared') return true;
+    if (goesOnBehindReset(unit, base) || codeMayReset(unit, evidence.facts.evidence?.resets, base)) servers.logInWith(base);
     return true;
   }
 

@@ -11,20 +11,22 @@ import {
   isAboutSettings,
   isRepeatable,
   leftovers,
+  looksLikeRead,
   mayCommit,
   mayWrite,
   noteLoss,
   runsCode,
+  unknownNames,
 } from '../units/client-unit.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
 import { committedAtOnce, reachedBy } from './done.ts';
 import { answeredStatement, type Flight } from './flight.ts';
 import { type FlightObserver, MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
-import { haveLeftSomething } from './left-behind.ts';
+import { haveLeftSomething } from './hindsight.ts';
 import { judgeLoss } from './loss.ts';
 import { noteRefusal } from './refused.ts';
-import { lastingResets, type Resets, resetsOf, restoreResets } from './resets.ts';
+import { lastingResets, type Resets, resetsOf } from './resets.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { namedBy } from './setting-names.ts';
 import { auditSession, auditSettings, learnSettings } from './session-servers.ts';
@@ -122,10 +124,7 @@ export class Outcomes implements FlightObserver {
     if (this.#suspects.length < MAX_SUSPECTS) this.#suspects.push(unit);
   }
 
-  onSettled({ from, unit }: Flight, status: TransactionStatus): void {
-    const { servers, state } = this.#parts;
-    const restoring = status === 'T' && !servers.hasOwnDefaults ? restoreResets(unit, state.settings.base, from) : null;
-    if (restoring !== null) this.#wait.during(restoring);
+  onSettled({ from }: Flight, status: TransactionStatus): void {
     if (status === 'I' && this.#parts.flights.size === 0) {
       if (from.role === 'primary') this.#settlePrimary(from);
       else this.#settleReplica(from);
@@ -261,6 +260,7 @@ export class Outcomes implements FlightObserver {
       context.freshness.failed(from.member, 'started');
       noteLoss(unit, from.member, performance.now());
       unit.lostCommit = lostCommit;
+      unit.mayHaveOnlyRead = lostCommit === null && mayCommit(unit, 'I', false);
     }
     queue.putBack([...again, ...sought.map(({ unit }) => unit)]);
   }
@@ -285,8 +285,9 @@ export class Outcomes implements FlightObserver {
       if (verdict === undefined) return;
       context.freshness.failed(from.member, 'started');
       noteLoss(unit, from.member, performance.now());
-      if (!flight.again && !wasGivenUp(flight, why) && verdict.kind === 'failed')
-        own.tell(unit, flight.replaced ?? verdict.failure, verdict.status);
+      // What is run again is answered later than what is told now.
+      const isGivenUp = lost.slice(i).every(each => wasGivenUp(each, why));
+      if (!flight.again && !isGivenUp && verdict.kind === 'failed') own.tell(unit, flight.replaced ?? verdict.failure, verdict.status);
       else if (unit.attempts >= MAX_ATTEMPTS) own.tell(unit, noServer(why.message), 'I');
       else again.push(unit);
     });
@@ -360,10 +361,14 @@ function whatToSeek(lost: readonly Flight[]): readonly Sought[] | null {
     if (answered || split || !unit.complete || (!isAlone && (sought.length > 0 || commit === null))) return null;
     if (isAlone && !mayCommit(unit, 'I', false) && unit.attempts < MAX_ATTEMPTS) sought.push({ unit, lostCommit: null });
     else if (isUndone || (commit?.id !== undefined && !flight.failed)) sought.push({ unit, lostCommit: lostCommitOf(flight, isUndone) });
+    else if (isAlone && isUnknownRead(unit)) sought.push({ unit, lostCommit: null });
     else return null;
   }
-  return sought.some(({ lostCommit }) => lostCommit !== null) ? sought : null;
+  return sought.some(({ unit, lostCommit }) => lostCommit !== null || mayCommit(unit, 'I', false)) ? sought : null;
 }
+
+/** It counts as a write only because its names are new. */
+const isUnknownRead = (unit: ClientUnit): boolean => looksLikeRead(unit) && unknownNames(unit).length > 0 && unit.attempts < MAX_ATTEMPTS;
 
 function lostCommitOf({ from, commit, held, tag }: Flight, isUndone: boolean): LostCommit {
   const { id = null, ...pending } = commit ?? { asked: 'before-commit', term: from.term, timeline: 0 };
@@ -380,7 +385,7 @@ function hasNotCommitted({ fatal, answered, commit, from }: Flight): boolean {
 }
 
 /**
- * The server has ended the session before it had done the statement, which is all of its transaction: it goes down, or somebody has ended a connection that was given to
+ * The server has ended the session before it had done the statement, which is the first of its transaction: it goes down, or somebody has ended a connection that was given to
  * this client just now. A server that has committed says so first, or nothing (ProcessInterrupts and SyncRepWaitForLSN in postgres.c and syncrep.c).
  */
 function wasGivenUp(flight: Flight, why: Error): boolean {
@@ -391,7 +396,7 @@ function wasGivenUp(flight: Flight, why: Error): boolean {
     !answered &&
     before === 'I' &&
     unit.complete &&
-    unit.statements.every(({ kind }) => kind === 'read' || kind === 'write') &&
+    unit.statements.every(({ kind }) => kind === 'read' || kind === 'write' || kind === 'transaction') &&
     isRepeatable(unit)
   );
 }

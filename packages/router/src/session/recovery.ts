@@ -9,11 +9,11 @@ import type { LostCommit } from '../units/pending-commit.ts';
 import { fateOf, ROLLED_BACK } from './commit-fate.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
+import { mayHaveWritten } from './hindsight.ts';
 import { tagOnly } from './local-answer.ts';
 import type { DoneUnit, OpenTransaction } from './open-transaction.ts';
 import { mayDoAgain, replay } from './replay.ts';
 import type { SessionParts } from './session-parts.ts';
-import { restoreResets } from './resets.ts';
 
 /** A new primary is asked for its catalogue; as long as nobody has, what a transaction has done may reach anywhere. */
 const CATALOG_LOOK_MS = 200;
@@ -58,6 +58,13 @@ export class Recovery {
     queue.served(unit);
   }
 
+  /** The next primary's catalogue tells whether what looked like a read was one. */
+  async proveRead(unit: ClientUnit): Promise<void> {
+    const isUnknown = await mayHaveWritten(unit, this.#parts);
+    unit.mayHaveOnlyRead = false;
+    if (isUnknown) this.#wait.fail(unit, outcomeUnknown('it may have written by way of a view or a function'));
+  }
+
   /** A client waits for the catalogue as long as it would for a primary. */
   #heldUntilMs(unit: ClientUnit): number {
     return unit.arrivedAtMs + this.#parts.context.options.holdTimeoutMs;
@@ -97,7 +104,7 @@ export class Recovery {
 
   /** The transaction goes on at this server if all that its client was told is the same there. */
   async doAgain(unit: ClientUnit, transaction: OpenTransaction, on: ServerConnection): Promise<void> {
-    const { sending, state, servers, evidence } = this.#parts;
+    const { sending, servers, evidence } = this.#parts;
     const again = unit.attempts > 0 ? [...transaction.done, { unit }] : transaction.done;
     const obstacle = transaction.hasBeenOnPrimary ? await this.#whyUnrepeatable(again, this.#heldUntilMs(unit)) : null;
     if (obstacle !== null) {
@@ -107,7 +114,7 @@ export class Recovery {
     if (transaction.done.some(({ rows }) => rows.length > 0)) await this.#definitionsKnown(this.#heldUntilMs(unit));
     // Code that asks for the number drawn last would find another one than the new row has.
     const numbers = evidence.facts.evidence?.asksSequences === false ? 'given' : 'drawn';
-    const outcome = await replay(transaction, on, sending, (done, to) => restoreResets(done, state.settings.base, to), numbers);
+    const outcome = await replay(transaction, on, sending, numbers);
     switch (outcome.kind) {
       case 'same':
         transaction.on = on;

@@ -24,9 +24,6 @@ export type ReplayOutcome =
   | { readonly kind: 'differs'; readonly at: number }
   | { readonly kind: 'lost'; readonly why: Error };
 
-/** Sends what the router itself has to say right behind a unit. Null: nothing. */
-export type AfterUnit = (unit: ClientUnit, to: ServerConnection) => Promise<void> | null;
-
 /**
  * Does on this connection, on which nothing is under way, what the transaction has done so far, and compares what its client would have been told. The
  * connection has its owner back afterwards; where the outcome is not `same`, the transaction may be open on it. `numbers`: whether new rows keep those that their client was told.
@@ -35,7 +32,6 @@ export async function replay(
   transaction: OpenTransaction,
   on: ServerConnection,
   sending: SendContext,
-  afterUnit: AfterUnit,
   numbers: 'given' | 'drawn',
 ): Promise<ReplayOutcome> {
   let { done } = transaction;
@@ -58,7 +54,7 @@ export async function replay(
   }
   if (done.length === 0) return { kind: 'same' };
   const again = done.map(each => numbered.get(each) ?? each.unit);
-  const outcome = await redo(again, done, on, sending, afterUnit);
+  const outcome = await redo(again, done, on, sending);
   return outcome.kind === 'differs' ? { kind: 'differs', at: transaction.done.indexOf(done[outcome.at] as DoneUnit) } : outcome;
 }
 
@@ -76,28 +72,19 @@ function withoutOldReads(done: readonly DoneUnit[]): readonly DoneUnit[] {
   );
 }
 
-function redo(
-  again: readonly ClientUnit[],
-  done: readonly DoneUnit[],
-  on: ServerConnection,
-  sending: SendContext,
-  afterUnit: AfterUnit,
-): Promise<ReplayOutcome> {
+function redo(again: readonly ClientUnit[], done: readonly DoneUnit[], on: ServerConnection, sending: SendContext): Promise<ReplayOutcome> {
   return new Promise(resolve => {
     const { owner } = on;
-    let rest: Promise<void> | null = null;
     on.owner = new Replay(done, outcome => {
       on.owner = owner;
       // Whoever has the connection must not keep one that is gone.
       if (outcome.kind === 'lost') owner?.onLost(on, outcome.why);
-      // What the client is told of its settings next is what they are after that.
-      resolve(rest === null ? outcome : rest.then(() => outcome));
+      resolve(outcome);
     });
     // One after the other without waiting: where one answer differs, all of it is rolled back.
     for (const unit of again) {
       unit.sent = 0;
       sendUnit(unit, on, sending);
-      rest = afterUnit(unit, on) ?? rest;
     }
     on.out.flush();
   });

@@ -1,12 +1,13 @@
 import type { SessionEffect, Statement } from '@understudy/core/sql';
-import type { ServerConnection } from '../servers/server-connection.ts';
+import type { TransactionStatus } from '@understudy/wire';
 import { literal, type SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, commits } from '../units/client-unit.ts';
+import { type ClientUnit, commits, leftovers } from '../units/client-unit.ts';
 import { undoes } from './done.ts';
 
 /*
  * RESET goes back to the settings that a client came with, such as a tenant's search path. A connection that is shared was logged in without them, and would go back to
- * the server's defaults. So they are set again behind a RESET; and where there is no room for that, the client gets connections that are logged in as it is itself.
+ * the server's defaults. So a client that goes on behind a RESET gets connections that are logged in as it is itself; where it cannot leave the one that it has, they are set again
+ * right behind the RESET.
  */
 
 /** By name: settings of the client's login that are in force again, and for how long. */
@@ -52,21 +53,36 @@ export function lastingResets({ effects, statements }: ClientUnit, base: Setting
 export function goesOnBehindReset({ effects, statements, complete }: ClientUnit, base: SettingsSet): boolean {
   if (effects.length === 0) return false;
   const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
-  return at !== -1 && (!complete || statements.slice(at).some(({ kind }) => kind !== 'session'));
+  return at !== -1 && (!complete || statements.slice(at + 1).some(usesSettings));
 }
 
+function usesSettings(statement: Statement): boolean {
+  return statement.kind !== 'session' || ['prepare', 'execute', 'declare-cursor', 'fetch-cursor'].includes(statement.effect.kind);
+}
+
+/** Whether code may reset a setting of `base` while the unit, or its transaction, runs. `byCode`: what the database's own code resets. */
+export function codeMayReset(unit: ClientUnit, byCode: ReadonlySet<string> | undefined, { values }: SettingsSet): boolean {
+  const resetsAny = byCode?.has('all') === true || (unit.statements.some(isBlock) && leftovers(unit) === 'unknown');
+  if (!resetsAny && !byCode?.size) return false;
+  for (const name of values.keys()) if (!OF_EVERY_CLIENT.has(name) && (resetsAny || byCode?.has(name))) return true;
+  return false;
+}
+
+const isBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
+
+/** Not worth pools of their own: there would be one for each process of an application. */
+const OF_EVERY_CLIENT: ReadonlySet<string> = new Set(['application_name']);
+
 /**
- * To be sent behind a unit that has gone well and left a transaction open. Outside of one nothing is needed: the server is asked what has become of the settings before it gets anything
- * else. Null: there is nothing to set.
+ * For {@link ClientUnit.inserts}. `after`: the status that the unit leaves. Where the RESET is the last thing in its transaction nothing is needed: the server is asked what has become
+ * of the settings before it gets anything else.
  */
-export function restoreResets(unit: ClientUnit, base: SettingsSet, to: ServerConnection): Promise<void> | null {
-  const resets = lastingResets(unit, base);
-  if (resets.size === 0) return null;
-  const sql = [...resets].map(([name, scope]) => setStatement(name, base.values.get(name)!, scope)).join('; ');
-  return to.ask(sql).then(
-    () => undefined,
-    () => undefined,
-  );
+export function restoring(unit: ClientUnit, after: TransactionStatus, base: SettingsSet): ClientUnit['inserts'] {
+  if (unit.effects.length === 0 || (after === 'I' && !goesOnBehindReset(unit, base))) return null;
+  return statement =>
+    [...resetsOf(statement.kind === 'session' ? [statement.effect] : [], base)].map(([name, scope]) =>
+      setStatement(name, base.values.get(name)!, scope),
+    );
 }
 
 /** SET takes the elements of these one by one (GUC_LIST_QUOTE). */

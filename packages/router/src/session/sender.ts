@@ -16,6 +16,7 @@ import type { HeadWait } from './head-wait.ts';
 import type { OpenTransaction } from './open-transaction.ts';
 import type { Recovery } from './recovery.ts';
 import { beginOn } from './replay.ts';
+import { restoring } from './resets.ts';
 import { reasonOf } from './route.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { learnTransactionId, pendingCommit } from './transaction-asked.ts';
@@ -91,6 +92,7 @@ export class Sender {
     if (this.#parts.evidence.facts.evidence?.namesRows && to.codePath !== pathOf(state.settings.current)) to.codePath = 'several';
     if (to.role === 'primary' && mayWrite(unit) && state.transaction?.hasGivenNumbers !== true) to.sequencesOf = servers;
     servers.sent();
+    if (!servers.hasOwnDefaults) unit.inserts = restoring(unit, flights.last?.after ?? 'I', state.settings.base);
     const own = commit?.asked === 'after-statement' ? commit : null;
     sendUnit(unit, to, sending, own && (() => askTransactionId(to, 'at-once', id => (own.id = id))));
     to.out.flush();

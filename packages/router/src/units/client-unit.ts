@@ -86,6 +86,10 @@ export interface ClientUnit {
   suspectedSince: { readonly server: ServerAddress; readonly atMs: number; readonly ledTerm: number | null } | null;
   /** Its commit was lost with its server: what has become of it is asked before anything else. */
   lostCommit: LostCommit | null;
+  /** It looks like a read, and was lost with a primary before it was known where its names lead. */
+  mayHaveOnlyRead: boolean;
+  /** Commands that the router has to run right behind one of its statements; null: none. */
+  inserts: ((statement: Statement) => readonly string[]) | null;
   /** It was sent in a transaction, where what fails cannot be run again. */
   inTransaction: boolean;
   /** Its texts may mean something else than a moment ago: a server must parse them, though it has the same ones prepared. */
@@ -133,6 +137,8 @@ export function newUnit(kind: ClientUnit['kind'], arrivedAtMs: number): ClientUn
     alone: false,
     suspectedSince: null,
     lostCommit: null,
+    mayHaveOnlyRead: false,
+    inserts: null,
     inTransaction: false,
     parsesAnew: false,
     isOutdated: false,

@@ -1,6 +1,7 @@
 import { isSeenByParser, type SessionEffect } from '@understudy/core/sql';
 import { frontend, Frontend, HEADER_BYTES } from '@understudy/wire';
 import { type ClientMessage, type ClientUnit, forgetsAll, leftovers } from './client-unit.ts';
+import { insertInGroup, sendWithInserted } from './inserted.ts';
 import { HIDDEN_CLOSE, HIDDEN_PARSE, nameOnServer, onServersOf, sendDeallocate, sendFailure, sendParse, type Sending } from './prepare.ts';
 import { type Expectation, VISIBLE } from '../servers/expectations.ts';
 import { CLOSE_NOTHING, nameForUnknown, type PreparedStatement } from '../servers/prepared.ts';
@@ -104,10 +105,7 @@ function sendMessage(message: ClientMessage, sending: Sending): void {
       to.out.add(frontend.SYNC);
       return to.expect(VISIBLE.sync);
     case Frontend.execute:
-      if (message.statement !== null && message.statement.deallocates !== null) drop(message.statement.deallocates, sending);
-      // The rows that a portal has changed before it was suspended are seen from the next Parse on (exec_parse_message in postgres.c).
-      to.prepared.mustParse = hasRowLimit(message);
-      return raw(message, to, telling(VISIBLE.execute, message));
+      return sendExecute(message, sending);
     case Frontend.parse:
       return sendAnyParse(message, sending);
     case Frontend.bind:
@@ -128,6 +126,17 @@ function sendMessage(message: ClientMessage, sending: Sending): void {
 function raw(message: ClientMessage, to: ServerConnection, expectation: Expectation | null): void {
   to.out.range(message.chunk, message.start, message.end);
   if (expectation !== null) to.expect(expectation);
+}
+
+function sendExecute(message: ClientMessage, sending: Sending): void {
+  const { statement } = message;
+  const { unit, to } = sending;
+  if (statement !== null && statement.deallocates !== null) drop(statement.deallocates, sending);
+  // The rows that a portal has changed before it was suspended are seen from the next Parse on (exec_parse_message in postgres.c).
+  to.prepared.mustParse = hasRowLimit(message);
+  raw(message, to, telling(VISIBLE.execute, message));
+  if (unit.inserts === null || statement === null) return;
+  for (const command of statement.sql.unit.statements.flatMap(unit.inserts)) insertInGroup(command, to);
 }
 
 /** The greatest number of rows that an Execute asks for is the last thing in it; 0: all. */
@@ -181,12 +190,19 @@ const RUN_UNNAMED: Buffer = Buffer.concat([
 
 /** `deallocates`: the text is a DEALLOCATE of this statement, which the server knows by another name. */
 function sendQuery(message: ClientMessage, sending: Sending): void {
-  const { to } = sending;
+  const { unit, to } = sending;
   const deallocates = message.statement;
   // A simple Query drops the unnamed statement.
   to.prepared.dropUnnamed();
   to.prepared.groupEnds();
   const expected = telling(VISIBLE.query, message);
+  if (unit.inserts !== null) {
+    // A Query is the last of its unit. DISCARD ALL is refused unless it is alone in it.
+    const { statements = [], effects = [] } = unit.runs.at(-1)?.unit ?? {};
+    const commands = statements.map(unit.inserts);
+    const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
+    if (commands.some(({ length }) => length > 0) && !isLoneDiscard) return sendWithInserted(message, commands, expected, to);
+  }
   if (deallocates === null) return raw(message, to, expected);
   to.out.add(frontend.query(`DEALLOCATE "${drop(deallocates, sending)}"`));
   to.expect(expected);

@@ -54,6 +54,13 @@ async function definitionsKnown(c: pg.Client): Promise<void> {
   }, 'a read goes to a replica');
 }
 
+/** This primary tells the router nothing more of its catalogue. */
+async function withholdDefinitions(): Promise<void> {
+  const asking = "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
+  const { pid } = await eventually(async () => (await sql(on.primary, asking))[0], 'its connection is idle');
+  process.kill(Number(pid), 'SIGSTOP');
+}
+
 /** For a read that no replica will be fresh enough for. */
 const waitForNoReplica = (): Promise<void> => on.proxy.reload(optionsWith({ ...OPTIONS, freshWaitMs: 20 }));
 
@@ -69,13 +76,30 @@ test('numbers in committed rows are not given out again by the next primary, als
   expect(await sql(n2, insert, 'tenant')).toHaveLength(1);
 });
 
+test('reads of new relations that are lost with the primary are run again, unless they turn out to write', async () => {
+  await waitForNoReplica();
+  const [reader, writer] = [await client(on), await client(on)];
+  await definitionsKnown(reader);
+  await withholdDefinitions();
+  await sql(
+    on.primary,
+    `CREATE TABLE fresh AS SELECT 1 AS i;
+     CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (7) RETURNING i';
+     CREATE VIEW adding AS SELECT adds() FROM fresh`,
+  );
+  await replicasCaughtUp(on);
+  await (await connect(on.primary)).query('BEGIN; LOCK fresh');
+  const told = Promise.all([answersOf(reader, ['table fresh']), answersOf(writer, ['table adding'])]);
+  await eventually(async () => (await sql(on.primary, 'SELECT 1 AS one FROM pg_locks WHERE NOT granted')).length === 2, 'both wait');
+  await failOverTo(on, n2, n3);
+  expect(await told).toEqual([['SELECT [[1]] I'], [expect.stringMatching(/^08007 /)]]);
+});
+
 describe('an open transaction whose primary is lost', () => {
   test('goes on though the router still waits for that one to answer a question about the catalogue', async () => {
     const c = await client(on);
     await definitionsKnown(c);
-    const asking = "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
-    const { pid } = await eventually(async () => (await sql(on.primary, asking))[0], 'its connection is idle');
-    process.kill(Number(pid), 'SIGSTOP');
+    await withholdDefinitions();
     await c.query('CREATE TABLE fresh (i int)');
     await replicasCaughtUp(on);
     await answersOf(c, ['begin', 'insert into fresh values (1)']);

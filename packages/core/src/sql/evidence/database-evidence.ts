@@ -30,6 +30,8 @@ export class DatabaseEvidence implements DatabaseFacts {
   readonly worstLeftover: Leftover;
   /** Settings of an application's own that the database's code sets, by name. */
   readonly settings: ReadonlySet<string>;
+  /** Settings that code takes back to what the login had; `all` stands for any. */
+  readonly resets: ReadonlySet<string>;
   /** Code, a policy or a view asks for settings. */
   readonly asksForSettings: boolean;
   /** Code, a policy, a view or a default asks what the session has drawn from sequences. */
@@ -82,6 +84,7 @@ export class DatabaseEvidence implements DatabaseFacts {
       for (const name of source.settings) settings.add(name);
     }
     this.settings = settings;
+    this.resets = new Set(sources.flatMap(({ resets }) => [...resets]));
     this.#names = names;
     this.#closure = closure(things, edges, id => names.labelOf(id));
     this.everywhere = this.#closure.outcomeOf('*');

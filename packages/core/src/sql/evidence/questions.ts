@@ -170,8 +170,7 @@ const UNDER_ANOTHER_NAME = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::in
  */
 export const askBuiltins = (names: readonly string[], leaving: readonly string[]): string => `WITH wanted AS MATERIALIZED (
     SELECT oid::text AS id, proname FROM pg_proc WHERE oid < 16384 AND (proname = ANY('{${names.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%')
-  ), pattern AS MATERIALIZED (SELECT ':(?:funcid|hasForUpdate) (' || string_agg(id, '|') || '|true) ' AS all_of_them FROM wanted),
-  trees AS (
+  ), trees AS (
     SELECT CASE WHEN r.ev_type = '1' AND c.relkind <> 'm' THEN 'r' ELSE 'w' END || r.ev_class AS node, concat(ev_action::text, ev_qual::text) AS tree
       FROM pg_rewrite r JOIN pg_class c ON c.oid = r.ev_class WHERE r.oid >= 16384
     UNION ALL SELECT 'r' || polrelid, concat(polqual::text, polwithcheck::text) FROM pg_policy
@@ -182,14 +181,14 @@ export const askBuiltins = (names: readonly string[], leaving: readonly string[]
     UNION ALL SELECT 'w' || conrelid, conbin::text FROM pg_constraint WHERE conrelid <> 0 AND conbin IS NOT NULL
     UNION ALL SELECT 'w' || tgrelid, tgqual::text FROM pg_trigger WHERE tgqual IS NOT NULL
     UNION ALL SELECT 't' || oid, typdefaultbin::text FROM pg_type WHERE typdefaultbin IS NOT NULL
-    UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${UNDER_ANOTHER_NAME}) other_names WHERE builtin BETWEEN 1 AND 16383)
+    UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${UNDER_ANOTHER_NAME}) other_names WHERE builtin BETWEEN 1 AND 16383),
+  calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id FROM (SELECT node, unnest(string_to_array(tree, ':funcid ')) AS part FROM trees) parts)
   SELECT json_agg(DISTINCT jsonb_build_array(node, name)) FROM (
-    SELECT node, coalesce(proname, 'FOR UPDATE') AS name
-      FROM trees CROSS JOIN pattern CROSS JOIN LATERAL regexp_matches(tree, all_of_them, 'g') AS found LEFT JOIN wanted ON id = found[1]
-      WHERE node NOT LIKE 'w%' OR proname = ANY('{${leaving.join()}}')
-    UNION ALL SELECT node, 'current_setting' FROM trees WHERE tree ~ ':funcid (2077|3294) '
-    UNION ALL SELECT node, '${SEQUENCE_STATE}' FROM trees WHERE tree ~ ':funcid (1575|2559) '
-    UNION ALL SELECT node, '${STATEMENT_TIME}' FROM trees WHERE tree ~ ':funcid 2648 '
+    SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${leaving.join()}}')
+    UNION ALL SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
+    UNION ALL SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
+    UNION ALL SELECT node, '${SEQUENCE_STATE}' FROM calls WHERE id IN ('1575', '2559')
+    UNION ALL SELECT node, '${STATEMENT_TIME}' FROM calls WHERE id = '2648'
     UNION ALL SELECT node, '${TIME}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
     UNION ALL SELECT node, 'the state of the server' FROM trees
       WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (2077|3294) [^{]*\\{(?!CONST )|${DECIDED_BY_RECOVERY.map(asConstant).join('|')}') AS found`;

@@ -22,6 +22,8 @@ export interface SourceFacts {
   readonly operators: ReadonlySet<string>;
   /** Settings of an application's own that it sets for the session. */
   readonly settings: ReadonlySet<string>;
+  /** Settings that it takes back to what the login had; `all` stands for any. */
+  readonly resets: ReadonlySet<string>;
   /** Strings that it runs may call any function by its name. */
   readonly callsAnything: boolean;
   /** What it returns may depend on the moment, the user or the settings. */
@@ -104,6 +106,7 @@ export function readSource(source: string, language: SourceLanguage, settings: r
     fields,
     operators,
     settings: reading.settings,
+    resets: reading.resets,
   };
 }
 
@@ -137,6 +140,7 @@ class Reading implements SourceFacts {
   readonly fields: Set<string> = new Set();
   readonly operators: Set<string> = new Set();
   readonly settings: Set<string> = new Set();
+  readonly resets: Set<string> = new Set();
 
   constructor(tokens: readonly Token[], language: SourceLanguage) {
     this.#tokens = tokens;
@@ -218,6 +222,7 @@ class Reading implements SourceFacts {
   #setConfig(at: number): void {
     const name = this.#tokens[at + 2];
     const isConstant = name?.kind === 'text' && this.#is(at + 3, ',');
+    if (isConstant && this.#is(at + 4, 'null')) this.resets.add(name.text.toLowerCase());
     if (this.#lastArgument(at + 1)) {
       this.#setForNow(isConstant ? name.text.toLowerCase() : null);
       return this.#leaveForNow();
@@ -287,6 +292,7 @@ class Reading implements SourceFacts {
 
   #command(word: string, next: string, at: number): void {
     if (WRITING.has(word)) return this.#harmed(word.toUpperCase());
+    if (word === 'reset') this.resets.add(this.#settingAt(at + 1).name);
     if (SESSION.has(word)) return this.#leave(word === 'reset' ? 'unknown' : 'state', word.toUpperCase());
     if (word === 'do') return this.#leave('unknown', 'DO');
     if (word === 'declare' && this.#declaresCursor(at + 2)) {
@@ -294,13 +300,24 @@ class Reading implements SourceFacts {
       return this.#language === 'sql' ? this.#leave('state', 'DECLARE') : this.#leaveForNow();
     }
     if (word === 'open' && this.#language === 'plpgsql') return this.#leaveForNow();
-    if (word !== 'set') return;
-    if (next === 'local') this.#setForNow(this.#tokens[at + 2]?.text.toLowerCase() ?? null);
+    if (word === 'set') this.#setCommand(next, at);
+  }
+
+  #setCommand(next: string, at: number): void {
+    const { name, end } = this.#settingAt(next === 'session' || next === 'local' ? at + 2 : at + 1);
+    if (this.#is(end, 'default') || this.#is(end + 1, 'default')) this.resets.add(name);
+    if (next === 'local') this.#setForNow(name);
     if (next === 'local' || next === 'transaction' || next === 'constraints') return this.#leaveForNow();
-    const name = next === 'session' ? at + 2 : at + 1;
-    const parts = [this.#tokens[name]?.text ?? ''];
-    for (let dot = name + 1; this.#is(dot, '.'); dot += 2) parts.push(this.#tokens[dot + 1]?.text ?? '');
-    this.#set(parts.join('.'));
+    this.#set(name);
+  }
+
+  /** The name of a setting that begins here, and the place behind it. */
+  #settingAt(at: number): { readonly name: string; readonly end: number } {
+    if (this.#is(at, 'time') && this.#is(at + 1, 'zone')) return { name: 'timezone', end: at + 2 };
+    const parts = [this.#tokens[at]?.text ?? ''];
+    let end = at + 1;
+    for (; this.#is(end, '.'); end += 2) parts.push(this.#tokens[end + 1]?.text ?? '');
+    return { name: parts.join('.').toLowerCase(), end };
   }
 
   #declaresCursor(from: number): boolean {
