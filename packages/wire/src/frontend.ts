@@ -105,22 +105,25 @@ export function parseHead(textBytes: number): Buffer {
 
 /** Where the parameters of a Bind begin: behind the names of portal and statement. */
 export function bindTailStart(chunk: Buffer, start: number, end: number): number {
-  const portalEnd = chunk.indexOf(0, start + HEADER_BYTES);
-  const statementEnd = portalEnd < 0 ? -1 : chunk.indexOf(0, portalEnd + 1);
-  if (statementEnd < 0 || statementEnd >= end) throw new ProtocolError('a string of the message has no end');
-  return statementEnd + 1;
+  return behindName(chunk, behindName(chunk, start + HEADER_BYTES, end), end);
+}
+
+/** Names are short or empty: a loop is quicker than a call into the runtime. */
+function behindName(chunk: Buffer, from: number, end: number): number {
+  for (let at = from; at < end; at++) if (chunk[at] === 0) return at + 1;
+  throw new ProtocolError('a string of the message has no end');
 }
 
 /** The beginning of the same Bind for another statement name; the rest follows from {@link bindTailStart}, so that parameters are not copied. */
 export function renamedBindHead(chunk: Buffer, start: number, end: number, statement: string): Buffer {
-  const portalEnd = chunk.indexOf(0, start + HEADER_BYTES);
   const tailStart = bindTailStart(chunk, start, end);
-  const portalBytes = portalEnd + 1 - start - HEADER_BYTES;
+  const portalBytes = behindName(chunk, start + HEADER_BYTES, end) - start - HEADER_BYTES;
   const head = Buffer.allocUnsafe(HEADER_BYTES + portalBytes + statement.length + 1);
   head[0] = Frontend.bind;
   head.writeInt32BE(head.length - 1 + end - tailStart, 1);
-  chunk.copy(head, HEADER_BYTES, start + HEADER_BYTES, portalEnd + 1);
-  head.write(statement, HEADER_BYTES + portalBytes, 'latin1');
+  let at = HEADER_BYTES;
+  for (; at < HEADER_BYTES + portalBytes; at++) head[at] = chunk[start + at] as number;
+  for (let i = 0; i < statement.length; i++) head[at++] = statement.charCodeAt(i);
   head[head.length - 1] = 0;
   return head;
 }

@@ -68,6 +68,12 @@ export function routerView(input: RouterViewInput): RouterView {
   return { topology, candidates, byId, localCount: local.length, heaviest, primary, causality, need: null, policy };
 }
 
+/** The view of one read. Field by field: it is made for every read, and a spread would give it another shape. */
+export function withNeed(view: RouterView, need: NonNullable<RouterView['need']>): RouterView {
+  const { topology, candidates, byId, localCount, heaviest, primary, causality, policy } = view;
+  return { topology, candidates, byId, localCount, heaviest, primary, causality, need, policy };
+}
+
 const LAST_LSN = 0xffff_ffff_ffff_ffffn;
 
 /** The primary as one who may be drawn for reads: always there, never stale. Keep it from view to view for its load. */

@@ -8,6 +8,7 @@ type Wake = () => void;
 export class FreshWaits {
   readonly #floors: WaitingList<number, Wake>;
   readonly #replays: WaitingList<Lsn, Wake>;
+  #shared: { readonly mark: number; readonly over: Promise<void> } | null = null;
   #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
 
   /** @param capacity how many may wait in each list; one more only waits for its time to be up */
@@ -29,6 +30,17 @@ export class FreshWaits {
   /** Resolves when the primary has answered question `mark`, when all are woken, or when the time is up. */
   floor(mark: number, timeoutMs: number): Promise<void> {
     return this.#wait(this.#floors, mark, timeoutMs);
+  }
+
+  /** The same for the many reads of one mark that decide anew afterwards: they share the wait of the first. */
+  floorTogether(mark: number, timeoutMs: number): Promise<void> {
+    if (this.#shared?.mark === mark) return this.#shared.over;
+    const over = this.floor(mark, timeoutMs);
+    this.#shared = { mark, over };
+    void over.then(() => {
+      if (this.#shared?.over === over) this.#shared = null;
+    });
+    return over;
   }
 
   /** Resolves when some replica has replayed so far, when all are woken, or when the time is up. */

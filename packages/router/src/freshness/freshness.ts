@@ -46,6 +46,7 @@ import {
   satisfies,
   type SessionCausality,
   type Topology,
+  withNeed,
   writesElsewhere,
 } from '@understudy/core/routing';
 import { FreshWaits } from './fresh-waits.ts';
@@ -251,10 +252,10 @@ export class Freshness implements ProbeHost, PollHost {
     const now = performance.now();
     if (request.level.kind !== 'strong' || !this.isPending(need) || now < this.#busyUntilMs) return null;
     const { floor } = this.#causality;
-    const known = { ...this.#view, need: { mark: this.probes.answered, floor } };
-    const choice = choose(known, { demand: 'replica', ...request }, session, now, Math.random);
+    const known = withNeed(this.#view, { mark: this.probes.answered, floor });
+    const choice = choose(known, asRead(request), session, now, Math.random);
     if (choice.kind !== 'replica') return null;
-    this.#probe('floor');
+    this.#primary?.want(need.mark);
     return { server: choice.replica.server, position: choice.replica.position, need };
   }
 
@@ -274,8 +275,8 @@ export class Freshness implements ProbeHost, PollHost {
       this.#probe('sample');
       this.#pollAll();
     }
-    const choice = choose(this.#viewFor(need), { demand: 'replica', ...request }, session, now, Math.random);
-    if (choice.kind === 'wait-probe') this.#probe('floor');
+    const choice = choose(this.#viewFor(need), asRead(request), session, now, Math.random);
+    if (choice.kind === 'wait-probe') this.#primary?.want(choice.mark);
     return choice;
   }
 
@@ -336,7 +337,7 @@ export class Freshness implements ProbeHost, PollHost {
     // Without a primary nobody commits, and nobody can be asked: what this router was told is all that there is to know.
     if (need.floor === null && this.#view.topology.primary.kind === 'absent') return this.#view;
     if (need.mark === mark && (need.floor === null || need.floor === floor)) return this.#view;
-    return { ...this.#view, need };
+    return withNeed(this.#view, need);
   }
 
   /** The floor of everything that the session did, for its token; null while the primary is being asked: call again after {@link untilFloor}. */
@@ -351,8 +352,8 @@ export class Freshness implements ProbeHost, PollHost {
   /** Resolves when the primary has told what the read must see, or after `freshWaitMs`. */
   untilTold({ mark }: ReadNeed): Promise<void> {
     if (this.#stopped) return Promise.resolve();
-    this.#probe('floor');
-    return this.#waits.floor(mark, this.#policy.freshWaitMs);
+    this.#primary?.want(mark);
+    return this.#waits.floorTogether(mark, this.#policy.freshWaitMs);
   }
 
   /** Resolves when a replica has come closer to what the read must see, or more is known of that, or after `freshWaitMs`. */
@@ -465,6 +466,8 @@ export class Freshness implements ProbeHost, PollHost {
     if (this.#slowPolls % POLLS_PER_OUTLIER_CHECK === 0) ejectOutliers(this.#view.candidates, performance.now(), this.#policy.balance);
   }
 }
+
+const asRead = ({ wish, level, waitedMs }: ReadRequest) => ({ demand: 'replica', wish, level, waitedMs }) as const;
 
 function policyOf(options: RouterOptions): ReadPolicy {
   const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;

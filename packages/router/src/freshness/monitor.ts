@@ -6,6 +6,7 @@ import { OwnQuestion } from '../servers/own-question.ts';
 import { openAsRouter } from '../servers/router-connection.ts';
 import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
+import { askInsertLsn } from './insert-lsn.ts';
 
 /** Each question has a form that asks for the time as well, in seconds and as its last column. */
 interface Question {
@@ -40,6 +41,8 @@ export class Monitor {
   readonly clock: ServerClock = new ServerClock();
   readonly #options: RouterOptions;
   #connection: ServerConnection | null = null;
+  /** A primary stays on its timeline as long as a connection to it lasts. */
+  #timeline: { readonly on: ServerConnection; readonly timeline: number } | null = null;
   #opening: Promise<ServerConnection> | null = null;
   #closedForMs = Number.NEGATIVE_INFINITY;
   #ended = false;
@@ -55,11 +58,20 @@ export class Monitor {
   }
 
   /** The primary's insert position. Rejects when the server is no primary or does not answer in time. */
-  async probePrimary(): Promise<Position> {
+  probePrimary(): Promise<Position> {
+    const known = this.#timeline;
+    if (known?.on !== this.#connection || performance.now() - this.#clockAtMs >= CLOCK_INTERVAL_MS) return this.#probeFully();
+    return this.#during(askInsertLsn).then(lsn => ({ lsn: endOfLastRecord(lsn), timeline: known.timeline }));
+  }
+
+  async #probeFully(): Promise<Position> {
+    const on = this.#connection;
     const row = await this.#askWhere(PROBE_PRIMARY);
     if (!row) throw new Error('no position');
     // A segment's name begins with its timeline, in eight hexadecimal digits.
-    return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline: Number.parseInt(String(row[1]).slice(0, 8), 16) };
+    const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
+    if (on !== null) this.#timeline = { on, timeline };
+    return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline };
   }
 
   /** How far the replica has replayed, and whether an operator has paused it. Null: it is no replica. */

@@ -23,6 +23,8 @@ export class PrimaryProbe {
   #asking: ProbePurpose | null = null;
   /** A floor was wanted while a question was under way that does not cover it. */
   #again = false;
+  /** A question goes out at the end of this turn of the event loop. */
+  #isDue = false;
   #identified = false;
   #ended = false;
 
@@ -50,8 +52,22 @@ export class PrimaryProbe {
     const again = this.#again;
     this.#again = false;
     // A primary that does not answer is not pressed: the readers' own deadlines decide what becomes of them, and each of them asks again.
-    if (again && answered) void this.ask('floor');
+    if (again && answered) this.want(this.#host.probes.sent + 1);
   }
+
+  /** Sees to it that question `mark`, or a later one, is answered. It is sent when all reads of this turn have begun, so that one serves them all. */
+  want(mark: number): void {
+    if (this.#asking !== null) this.#again ||= this.#asking === 'sample' || mark > this.#host.probes.sent;
+    else if (!this.#isDue) {
+      this.#isDue = true;
+      setImmediate(this.#askDue);
+    }
+  }
+
+  readonly #askDue = (): void => {
+    this.#isDue = false;
+    void this.ask('floor');
+  };
 
   end(): void {
     this.#ended = true;

@@ -10,6 +10,8 @@ export interface Outlet {
 
 /** Below this, one copied buffer is cheaper than a vectored write. */
 const COPY_BYTES = 16 * 1024;
+/** So few bytes are copied one by one sooner than a view of them is made. */
+const BYTEWISE = 96;
 
 /**
  * Collects what goes to one socket and hands it over in one write. Neighbouring ranges of one chunk become one range, so rows that
@@ -17,11 +19,9 @@ const COPY_BYTES = 16 * 1024;
  */
 export class ByteSink {
   readonly #socket: Outlet;
-  #parts: Buffer[] = [];
+  #first: Range | null = null;
+  #last: Range | null = null;
   #bytes = 0;
-  #chunk: Buffer | null = null;
-  #start = 0;
-  #end = 0;
 
   constructor(socket: Outlet) {
     this.#socket = socket;
@@ -29,45 +29,56 @@ export class ByteSink {
 
   /** A range of a chunk that came from another socket. */
   range(chunk: Buffer, start: number, end: number): void {
-    if (chunk === this.#chunk && start === this.#end) {
-      this.#end = end;
+    const last = this.#last;
+    this.#bytes += end - start;
+    if (last !== null && chunk === last.chunk && start === last.end) {
+      last.end = end;
       return;
     }
-    this.#closeRange();
-    this.#chunk = chunk;
-    this.#start = start;
-    this.#end = end;
+    this.#last = { chunk, start, end, next: null };
+    if (last === null) this.#first = this.#last;
+    else last.next = this.#last;
   }
 
   add(part: Buffer): void {
-    this.#closeRange();
-    this.#parts.push(part);
-    this.#bytes += part.length;
+    this.range(part, 0, part.length);
   }
 
   /** Writes what is collected. False when the socket's buffer is full: stop until it drains. */
   flush(): boolean {
-    this.#closeRange();
-    const parts = this.#parts;
-    if (parts.length === 0) return !this.#socket.writableNeedDrain;
-    this.#parts = [];
+    const first = this.#first;
+    if (first === null) return !this.#socket.writableNeedDrain;
     const bytes = this.#bytes;
+    this.#first = null;
+    this.#last = null;
     this.#bytes = 0;
     if (!this.#socket.writable) return true;
-    if (parts.length === 1) return this.#socket.write(parts[0] as Buffer);
-    if (bytes <= COPY_BYTES) return this.#socket.write(Buffer.concat(parts, bytes));
+    if (first.next === null) return this.#socket.write(viewOf(first));
+    if (bytes <= COPY_BYTES) return this.#socket.write(joined(first, bytes));
     this.#socket.cork();
     let open = true;
-    for (const part of parts) open = this.#socket.write(part);
+    for (let range: Range | null = first; range !== null; range = range.next) open = this.#socket.write(viewOf(range));
     this.#socket.uncork();
     return open;
   }
+}
 
-  #closeRange(): void {
-    const chunk = this.#chunk;
-    if (chunk === null) return;
-    this.#chunk = null;
-    this.#parts.push(this.#start === 0 && this.#end === chunk.length ? chunk : chunk.subarray(this.#start, this.#end));
-    this.#bytes += this.#end - this.#start;
+interface Range {
+  readonly chunk: Buffer;
+  readonly start: number;
+  end: number;
+  next: Range | null;
+}
+
+const viewOf = ({ chunk, start, end }: Range): Buffer => (start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end));
+
+function joined(first: Range, bytes: number): Buffer {
+  const whole = Buffer.allocUnsafe(bytes);
+  let at = 0;
+  for (let range: Range | null = first; range !== null; range = range.next) {
+    const { chunk, start, end } = range;
+    if (end - start > BYTEWISE) at += chunk.copy(whole, at, start, end);
+    else for (let i = start; i < end; i++) whole[at++] = chunk[i] as number;
   }
+  return whole;
 }

@@ -35,6 +35,8 @@ const UNTOLD_MS = 5_000;
 /** What a server on the same machine has said is here after this time, however busy that is. */
 const ON_ITS_WAY_MS = 200;
 
+const isClogged = (connection: ServerConnection | null): boolean => connection !== null && connection.socket.writableNeedDrain;
+
 export interface SessionRequest {
   readonly context: SessionContext;
   readonly socket: ClientSocket;
@@ -255,6 +257,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     const { flights, servers } = this.#parts;
     const last = flights.last;
     if (last !== undefined) return last.after === 'I' && servers.mustYield(last.from);
+    if (servers.primary === null && servers.replica === null) return false;
     servers.each(connection => {
       if (servers.mustYield(connection)) this.#releaseFree();
     });
@@ -431,10 +434,8 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
   /** The client is read from only while there is room for what it says. */
   #updateReading(): void {
     const { context, queue, servers } = this.#parts;
-    let full = queue.bytes > context.options.maxQueuedBytes || this.#reader.isHolding;
-    servers.each(connection => {
-      full ||= connection.socket.writableNeedDrain;
-    });
+    const full =
+      queue.bytes > context.options.maxQueuedBytes || this.#reader.isHolding || isClogged(servers.primary) || isClogged(servers.replica);
     if (full === this.#socket.isPaused()) return;
     if (full) this.#socket.pause();
     else this.#socket.resume();

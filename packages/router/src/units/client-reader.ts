@@ -146,7 +146,7 @@ export class ClientReader implements FrameHandler {
     const target = name === null ? null : this.#names.get(name);
     const change = this.#forget(sql, target, unit);
     if (this.#names.get('') !== null) this.#names.take([''], unit);
-    this.#alone(unit, { ...message(Frontend.query, chunk, start, end, target), change }, sql);
+    this.#alone(unit, message(Frontend.query, chunk, start, end, target, change), sql);
     return true;
   }
 
@@ -169,7 +169,7 @@ export class ClientReader implements FrameHandler {
   }
 
   #parse(chunk: Buffer, start: number, end: number): boolean {
-    const nameEnd = chunk.indexOf(0, start + HEADER_BYTES);
+    const nameEnd = chunk[start + HEADER_BYTES] === 0 ? start + HEADER_BYTES : chunk.indexOf(0, start + HEADER_BYTES);
     const textEnd = nameEnd < 0 ? -1 : chunk.indexOf(0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
     const name = chunk.toString('latin1', start + HEADER_BYTES, nameEnd);
@@ -181,7 +181,7 @@ export class ClientReader implements FrameHandler {
     const unit = this.#unit();
     const { statement, change } = this.#remember(name, text, deallocated, unit);
     addText(unit, text.sql, false);
-    this.#add(unit, { ...message(Frontend.parse, chunk, start, end, statement), change });
+    this.#add(unit, message(Frontend.parse, chunk, start, end, statement, change));
     return true;
   }
 
@@ -309,8 +309,15 @@ function runUnknown(unit: ClientUnit): void {
   unit.demand = 'primary';
 }
 
-function message(type: number, chunk: Buffer, start: number, end: number, statement: PreparedStatement | null): ClientMessage {
-  return { type, chunk, start, end, statement, ofPortal: false, change: null };
+function message(
+  type: number,
+  chunk: Buffer,
+  start: number,
+  end: number,
+  statement: PreparedStatement | null,
+  change: NameChange | null = null,
+): ClientMessage {
+  return { type, chunk, start, end, statement, ofPortal: false, change };
 }
 
 function withMessage(unit: ClientUnit, added: ClientMessage): ClientUnit {

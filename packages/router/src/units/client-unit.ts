@@ -191,8 +191,8 @@ export function addText(unit: ClientUnit, text: CachedStatement, runs: boolean):
   unit.texts.push(text);
   if (!runs) return;
   unit.runs.push(text);
-  unit.statements.push(...sql.statements);
-  unit.effects.push(...sql.effects);
+  for (const statement of sql.statements) unit.statements.push(statement);
+  for (const effect of sql.effects) unit.effects.push(effect);
 }
 
 /** Judges the unit by what is known of the database now: since it came, or since its statements were prepared, definitions may have changed. */

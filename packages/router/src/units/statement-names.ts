@@ -41,13 +41,15 @@ export class StatementNames {
   readonly #meanings = new Map<string, Meaning>();
   /** Names that were changed by units that may not be answered yet, with the last of them. */
   readonly #open = new Map<string, Unit>();
+  /** The same for the empty name, which changes with every statement: a map would be rebuilt again and again. */
+  #unnamedOpenBy: Unit | undefined;
 
   get size(): number {
     return this.#meanings.size;
   }
 
   get openCount(): number {
-    return this.#open.size;
+    return this.#open.size + (this.#unnamedOpenBy === undefined ? 0 : 1);
   }
 
   get(name: string): PreparedStatement | null {
@@ -56,7 +58,7 @@ export class StatementNames {
 
   /** An earlier unit than this one has changed the name, and may not be answered. */
   isOpen(name: string, unit: Unit | null): boolean {
-    const by = this.#open.get(name);
+    const by = name === '' ? this.#unnamedOpenBy : this.#open.get(name);
     return by !== undefined && by !== unit;
   }
 
@@ -81,24 +83,32 @@ export class StatementNames {
 
   /** All units but this one are answered. */
   settle(but: Unit | null): void {
+    if (this.#unnamedOpenBy !== undefined && this.#unnamedOpenBy !== but) {
+      this.#unnamedOpenBy = undefined;
+      this.#forgetEarlier('');
+    }
+    if (this.#open.size === 0) return;
     for (const [name, by] of this.#open) {
       if (by === but) continue;
       this.#open.delete(name);
-      const meaning = standing(this.#meanings.get(name));
-      if (meaning === null || meaning.statement === null) {
-        this.#meanings.delete(name);
-        continue;
-      }
-      meaning.before = null;
-      meaning.depth = 0;
-      this.#meanings.set(name, meaning);
+      this.#forgetEarlier(name);
     }
+  }
+
+  #forgetEarlier(name: string): void {
+    const last = this.#meanings.get(name);
+    const meaning = standing(last);
+    if (meaning === null || meaning.statement === null) return void this.#meanings.delete(name);
+    meaning.before = null;
+    meaning.depth = 0;
+    if (meaning !== last) this.#meanings.set(name, meaning);
   }
 
   #change(name: string, statement: PreparedStatement | null, by: Unit): Meaning {
     const change = new Meaning(statement, this.#meanings.get(name) ?? null);
     this.#meanings.set(name, change);
-    this.#open.set(name, by);
+    if (name === '') this.#unnamedOpenBy = by;
+    else this.#open.set(name, by);
     return change;
   }
 }

@@ -1,0 +1,25 @@
+import type { Lsn } from '@understudy/core/cluster';
+import { Backend, HEADER_BYTES } from '@understudy/wire';
+import type { ServerConnection } from '../servers/server-connection.ts';
+
+/** FunctionCall of OID 2852, pg_current_wal_insert_lsn (pg_proc.dat), without arguments and with a binary result. */
+const CALL = Buffer.from(['46', '0000000e', '00000b24', '0000', '0000', '0001'].join(''), 'hex');
+
+/**
+ * Where the primary writes its next WAL record. Every strong read waits for this, so it goes by the protocol's fast path, which needs neither a portal nor the executor. Rejects when the
+ * server refuses, or the connection is lost.
+ */
+export function askInsertLsn(connection: ServerConnection): Promise<Lsn> {
+  const { ending } = connection;
+  if (ending.why !== null) return Promise.reject(ending.why);
+  return new Promise((resolve, reject) => {
+    let lsn: Lsn | null = null;
+    const read = (type: number, chunk: Buffer, start: number): void => {
+      if (type === Backend.functionCallResponse) lsn = chunk.readBigUInt64BE(start + HEADER_BYTES + 4);
+    };
+    const settle = (): void => (lsn === null ? reject(ending.why ?? new Error('the server does not tell its position')) : resolve(lsn));
+    connection.expect({ kind: 'function', hidden: true, settle, rows: null, read });
+    connection.out.add(CALL);
+    connection.out.flush();
+  });
+}
