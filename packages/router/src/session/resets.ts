@@ -6,8 +6,7 @@ import { undoes } from './done.ts';
 
 /*
  * RESET goes back to the settings that a client came with, such as a tenant's search path. A connection that is shared was logged in without them, and would go back to
- * the server's defaults. So a client that goes on behind a RESET gets connections that are logged in as it is itself; where it cannot leave the one that it has, they are set again
- * right behind the RESET.
+ * the server's defaults. So they are set again right behind a RESET; where code may hide one, the client gets connections that are logged in as it is itself.
  */
 
 /** By name: settings of the client's login that are in force again, and for how long. */
@@ -16,12 +15,16 @@ export type Resets = ReadonlyMap<string, 'session' | 'transaction'>;
 const NONE: Resets = new Map();
 
 /** RESET ALL leaves them alone (GUC_NO_RESET_ALL in guc_tables.c). */
-const IDENTITY: ReadonlySet<string> = new Set(['role', 'session_authorization']);
+const IDENTITY: ReadonlySet<string> = new Set(['session_authorization', 'role']);
 
-function namesResetBy(effect: SessionEffect, { values }: SettingsSet): readonly string[] {
-  if (effect.kind === 'discard' && effect.target === 'all') return [...values.keys()];
+function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string[] {
+  const { values } = base;
+  // Last: the role decides what may be set.
+  const identity = (): string[] => [...IDENTITY].filter(name => values.has(name));
+  if (effect.kind === 'discard' && effect.target === 'all') return [...namesResetBy({ kind: 'reset-all' }, base), ...identity()];
   if (effect.kind === 'reset-all') return [...values.keys()].filter(name => !IDENTITY.has(name));
   const isReset = effect.kind === 'reset' || (effect.kind === 'set' && effect.value === null);
+  if (isReset && effect.name === 'session_authorization') return identity();
   return isReset && values.has(effect.name) ? [effect.name] : [];
 }
 
@@ -50,7 +53,7 @@ export function lastingResets({ effects, statements }: ClientUnit, base: Setting
 }
 
 /** Whether something of the unit itself runs behind such a RESET, or may yet come. */
-export function goesOnBehindReset({ effects, statements, complete }: ClientUnit, base: SettingsSet): boolean {
+function goesOnBehindReset({ effects, statements, complete }: ClientUnit, base: SettingsSet): boolean {
   if (effects.length === 0) return false;
   const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
   return at !== -1 && (!complete || statements.slice(at + 1).some(usesSettings));
@@ -79,10 +82,12 @@ const OF_EVERY_CLIENT: ReadonlySet<string> = new Set(['application_name']);
  */
 export function restoring(unit: ClientUnit, after: TransactionStatus, base: SettingsSet): ClientUnit['inserts'] {
   if (unit.effects.length === 0 || (after === 'I' && !goesOnBehindReset(unit, base))) return null;
-  return statement =>
-    [...resetsOf(statement.kind === 'session' ? [statement.effect] : [], base)].map(([name, scope]) =>
-      setStatement(name, base.values.get(name)!, scope),
-    );
+  return statement => {
+    if (statement.kind !== 'session') return [];
+    const sets = [...resetsOf([statement.effect], base)].map(([name, scope]) => setStatement(name, base.values.get(name)!, scope));
+    // DISCARD ALL commits by itself: no later rollback may take these back.
+    return statement.effect.kind === 'discard' && sets.length > 0 ? ['BEGIN', ...sets, 'COMMIT'] : sets;
+  };
 }
 
 /** SET takes the elements of these one by one (GUC_LIST_QUOTE). */
