@@ -127,7 +127,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: '`RESET` that the router cannot see',
-    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in a `DO` block of a session that holds its connection, the rest of the transaction sees the server's default instead of the client's startup value. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
+    how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code that is run by a session that holds its connection, the rest of the transaction sees the server's default instead of the client's startup value. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
     allows: null,
   },

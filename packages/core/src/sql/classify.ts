@@ -137,7 +137,8 @@ function classifyQuery(fields: ParseNode, knowledge: Knowledge): Classified {
 function queryStatement(findings: Findings, functions: Reason | null, reached: Reached): Statement {
   if (findings.strong) return { kind: 'write', reason: findings.strong };
   if (functions?.code === 'function-writes') return { kind: 'write', reason: functions };
-  const because = functions ?? findings.owned ?? reached.reason ?? reason(isCatalogRead(findings) ? 'read-catalog' : 'read');
+  const mayWrite = reached.reason?.code === 'relation-of-primary' ? null : reached.reason;
+  const because = functions ?? mayWrite ?? findings.owned ?? reached.reason ?? reason(isCatalogRead(findings) ? 'read-catalog' : 'read');
   return { kind: 'read', reason: because };
 }
 

@@ -1,3 +1,4 @@
+import { relationOwner } from './builtins.ts';
 import type { Outcome } from './evidence/closure.ts';
 import { type Leftover, worse } from './leftover.ts';
 import type { DatabaseFacts } from './functions.ts';
@@ -18,16 +19,21 @@ export interface Reached {
 export function reach(findings: Findings, facts: DatabaseFacts): Reached {
   const unknownRelations: string[] = [];
   let because: Reason | null = null;
+  let ofPrimary: Reason | null = null;
   let leaves: Leftover = 'nothing';
   let asksTime = false;
   const lead = (code: ReasonCode, outcome: Outcome): void => {
     asksTime ||= outcome.asksTime === true;
     leaves = worse(leaves, outcome.leaves);
-    if (outcome.harm !== null) because ??= { code, detail: outcome.harm };
+    if (outcome.harm === null) return;
+    // The reason also tells whether the statement may write: what only needs the primary comes last.
+    if (code === 'relation-of-primary') ofPrimary ??= { code, detail: outcome.harm };
+    else because ??= { code, detail: outcome.harm };
   };
   for (const relation of findings.relations) {
     const known = facts.relation(relation.schema, relation.name);
-    if (known !== null) lead(known.ofPrimary ? 'relation-of-primary' : 'relation-leads', known);
+    const isOwned = relationOwner(relation.schema, relation.name) !== null;
+    if (known !== null) lead(known.ofPrimary || isOwned ? 'relation-of-primary' : 'relation-leads', known);
     else if (relation.schema !== null || !findings.withQueries.has(relation.name)) unknownRelations.push(nameOf(relation));
   }
   for (const name of findings.operators) lead('operator-leads', facts.operator(name));
@@ -38,7 +44,7 @@ export function reach(findings: Findings, facts: DatabaseFacts): Reached {
   const [first] = unknownRelations;
   if (first !== undefined)
     return { reason: because ?? { code: 'relation-unknown', detail: first }, unknownRelations, leaves: worse(leaves, 'state'), asksTime };
-  return { reason: because, unknownRelations, leaves, asksTime };
+  return { reason: because ?? ofPrimary, unknownRelations, leaves, asksTime };
 }
 
 /** What triggers, defaults and checks of the relations may leave in the session. */

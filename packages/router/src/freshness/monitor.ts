@@ -43,6 +43,8 @@ export class Monitor {
   #connection: ServerConnection | null = null;
   /** A primary stays on its timeline as long as a connection to it lasts. */
   #timeline: { readonly on: ServerConnection; readonly timeline: number } | null = null;
+  /** A pooler on the way may not know it. */
+  #fastPath: 'untried' | 'works' | 'refused' = 'untried';
   #opening: Promise<ServerConnection> | null = null;
   #closedForMs = Number.NEGATIVE_INFINITY;
   #ended = false;
@@ -61,7 +63,17 @@ export class Monitor {
   probePrimary(): Promise<Position> {
     const known = this.#timeline;
     if (known?.on !== this.#connection || performance.now() - this.#clockAtMs >= CLOCK_INTERVAL_MS) return this.#probeFully();
-    return this.#during(askInsertLsn).then(lsn => ({ lsn: endOfLastRecord(lsn), timeline: known.timeline }));
+    return this.#during(askInsertLsn).then(
+      lsn => {
+        this.#fastPath = 'works';
+        return { lsn: endOfLastRecord(lsn), timeline: known.timeline };
+      },
+      () => {
+        if (this.#fastPath === 'untried') this.#fastPath = 'refused';
+        this.#timeline = null;
+        return this.#probeFully();
+      },
+    );
   }
 
   async #probeFully(): Promise<Position> {
@@ -70,7 +82,7 @@ export class Monitor {
     if (!row) throw new Error('no position');
     // A segment's name begins with its timeline, in eight hexadecimal digits.
     const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
-    if (on !== null) this.#timeline = { on, timeline };
+    if (on !== null && this.#fastPath !== 'refused') this.#timeline = { on, timeline };
     return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline };
   }
 

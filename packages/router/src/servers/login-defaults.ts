@@ -14,7 +14,7 @@ const ASK_VERSION = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s OR
 const ASK_VALUES = `SELECT pg_catalog.json_object_agg(pg_catalog.lower(s.name),
     pg_catalog.json_build_array(s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[])))
   FROM pg_catalog.pg_settings AS s
-  WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_|role$|seed$|session_authorization$)'`;
+  WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'`;
 
 type Values = Readonly<Record<string, readonly [value: string | null, isGiven: boolean]>>;
 

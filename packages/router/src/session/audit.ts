@@ -23,6 +23,9 @@ export const audit = (user: string, customNames: readonly string[]): string => `
   pg_catalog.bool_or(NOT from_sql)
   FROM pg_catalog.pg_prepared_statement()`;
 
+/** Not transaction_timeout, which is the session's. */
+const OF_TRANSACTION: ReadonlySet<string> = new Set(['transaction_isolation', 'transaction_read_only', 'transaction_deferrable']);
+
 /** NamespaceRelationId in pg_namespace.h */
 const PG_NAMESPACE = "'2615'";
 
@@ -36,7 +39,7 @@ export function readAudit(row: readonly (string | null)[] | undefined): Findings
   if (cursors === 't') pins.push('cursors with hold');
   if (prepared === 't') pins.push('statements prepared with SQL');
   const listed = valuesOf(settings);
-  const own = mapOf(listed, name => !name.startsWith('transaction_'));
+  const own = mapOf(listed, name => !OF_TRANSACTION.has(name));
   if (role !== null && role !== undefined && role !== 'none') own.set('role', role);
   if (user !== null && user !== undefined) own.set('session_authorization', user);
   return {

@@ -23,7 +23,7 @@ import { listenAgain } from './listening.ts';
 import type { Outcomes } from './outcomes.ts';
 import { Recovery } from './recovery.ts';
 import { type Dispatch, Sender } from './sender.ts';
-import { codeMayReset, resetsOf } from './resets.ts';
+import { codeMayReset, mayLackRights, resetsOf } from './resets.ts';
 import { routeOf } from './route.ts';
 import { levelOf } from './router-state.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
@@ -123,7 +123,8 @@ export class Dispatcher {
     if (servers.hasOwnDefaults) return true;
     if (last !== undefined) return resetsOf(last.unit.effects, base).size === 0;
     if (state.isPlaced || state.pins.holds || servers.user.logins !== 'shared') return true;
-    if (codeMayReset(unit, evidence.facts.evidence?.resets, base)) servers.logInWith(base);
+    if (mayLackRights(unit, state.settings) || codeMayReset(unit, state.status, evidence.facts.evidence?.resets, base))
+      servers.logInWith(base);
     return true;
   }
 

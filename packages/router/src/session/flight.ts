@@ -16,7 +16,7 @@ export interface Flight {
   readonly because: string;
   /** Transaction status before and after it, as far as it goes well. */
   readonly before: TransactionStatus;
-  readonly after: TransactionStatus;
+  after: TransactionStatus;
   /** Answers of a replica that are held back as long as the unit could still be run elsewhere. Null: released. */
   held: Buffer[] | null;
   /** What the client gets instead of the rest of the answer. */

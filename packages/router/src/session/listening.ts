@@ -1,18 +1,31 @@
+import { RouterFailure } from '../errors.ts';
+import { LoginRefused } from '../servers/server-login.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import type { HeadWait } from './head-wait.ts';
 import type { SessionParts } from './session-parts.ts';
 import { RECONNECT_MS } from './session-start.ts';
 
-/** A client that only listens sends nothing: it must hear of a new primary's notifications all the same. */
-export function keepListening({ context, state, servers, queue, flights }: SessionParts, wait: HeadWait): void {
+/** Another password, no right to log in or to connect, no such database. */
+const FOR_GOOD: ReadonlySet<string> = new Set(['28P01', '28000', '42501', '3D000']);
+
+/** A client that only listens sends nothing: it must hear of a new primary's notifications all the same. Where it may not log in there it is told by `end`, not left deaf. */
+export function keepListening(
+  { context, state, servers, queue, flights }: SessionParts,
+  wait: HeadWait,
+  end: (why: RouterFailure) => void,
+): void {
   const { topology } = context.watch;
   const { channels } = state.pins;
   if (channels.size === 0 || servers.primary !== null || wait.isWaiting || queue.size > 0 || flights.size > 0) return;
-  if (topology.primary.kind !== 'open') return;
+  if (topology.primary.kind !== 'open' || servers.hasEnded) return;
   const listening = servers
     .acquire(topology.primary.server, 'primary', topology.term)
     .then(connection => listenAgain(connection, channels))
-    .catch(() => context.watch.nextTopology(RECONNECT_MS).over);
+    .catch((error: unknown) =>
+      error instanceof LoginRefused && FOR_GOOD.has(error.fields.code)
+        ? end(new RouterFailure(error.fields))
+        : context.watch.nextTopology(RECONNECT_MS).over,
+    );
   wait.during(listening);
 }
 

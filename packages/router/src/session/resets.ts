@@ -1,8 +1,9 @@
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { literal, type SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, commits, leftovers } from '../units/client-unit.ts';
+import { type ClientUnit, commits, leftovers, statusAfter } from '../units/client-unit.ts';
 import { undoes } from './done.ts';
+import type { SessionSettings } from './settings.ts';
 
 /*
  * RESET goes back to the settings that a client came with, such as a tenant's search path. A connection that is shared was logged in without them, and would go back to
@@ -53,10 +54,11 @@ export function lastingResets({ effects, statements }: ClientUnit, base: Setting
 }
 
 /** Whether something of the unit itself runs behind such a RESET, or may yet come. */
-function goesOnBehindReset({ effects, statements, complete }: ClientUnit, base: SettingsSet): boolean {
-  if (effects.length === 0) return false;
+function goesOnBehindReset({ statements, texts, runs, complete }: ClientUnit, base: SettingsSet): boolean {
   const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
-  return at !== -1 && (!complete || statements.slice(at + 1).some(usesSettings));
+  if (at === -1) return false;
+  // Texts may be parsed behind it, and deferred triggers run last.
+  return !complete || texts.at(-1) !== runs.at(-1) || statements.some((each, i) => each.kind === 'write' || (i > at && usesSettings(each)));
 }
 
 function usesSettings(statement: Statement): boolean {
@@ -64,12 +66,34 @@ function usesSettings(statement: Statement): boolean {
 }
 
 /** Whether code may reset a setting of `base` while the unit, or its transaction, runs. `byCode`: what the database's own code resets. */
-export function codeMayReset(unit: ClientUnit, byCode: ReadonlySet<string> | undefined, { values }: SettingsSet): boolean {
+export function codeMayReset(
+  unit: ClientUnit,
+  status: TransactionStatus,
+  byCode: ReadonlySet<string> | undefined,
+  { values }: SettingsSet,
+): boolean {
   const resetsAny = byCode?.has('all') === true || (unit.statements.some(isBlock) && leftovers(unit) === 'unknown');
   if (!resetsAny && !byCode?.size) return false;
+  if (status === 'I' && statusAfter(unit, status) === 'I' && unit.texts.every(text => text.unit.leaves === 'nothing')) return false;
   for (const name of values.keys()) if (!OF_EVERY_CLIENT.has(name) && (resetsAny || byCode?.has(name))) return true;
   return false;
 }
+
+/** Whether the unit resets what the session's role may not be allowed to set again. */
+export function mayLackRights({ effects }: ClientUnit, { base, current }: SessionSettings): boolean {
+  if (effects.length === 0 || ![...IDENTITY].some(name => current.values.has(name))) return false;
+  return [...resetsOf(effects, base).keys()].some(name => !ANYBODYS.has(name));
+}
+
+const ANYBODYS: ReadonlySet<string> = new Set([
+  'application_name',
+  'client_encoding',
+  'datestyle',
+  'extra_float_digits',
+  'role',
+  'search_path',
+  'timezone',
+]);
 
 const isBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 

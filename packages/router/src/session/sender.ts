@@ -7,7 +7,7 @@ import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { askTransactionId, learnPeer } from '../servers/transaction-id.ts';
 import { pathOf } from '../servers/settings-set.ts';
-import { type ClientUnit, mayWrite } from '../units/client-unit.ts';
+import { type ClientUnit, mayWrite, statusAfter } from '../units/client-unit.ts';
 import type { PendingCommit } from '../units/pending-commit.ts';
 import { confirm, toConfirm } from '../units/prepare.ts';
 import { sendUnit } from '../units/send-unit.ts';
@@ -92,7 +92,7 @@ export class Sender {
     if (this.#parts.evidence.facts.evidence?.namesRows && to.codePath !== pathOf(state.settings.current)) to.codePath = 'several';
     if (to.role === 'primary' && mayWrite(unit) && state.transaction?.hasGivenNumbers !== true) to.sequencesOf = servers;
     servers.sent();
-    if (!servers.hasOwnDefaults) unit.inserts = restoring(unit, flights.last?.after ?? 'I', state.settings.base);
+    if (!servers.hasOwnDefaults) unit.inserts = restoring(unit, this.predictedStatus, state.settings.base);
     const own = commit?.asked === 'after-statement' ? commit : null;
     sendUnit(unit, to, sending, own && (() => askTransactionId(to, 'at-once', id => (own.id = id))));
     to.out.flush();
@@ -126,9 +126,10 @@ export class Sender {
   continueOpen(unit: ClientUnit): Dispatch {
     const flight = this.#parts.flights.last;
     if (flight === undefined || flight.unit !== unit) return 'blocked';
-    if (flight.from.role === 'primary' || unit.demand === 'replica' || flight.before !== 'I' || flight.failed)
-      return this.send(unit, flight.from, '');
-    return this.#split(unit, flight);
+    if (flight.from.role !== 'primary' && unit.demand !== 'replica' && flight.before === 'I' && !flight.failed)
+      return this.#split(unit, flight);
+    flight.after = statusAfter(unit, flight.before);
+    return this.send(unit, flight.from, '');
   }
 
   /** A unit began with reads on a replica and goes on with something for the primary: nothing ties the two together but the answers' order. */

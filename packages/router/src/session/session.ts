@@ -235,7 +235,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
   /** What the head waited for is over. */
   #goOn(): void {
     this.pump();
-    keepListening(this.#parts, this.#wait);
+    keepListening(this.#parts, this.#wait, why => this.fail(why));
     this.flushClient();
   }
 
@@ -311,7 +311,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
         connection.destroy(new Error(`${connection.member} is no replica any more`));
       }
     });
-    keepListening(this.#parts, this.#wait);
+    keepListening(this.#parts, this.#wait, why => this.fail(why));
   }
 
   /**

@@ -111,7 +111,7 @@ export class Databases {
       return await openAsRouter(address, { ...this.#options, router: { ...router, database: name, otherDatabases: [] } });
     } catch (error) {
       // Many databases let in only those whom they know.
-      if (!(error instanceof LoginRefused)) throw error;
+      if (!(error instanceof LoginRefused) || error.fields.code === '3D000') throw error;
       return await openAsClient(address, client, name, this.#options);
     }
   }

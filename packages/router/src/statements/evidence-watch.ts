@@ -2,6 +2,7 @@ import { performance } from 'node:perf_hooks';
 import { ASK_FINGERPRINT, DatabaseEvidence, LearnedFacts, readCatalog, type SourceCache } from '@understudy/core/sql';
 import type { ServerAddress } from '../servers/dial.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
+import { LoginRefused } from '../servers/server-login.ts';
 
 /** Definitions that were changed past the router are noticed within this. */
 const LOOK_INTERVAL_MS = 1_000;
@@ -102,6 +103,11 @@ export class EvidenceWatch {
     return (this.isInDoubt || wanted.length > 0) && !this.#failing;
   }
 
+  /** Each of these names was looked for, and is not there: a temporary table, or a mistake. */
+  lacks(names: readonly string[]): boolean {
+    return this.#readingSinceMs === null && names.every(name => this.#missing.has(name));
+  }
+
   /** Leaves the database, until a statement runs in it. */
   rest(): void {
     this.#resting = true;
@@ -160,6 +166,8 @@ export class EvidenceWatch {
         lookTookMs = await this.#look(await this.#connect());
       } catch (error) {
         if (this.#connection?.ending.why === SERVER_GONE) continue;
+        // It was dropped. Test suites drop hundreds, and each attempt would cost every server a process.
+        if (error instanceof LoginRefused && error.fields.code === '3D000' && !this.#used) this.#resting = true;
         // What is known holds, what is not stays with the primary: no server answers, or this role may not read the catalogue.
         this.#connection?.destroy(error as Error);
         this.#connection = null;
@@ -213,8 +221,9 @@ export class EvidenceWatch {
       const beganAtMs = performance.now();
       const [row] = await connection.ask(ASK_FINGERPRINT);
       const tookMs = performance.now() - beganAtMs;
-      // The fingerprint says nothing of new relations.
-      if (this.#wanted.size > 0 || (row?.[0] ?? '') !== this.#fingerprint || changes !== this.#seenChanges) await this.#read(connection);
+      // The fingerprint says nothing of new relations. A reading that was cut off is made again.
+      const isDue = this.#wanted.size > 0 || this.#readingSinceMs !== null;
+      if (isDue || (row?.[0] ?? '') !== this.#fingerprint || changes !== this.#seenChanges) await this.#read(connection);
       this.#seenChanges = changes;
       this.#isStale = false;
       return tookMs;

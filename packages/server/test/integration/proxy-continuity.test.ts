@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
@@ -85,14 +86,26 @@ test('reads of new relations that are lost with the primary are run again, unles
     on.primary,
     `CREATE TABLE fresh AS SELECT 1 AS i;
      CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (7) RETURNING i';
+     CREATE UNLOGGED TABLE scratch AS SELECT 1;
      CREATE VIEW adding AS SELECT adds() FROM fresh`,
   );
   await replicasCaughtUp(on);
   await (await connect(on.primary)).query('BEGIN; LOCK fresh');
-  const told = Promise.all([answersOf(reader, ['table fresh']), answersOf(writer, ['table adding'])]);
+  const told = Promise.all([answersOf(reader, ['table fresh']), answersOf(writer, ['select * from scratch, pg_locks, adding'])]);
   await eventually(async () => (await sql(on.primary, 'SELECT 1 AS one FROM pg_locks WHERE NOT granted')).length === 2, 'both wait');
   await failOverTo(on, n2, n3);
   expect(await told).toEqual([['SELECT [[1]] I'], [expect.stringMatching(/^08007 /)]]);
+});
+
+test('a listener who may not log in to the next primary is told so', async () => {
+  await sql(on.primary, "CREATE ROLE hearer LOGIN PASSWORD 'pw'");
+  const c = await client(on, { user: 'hearer', password: 'pw' });
+  await answersOf(c, ['listen news', 'select 1']);
+  const ended = once(c, 'error');
+  await sql(on.primary, 'ALTER ROLE hearer NOLOGIN');
+  await replicasCaughtUp(on);
+  await lose();
+  expect(await ended).toMatchObject([{ code: '28000' }]);
 });
 
 describe('an open transaction whose primary is lost', () => {

@@ -49,6 +49,8 @@ export class DatabaseEvidence implements DatabaseFacts {
   readonly leftByDefining: Leftover;
   readonly #names: Names;
   readonly #closure: Closure;
+  /** What leads to harm beyond its own, as an unlogged table may by its policy. */
+  readonly #leadingOn: ReadonlySet<string>;
 
   constructor(catalog: Catalog) {
     const names = new Names(catalog);
@@ -87,6 +89,9 @@ export class DatabaseEvidence implements DatabaseFacts {
     this.resets = new Set(sources.flatMap(({ resets }) => [...resets]));
     this.#names = names;
     this.#closure = closure(things, edges, id => names.labelOf(id));
+    this.#leadingOn = new Set(
+      edges.flatMap(([from, to]) => (from.startsWith('r') && this.#closure.outcomeOf(to).harm !== null ? [from] : [])),
+    );
     this.everywhere = this.#closure.outcomeOf('*');
     this.worstLeftover = this.#closure.worstLeftover;
     this.leftByDefining = this.#closure.outcomeOf('d').leaves;
@@ -101,12 +106,14 @@ export class DatabaseEvidence implements DatabaseFacts {
     const schemas = this.#names.schemas.get(name);
     if (schemas === undefined || (schema !== null && !schemas.includes(schema))) return null;
     let facts = PLAIN_RELATION;
+    let leadsOn = false;
     for (const each of schema === null ? schemas : [schema]) {
       const read = this.#closure.outcomeOf(`r${each}.${name}`);
       const written = this.#closure.outcomeOf(`w${each}.${name}`);
       if (read === HARMLESS && written === HARMLESS) continue;
       const { harm, leaves, asksTime = false } = worst(facts, read);
-      const ofPrimary = facts.ofPrimary || this.#names.kindOf(each, name) !== '';
+      leadsOn ||= this.#leadingOn.has(`r${each}.${name}`);
+      const ofPrimary = !leadsOn && (facts.ofPrimary || this.#names.kindOf(each, name) !== '');
       facts = { harm, leaves, asksTime, ofPrimary, leavesWhenWritten: worse(facts.leavesWhenWritten, worse(leaves, written.leaves)) };
     }
     return facts;
