@@ -58,7 +58,7 @@ export class Sender {
       const isUnplaced = transaction?.on === null;
       if (isUnplaced && this.isElsewhere(unit)) return this.#wait.during(this.#recovery.doAgain(unit, transaction, to));
       const before = this.predictedStatus;
-      if (to.status !== 'E' && !to.expectations.isMidCopy && (before !== 'I' || unit.demand !== 'replica')) {
+      if (to.status !== 'E' && !to.expectations.isMidCopy && (before !== 'I' || !leavesNoTrace(unit))) {
         const unconfirmed = toConfirm(unit, to);
         if (unconfirmed.length > 0 && flights.size > 0) return 'blocked';
         if (unconfirmed.length > 0) {
@@ -151,6 +151,10 @@ export class Sender {
     return 'blocked';
   }
 }
+
+/** It only reads, and neither prepares nor closes a statement: its answer can be thrown away for an error. */
+const leavesNoTrace = ({ demand, messages }: ClientUnit): boolean =>
+  demand === 'replica' && messages.every(({ change }) => change === null);
 
 function placeOn(transaction: OpenTransaction, on: ServerConnection): void {
   beginOn(transaction, on);
