@@ -169,7 +169,7 @@ async function readReplica(dataDirectory: string, rows: ReplicaRows): Promise<Re
     receivedTimeline: source?.receivedTimeline ?? null,
     startupWaitsForWal: rows.startup?.['waits'] === 't',
     // With a walreceiver it is not needed, and there is a file for each failover that ever was.
-    newestTimeline: source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory)).newest,
+    newestTimeline: source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newest,
   });
   const timeline = end?.timeline ?? rows.replayTimeline;
   const history = await readTimelineHistory(dataDirectory, timeline);

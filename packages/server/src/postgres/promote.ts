@@ -1,4 +1,5 @@
 import type { Lsn } from '@understudy/core/cluster';
+import { ACTIVITY } from './activity.ts';
 import type { Connection } from './connection.ts';
 import { PostgresError } from './errors.ts';
 import type { RunningServer, ServerSpec } from './replication.ts';
@@ -16,7 +17,7 @@ export interface Promotion {
 }
 
 /** The startup process waits for more WAL: all records that are there have been replayed. (WAIT_EVENT_… in wait_event_names.txt) */
-const HAS_REPLAYED_ALL = `SELECT 1 AS yes FROM pg_catalog.pg_stat_activity
+const HAS_REPLAYED_ALL = `SELECT 1 AS yes FROM ${ACTIVITY}
   WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval', 'RecoveryWalAll')`;
 /** In a statement of its own: a snapshot that is older than the answer before could miss a commit that was replayed in between. */
 const BOUNDARY = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
@@ -72,8 +73,9 @@ export async function awaitPromotion(
 
 /** To be asked while the server takes no more WAL, and before it is promoted: afterwards anybody may be given IDs. */
 async function readXidBoundary(connection: Connection): Promise<string | null> {
-  const hasReplayed = async (): Promise<true | null> => ((await connection.query(HAS_REPLAYED_ALL))[0]?.[0] ? true : null);
-  if ((await pollUntil(hasReplayed, { intervalMs: POLL_MS, deadlineMs: BOUNDARY_WAIT_MS })) === null) return null;
-  const [rows] = await connection.query(BOUNDARY);
-  return rows?.[0]?.['xid'] ?? null;
+  const ask = async (): Promise<string | null> => {
+    const [hasReplayed, boundary] = await connection.query(`${HAS_REPLAYED_ALL}; ${BOUNDARY}`);
+    return hasReplayed?.[0] ? (boundary?.[0]?.['xid'] ?? null) : null;
+  };
+  return await pollUntil(ask, { intervalMs: POLL_MS, deadlineMs: BOUNDARY_WAIT_MS });
 }

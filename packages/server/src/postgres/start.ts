@@ -73,6 +73,13 @@ function isTaken(pid: number): boolean {
 export function startFailure(port: number, logTail: string): PostgresError {
   const detail = logTail;
   if (/Address already in use/.test(detail)) return new PostgresError('port-in-use', `port ${port} is taken`, { detail });
+  // shmget(2) and semget(2) answer ENOSPC at the kernel's limits.
+  if (/Failed system call was s(?:hm|em)get/.test(detail))
+    return new PostgresError(
+      'start-failed',
+      'PostgreSQL did not start: the kernel has no System V shared memory or semaphores left (see `ipcs -u`)',
+      { detail },
+    );
   if (/No space left on device/.test(detail))
     return new PostgresError('disk-full', 'PostgreSQL did not start: the disk is full', { detail });
   return new PostgresError('start-failed', 'PostgreSQL exited during startup', { detail });

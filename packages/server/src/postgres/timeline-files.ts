@@ -50,10 +50,10 @@ interface HistoryFiles {
   readonly skipped: readonly number[];
 }
 
-/** The history files in pg_wal. */
-export async function listHistoryFiles(dataDirectory: string): Promise<HistoryFiles> {
+/** The history files in pg_wal, of timelines beyond `after`: a cluster has one for each failover of its life. */
+export async function listHistoryFiles(dataDirectory: string, after = 0): Promise<HistoryFiles> {
   const directory = join(dataDirectory, 'pg_wal');
-  const names = (await readdir(directory)).filter(name => HISTORY_FILE.test(name));
+  const names = (await readdir(directory)).filter(name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > after);
   const files = await Promise.all(
     names.map(async name => ({ timeline: Number.parseInt(name, 16), text: await readIfThere(join(directory, name)) })),
   );
@@ -76,7 +76,7 @@ async function readIfThere(path: string): Promise<string | null> {
  * file of the new one was written before the first byte on it; a primary has no histories but those of its own promotions and ancestors.
  */
 export async function promotedTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
-  const { newest } = await listHistoryFiles(dataDirectory);
+  const { newest } = await listHistoryFiles(dataDirectory, checkpointTimeline);
   if (newest <= checkpointTimeline) return checkpointTimeline;
   const ancestors = await readTimelineHistory(dataDirectory, newest);
   return ancestors.some(end => end.timeline === checkpointTimeline) ? newest : checkpointTimeline;
@@ -90,7 +90,7 @@ export async function timelineOfData(dataDirectory: string, { state, timeline, r
 
 /** Makes the next promotion of a server on `current` write timeline `wanted`. Throws `timeline-unavailable` when that number is behind. */
 export async function reserveTimeline(account: Account | null, dataDirectory: string, current: number, wanted: number): Promise<void> {
-  const { newest } = await listHistoryFiles(dataDirectory);
+  const { newest } = await listHistoryFiles(dataDirectory, current);
   const after = Math.max(current, newest);
   if (wanted <= after) throw new PostgresError('timeline-unavailable', `timeline ${wanted} cannot follow timeline ${after}`);
   for (let timeline = after + 1; timeline < wanted; timeline += 1) {

@@ -101,7 +101,7 @@ async function readRecord(pages: WalPages, at: Lsn, previous: Lsn | null): Promi
   const lsn = pageLsn + BigInt(offset);
   const length = page.readUInt32LE(offset);
   if (length < RECORD_HEADER_BYTES) return null;
-  const header = Buffer.alloc(RECORD_HEADER_BYTES);
+  const header = Buffer.allocUnsafe(RECORD_HEADER_BYTES);
   const body: Buffer[] = [];
   let crc = 0;
   let done = 0;
@@ -109,8 +109,9 @@ async function readRecord(pages: WalPages, at: Lsn, previous: Lsn | null): Promi
     const part = page.subarray(offset, Math.min(PAGE_BYTES, offset + length - done));
     const ofHeader = Math.min(part.length, Math.max(0, RECORD_HEADER_BYTES - done));
     part.copy(header, done, 0, ofHeader);
-    crc = crc32c(part.subarray(ofHeader), crc);
-    if (done < RECORD_HEADER_BYTES + BODY_BYTES) body.push(part.subarray(ofHeader));
+    const ofBody = part.subarray(ofHeader);
+    crc = crc32c(ofBody, crc);
+    if (done < RECORD_HEADER_BYTES + BODY_BYTES) body.push(ofBody);
     done += part.length;
     offset += part.length;
     if (done === length) break;

@@ -43,20 +43,29 @@ export async function applyPlan(target: Target, plan: Plan, read: Read): Promise
   let fetchedBytes = 0;
   for (const batch of inBatches(plan.fetch, BATCH_BYTES)) {
     const contents = await read(batch);
-    await sideBySide([...batch.entries()], ([i, range]) => put(target, range, contents[i] ?? null));
+    const byFile = new Map<string, Piece[]>(batch.map(({ path }) => [path, []]));
+    for (const [i, { path, offset }] of batch.entries()) byFile.get(path)!.push({ offset, content: contents[i] ?? null });
+    await sideBySide([...byFile], ([path, pieces]) => put(target, path, pieces));
     for (const content of contents) fetchedBytes += content?.length ?? 0;
   }
   return fetchedBytes;
 }
 
+interface Piece {
+  readonly offset: number;
+  readonly content: Buffer | null;
+}
+
 /** What the source has cut or removed meanwhile, replay cuts or removes here, too. */
-async function put(target: Target, { path, offset }: Range, content: Buffer | null): Promise<void> {
-  if (content === null) return await rm(join(target.directory, path), { force: true });
-  await withFile(target, path, async file => {
-    // A disk that is getting full takes a part.
-    for (let done = 0; done < content.length; )
-      done += (await file.write(content, done, content.length - done, offset + done)).bytesWritten;
-  });
+async function put(target: Target, path: string, pieces: readonly Piece[]): Promise<void> {
+  if (pieces.some(({ content }) => content === null)) return await rm(join(target.directory, path), { force: true });
+  await withFile(target, path, file =>
+    sideBySide(pieces, async ({ offset, content }) => {
+      // A disk that is getting full takes a part.
+      for (let done = 0; done < content!.length; )
+        done += (await file.write(content!, done, content!.length - done, offset + done)).bytesWritten;
+    }),
+  );
 }
 
 /** The directory belongs to PostgreSQL's account, and we may be root: a link in the place of a file is not followed. */
