@@ -39,7 +39,7 @@ const SERIAL = ['test/e2e/failover.test.ts', 'test/e2e/second-failure.test.ts', 
 
 export default defineConfig({
   test: {
-    globalSetup: 'test/support/templates.ts',
+    globalSetup: ['test/support/templates.ts', 'test/support/orphan-segments.ts'],
     projects: [
       project(
         'unit',

@@ -1,11 +1,11 @@
-// npm run bench:failover -- [--rounds 20] [--faults crash,loss,hang] [--patroni-rounds 2] [--only understudy|patroni] [--out DIR]
+// npm run bench:failover -- [--rounds 20] [--faults crash,loss,hang] [--patroni-rounds 2] [--only understudy|patroni] [--against CHECKOUT] [--out DIR]
 import { existsSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { FAULT_TEXTS, FAULTS } from './contender.ts';
 import type { Measurement } from './measure.ts';
 import { Patroni } from './patroni.ts';
 import { PATRONI_DEFAULTS, PATRONI_FLOOR } from './patroni-config.ts';
-import { has, measured, note, report } from './run.ts';
+import { has, measured, measuredBuilds, note, report } from './run.ts';
 import { Understudy } from './understudy.ts';
 
 const { values } = parseArgs({
@@ -13,6 +13,7 @@ const { values } = parseArgs({
     rounds: { type: 'string', default: '20' },
     faults: { type: 'string', default: FAULTS.join(',') },
     'patroni-rounds': { type: 'string', default: '2' },
+    against: { type: 'string' },
     only: { type: 'string' },
     out: { type: 'string', default: 'bench-results' },
   },
@@ -29,7 +30,7 @@ if (!hasPatroni && values.only !== 'understudy')
 
 const measurements: Measurement[] = [];
 const wants = (name: string): boolean => values.only === undefined || values.only.split(',').includes(name);
-if (wants('understudy')) measurements.push(await measured(new Understudy(), faults, Number(values.rounds)));
+if (wants('understudy')) measurements.push(...(await measuredBuilds(Understudy, values.against, faults, Number(values.rounds))));
 if (hasPatroni && wants('patroni')) {
   measurements.push(await measured(new Patroni('Patroni, defaults', PATRONI_DEFAULTS), faults, Number(values['patroni-rounds'])));
   measurements.push(await measured(new Patroni('Patroni, tuned to its floor', PATRONI_FLOOR), faults, Number(values['patroni-rounds'])));

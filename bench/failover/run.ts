@@ -1,4 +1,6 @@
 import { spawnSync } from 'node:child_process';
+import { resolve } from 'node:path';
+import { BIN } from '../../test/support/cluster.ts';
 import { publish, type Section } from '../lib/publish.ts';
 import type { Contender } from './contender.ts';
 import { type Measurement, measure } from './measure.ts';
@@ -16,6 +18,34 @@ export async function measured<F extends string>(contender: Contender<F>, faults
     },
   });
 }
+
+const ROUNDS_A_TURN = 3;
+
+/** Measures this build, in turns with that of the checkout `against`. Each turn has a fresh cluster: two at once would disturb each other. */
+export async function measuredBuilds<F extends string>(
+  Build: new (name: string, bin: string) => Contender<F>,
+  against: string | undefined,
+  faults: readonly F[],
+  rounds: number,
+): Promise<Measurement[]> {
+  const own = new Build('Understudy', BIN);
+  if (against === undefined) return [await measured(own, faults, rounds)];
+  const builds = [own, new Build('the other build', resolve(against, 'packages/server/bin/understudy.mjs'))];
+  const turns: Measurement[] = [];
+  for (let left = rounds; left > 0; left -= ROUNDS_A_TURN)
+    for (const build of builds) turns.push(await measured(build, faults, Math.min(left, ROUNDS_A_TURN)));
+  return builds.map(({ name }) => turns.filter(({ contender }) => contender === name).reduce(together));
+}
+
+const sum = (a: number | null, b: number | null): number | null => (a === null || b === null ? null : a + b);
+
+const together = (a: Measurement, b: Measurement): Measurement => ({
+  contender: a.contender,
+  rounds: [...a.rounds, ...b.rounds],
+  acknowledged: a.acknowledged + b.acknowledged,
+  lost: sum(a.lost, b.lost),
+  lostPastTheRouter: sum(a.lostPastTheRouter, b.lostPastTheRouter),
+});
 
 /** Leaves every round and the tables in a directory, and prints the tables. `faults`: the words for each. */
 export function report(

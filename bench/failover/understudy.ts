@@ -3,14 +3,21 @@ import pg from 'pg';
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
 import { serverProcesses } from '../../packages/server/src/postgres/processes.ts';
 import { Cluster, primaryOf } from '../../test/support/cluster.ts';
+import { expectDone } from '../../test/support/program.ts';
 import type { Contender, Fault, Inflicted, Phases } from './contender.ts';
 import { phasesOf } from './phases.ts';
 import { signal } from './signal.ts';
 
 /** Understudy as it comes: durability quorum, two replicas; clients go through its router. */
 export class Understudy implements Contender {
-  readonly name = 'Understudy';
+  readonly name: string;
+  readonly #bin: string;
   #cluster: Cluster | null = null;
+
+  constructor(name: string, bin: string) {
+    this.name = name;
+    this.#bin = bin;
+  }
 
   get #running(): Cluster {
     if (this.#cluster === null) throw new Error('not started');
@@ -18,7 +25,9 @@ export class Understudy implements Contender {
   }
 
   async start(): Promise<void> {
-    this.#cluster = await Cluster.start();
+    this.#cluster = await Cluster.prepare();
+    this.#cluster.bin = this.#bin;
+    expectDone(await this.#cluster.up());
   }
 
   async whenReady(): Promise<void> {

@@ -1,10 +1,10 @@
-// npm run bench:machines -- [--rounds 10] [--faults lost,cut-off] [--patroni-rounds 2] [--only understudy|patroni-defaults|patroni-floor] [--out DIR]
+// npm run bench:machines -- [--rounds 10] [--faults lost,cut-off] [--patroni-rounds 2] [--only understudy|patroni-defaults|patroni-floor] [--against CHECKOUT] [--out DIR]
 // As root: each "machine" is a network namespace.
 import { existsSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import type { Measurement } from '../failover/measure.ts';
 import { PATRONI_DEFAULTS, PATRONI_MACHINES_FLOOR } from '../failover/patroni-config.ts';
-import { has, measured, note, report } from '../failover/run.ts';
+import { has, measured, measuredBuilds, note, report } from '../failover/run.ts';
 import { FAULT_TEXTS, isMachineFault, type MachineFault } from './faults.ts';
 import { PatroniMachines } from './patroni.ts';
 import { UnderstudyMachines } from './understudy.ts';
@@ -14,6 +14,7 @@ const { values } = parseArgs({
     rounds: { type: 'string', default: '10' },
     faults: { type: 'string', default: 'lost,cut-off' },
     'patroni-rounds': { type: 'string', default: '2' },
+    against: { type: 'string' },
     only: { type: 'string' },
     out: { type: 'string', default: 'bench-results' },
   },
@@ -27,7 +28,7 @@ const hasPatroni = has('patroni') && existsSync('/usr/lib/postgresql/15/bin/post
 const wants = (name: string): boolean => values.only === undefined || values.only.split(',').includes(name);
 
 const measurements: Measurement[] = [];
-if (wants('understudy')) measurements.push(await measured(new UnderstudyMachines(), faults, Number(values.rounds)));
+if (wants('understudy')) measurements.push(...(await measuredBuilds(UnderstudyMachines, values.against, faults, Number(values.rounds))));
 if (!hasPatroni) note('without Patroni beside it: that needs the Debian packages patroni and postgresql-15');
 else {
   const rounds = Number(values['patroni-rounds']);

@@ -7,8 +7,14 @@ import { inflict, lostBy, type MachineFault, type Scene } from './faults.ts';
 
 /** Three nodes of etcd, three members and two proxies, each on a machine of its own, with the settings that it comes with. */
 export class UnderstudyMachines implements Contender<MachineFault> {
-  readonly name = 'Understudy';
+  readonly name: string;
+  readonly #bin: string;
   #started: Machines | null = null;
+
+  constructor(name: string, bin: string) {
+    this.name = name;
+    this.#bin = bin;
+  }
 
   get #machines(): Machines {
     if (this.#started === null) throw new Error('not started');
@@ -16,7 +22,7 @@ export class UnderstudyMachines implements Contender<MachineFault> {
   }
 
   async start(): Promise<void> {
-    this.#started = await Machines.start();
+    this.#started = await Machines.start({}, 'one-clock', this.#bin);
   }
 
   async whenReady(): Promise<void> {

@@ -25,13 +25,15 @@ export class Machines {
   readonly spare: string;
   readonly proxies: readonly string[];
   readonly #services = new Map<string, ChildProcess>();
+  readonly #bin: string;
   readonly #environment: NodeJS.ProcessEnv;
   /** Null: all machines go by the clock of this one. */
   readonly clocks: Clocks | null;
   #token = '';
   #password = '';
 
-  private constructor(environment: NodeJS.ProcessEnv, clocks: ClocksOf) {
+  private constructor(environment: NodeJS.ProcessEnv, clocks: ClocksOf, bin: string) {
+    this.#bin = bin;
     this.#environment = environment;
     this.network = new Network();
     this.clocks = clocks === 'own-clocks' ? new Clocks(join(this.network.directory, 'clocks')) : null;
@@ -42,8 +44,8 @@ export class Machines {
   }
 
   /** `environment`: settings of all services, as variables. `own-clocks`: the members run Debian's PostgreSQL, each by a clock that can be set. */
-  static async start(environment: NodeJS.ProcessEnv = {}, clocks: ClocksOf = 'one-clock'): Promise<Machines> {
-    const machines = new Machines(environment, clocks);
+  static async start(environment: NodeJS.ProcessEnv = {}, clocks: ClocksOf = 'one-clock', bin: string = BIN): Promise<Machines> {
+    const machines = new Machines(environment, clocks, bin);
     try {
       await machines.#start();
       return machines;
@@ -78,7 +80,7 @@ export class Machines {
   command(member: number, ...args: string[]): ReturnType<typeof run> {
     const ca = join(this.#files(this.members[member]!), 'ca.crt');
     const env = { UNDERSTUDY_TOKEN: this.#token, UNDERSTUDY_CA: ca, NODE_EXTRA_CA_CERTS: ca, NO_COLOR: '1' };
-    return run(process.execPath, [BIN, ...args, '--url', this.#api(member)], { env, limitMs: 120_000 });
+    return run(process.execPath, [this.#bin, ...args, '--url', this.#api(member)], { env, limitMs: 120_000 });
   }
 
   /** The status as the member of that number tells it; null when it does not answer. */
@@ -200,7 +202,15 @@ export class Machines {
       '--proxies',
       this.proxies.join(','),
     ];
-    const init = await run(process.execPath, [BIN, 'init', ...lists, '--out', out, '--data-dir', join(this.network.directory, 'data')]);
+    const init = await run(process.execPath, [
+      this.#bin,
+      'init',
+      ...lists,
+      '--out',
+      out,
+      '--data-dir',
+      join(this.network.directory, 'data'),
+    ]);
     if (init.code !== 0) throw new Error(`init ended with ${init.code}: ${init.stderr}`);
     mkdirSync(join(this.network.directory, 'data'), { mode: 0o755 });
     const secrets = JSON.parse(readFileSync(join(out, 'ca', 'secrets.json'), 'utf8')) as { token: string; superuser: string };
@@ -217,7 +227,7 @@ export class Machines {
   #commandOf(address: string): readonly string[] {
     if (this.etcd.includes(address)) return ['etcd', '--config-file', 'etcd.yaml'];
     const kind = this.proxies.includes(address) ? 'proxy' : 'member';
-    return [process.execPath, BIN, kind, '--config', `${kind}.yaml`];
+    return [process.execPath, this.#bin, kind, '--config', `${kind}.yaml`];
   }
 
   #files(address: string): string {

@@ -18,6 +18,8 @@ export class Cluster {
   readonly port: number;
   readonly httpPort: number;
   readonly memberPort: number;
+  /** The program; a benchmark may put another checkout's here. */
+  bin: string = BIN;
   #url = '';
   #isMounted = false;
 
@@ -59,7 +61,7 @@ export class Cluster {
   /** `understudy <args> --data …`; what follows `--` stays last. */
   command(...args: string[]): Promise<Outcome> {
     const end = args.includes('--') ? args.indexOf('--') : args.length;
-    const all = [BIN, ...args.slice(0, end), '--data', this.data, ...args.slice(end)];
+    const all = [this.bin, ...args.slice(0, end), '--data', this.data, ...args.slice(end)];
     return run(process.execPath, all, { cwd: this.parent, env: this.#environment(args) });
   }
 
