@@ -38,6 +38,8 @@ const sameBut =
       (line, i) => line === plain[i] || (those.some(code => hasError([line], code)) && these.some(code => hasError([plain[i]!], code))),
     );
 
+const withoutPlaceOfLock = (line: string): string => (hasError([line], '55P03') ? line.replace(/ P:\d+$/, '') : line);
+
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
 /** The same notification, from a process that nobody knows. */
@@ -218,6 +220,12 @@ export const MAY_DIFFER: readonly Exception[] = [
     how: 'After `ALTER TYPE … ADD ATTRIBUTE`, or when a new temporary table hides its table, it may fail with 0A000, `cached plan must not change result type`. A server may go on with the old definition.',
     why: 'The statement may have to be prepared on another connection, and has other columns there.',
     allows: null,
+  },
+  {
+    what: 'A prepared statement that times out waiting for a table lock',
+    how: 'The error may have a position in the query text where a server gives none, or the other way round.',
+    why: 'Only a statement that is being parsed has a position, and each connection parses it for itself.',
+    allows: ({ plain, router }) => plain.map(withoutPlaceOfLock).join() === router.map(withoutPlaceOfLock).join(),
   },
   {
     what: 'A malformed Bind in a failed transaction',

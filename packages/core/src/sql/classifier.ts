@@ -122,7 +122,8 @@ export class SqlClassifier {
 
 function corrected(unit: Unit): Unit {
   if (unit.demand !== 'replica') return unit;
-  return { ...unit, demand: 'primary', reason: { code: 'refused-read-only', detail: '' }, plainRead: false };
+  const reason = { code: 'refused-read-only', detail: '' } as const;
+  return { ...unit, demand: 'primary', reason, statements: unit.statements.map(statement => ({ ...statement, reason })), plainRead: false };
 }
 
 function newEntry(fingerprint: Uint8Array, hash: number, unit: Unit, factsGeneration: number): CachedStatement {

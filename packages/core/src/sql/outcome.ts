@@ -25,8 +25,15 @@ function statementWrites(statement: Statement): boolean {
     case 'copy':
       return reason.code !== 'copy-out';
     case 'read':
-      return reason.code.startsWith('function') || reason.code.endsWith('-leads') || reason.code === 'relation-unknown';
+      return (
+        reason.code.startsWith('function') ||
+        reason.code.endsWith('-leads') ||
+        reason.code === 'relation-unknown' ||
+        reason.code === 'refused-read-only'
+      );
     case 'session':
+      // The query of a cursor WITH HOLD is run to its end at the commit.
+      if (statement.effect.kind === 'declare-cursor') return statement.effect.hold && statement.effect.source === 'primary';
       return statement.effect.kind === 'execute';
     case 'transaction':
       return statement.control.kind === 'commit-prepared';

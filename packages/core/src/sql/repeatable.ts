@@ -24,9 +24,10 @@ const CLOCK: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
  * Whether a text only shows rows that others have committed. At READ COMMITTED, where each statement sees the newest ones, a transaction that has written nothing yet may have been shown
  * others than it would be shown now. Code may have set something for the rest of the transaction meanwhile.
  */
-export function showsRowsOnly({ demand, leaves, statements, functions }: Unit): boolean {
+export function showsRowsOnly({ demand, reason, leaves, statements, functions }: Unit): boolean {
   return (
     demand === 'replica' &&
+    reason.code !== 'hint-replica' &&
     leaves === 'nothing' &&
     statements.every(({ kind }) => kind === 'read') &&
     functions.every(({ name }) => !CLOCK.has(name))

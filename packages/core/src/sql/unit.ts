@@ -10,7 +10,7 @@ export function unitOf(tree: ParseTree, hints: Hints, knowledge: Knowledge): Uni
   const classified: Classified[] = [];
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, knowledge));
   const statements = classified.map(one => one.statement);
-  const [demand, reason] = hinted(combinedDemand(statements), hints);
+  const [demand, reason] = hinted(statements, hints);
   return {
     demand,
     reason,
@@ -89,9 +89,12 @@ const OVERRULED: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
   'show',
 ]);
 
-function hinted([demand, reason]: [Demand, Reason], hints: Hints): [Demand, Reason] {
+const mayBeOverruled = (statement: Statement): boolean => statementDemand(statement) === 'replica' || OVERRULED.has(statement.reason.code);
+
+function hinted(statements: readonly Statement[], hints: Hints): [Demand, Reason] {
+  const [demand, reason] = combinedDemand(statements);
   if (hints.route === 'primary' && demand === 'replica') return ['primary', { code: 'hint-primary', detail: '' }];
-  if (hints.route === 'replica' && demand === 'primary' && OVERRULED.has(reason.code))
+  if (hints.route === 'replica' && demand === 'primary' && statements.every(mayBeOverruled))
     return ['replica', { code: 'hint-replica', detail: '' }];
   return [demand, reason];
 }

@@ -2,9 +2,11 @@ import { beforeAll, describe, expect, it } from 'vitest';
 import {
   describeReason,
   type FunctionCall,
+  groupWrites,
   HARMLESS,
   NO_FACTS,
   type Outcome,
+  showsRowsOnly,
   SqlClassifier,
   type SqlParser,
   StatementCache,
@@ -192,5 +194,27 @@ describe('StatementCache', () => {
 
   it('refuses a capacity that holds nothing', () => {
     expect(() => new StatementCache(0)).toThrow(RangeError);
+  });
+});
+
+describe('what counts as a write', () => {
+  let classifier: SqlClassifier;
+  beforeAll(() => {
+    classifier = new SqlClassifier({ parser });
+  });
+
+  it.each(['/* understudy:replica */ select f(); insert into t values (1)', 'declare c cursor with hold for select f()'])('%s', sql =>
+    expect(groupWrites(classifier.classifyText(sql).unit)).toBe(true),
+  );
+
+  it('a read that a replica has refused', () => {
+    const statement = classifier.classifyText('select * from view_that_writes');
+    classifier.learnRefusedReadOnly(statement);
+    expect(groupWrites(statement.unit)).toBe(true);
+  });
+
+  it('a hint does not take a statement out of a transaction that is done again', () => {
+    const { unit } = classifier.classifyText('/* understudy:replica */ select f()');
+    expect(showsRowsOnly({ ...unit, leaves: 'nothing' })).toBe(false);
   });
 });

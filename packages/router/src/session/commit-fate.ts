@@ -3,6 +3,7 @@ import { lookFor, lookInLife, type Topology, type UnansweredCommit } from '@unde
 import type { ServerConnection } from '../servers/server-connection.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
 import { learnPeer } from '../servers/transaction-id.ts';
+import { listenAgain } from './listening.ts';
 import type { SessionParts } from './session-parts.ts';
 
 export type CommitFate =
@@ -15,17 +16,18 @@ export const ROLLED_BACK: CommitFate = { kind: 'rolled-back' };
 const unknown = (why: string): CommitFate => ({ kind: 'unknown', why });
 
 /** Asks the next primary what has become of a commit, or the same one when that has come back. */
-export async function fateOf(commit: LostCommit, { context, servers }: SessionParts, untilMs: number): Promise<CommitFate> {
+export async function fateOf(commit: LostCommit, { context, servers, state }: SessionParts, untilMs: number): Promise<CommitFate> {
   const { id } = commit;
   // Without a write there is nothing that could be missing.
   if (id === null) return COMMITTED;
   for (;;) {
+    if (servers.hasEnded) return unknown('its client is gone');
     const { topology } = context.watch;
     const written = { ...commit, id };
     const look = lookFor(written, topology, context.watch.xidBoundaries);
     if (look.kind === 'rolled-back' || look.kind === 'unknown') return look;
     if (look.kind !== 'wait') {
-      const fate = await askPrimary(written, look.kind, { topology, servers }).catch(() => null);
+      const fate = await askPrimary(written, look.kind, topology, { servers, state }).catch(() => null);
       if (fate !== null) return fate;
     }
     const leftMs = untilMs - performance.now();
@@ -40,12 +42,14 @@ const LOOK_AGAIN_MS = 100;
 async function askPrimary(
   commit: UnansweredCommit,
   how: 'ask' | 'ask-again',
-  { topology, servers }: { readonly topology: Topology; readonly servers: SessionParts['servers'] },
+  topology: Topology,
+  { servers, state }: Pick<SessionParts, 'servers' | 'state'>,
 ): Promise<CommitFate | null> {
   const { term, primary } = topology;
   if (primary.kind !== 'open') return null;
   const kept = servers.primary;
   const connection = kept !== null && !kept.lost && kept.term === term ? kept : await servers.acquire(primary.server, 'primary', term);
+  if (connection !== kept) await listenAgain(connection, state.pins.channels);
   return how === 'ask' ? await statusOf(commit.id, connection) : await statusHere(commit, connection, topology);
 }
 

@@ -15,7 +15,7 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 import { applySettings, forgetPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
 import { pathOf, SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, onlyFetches, unknownNames } from '../units/client-unit.ts';
+import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, onlyFetches, unknownNames } from '../units/client-unit.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
 import type { LaneRide } from './lane-ride.ts';
@@ -71,6 +71,8 @@ export class Dispatcher {
     if (unit.lostCommit !== null) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.findOut(unit, unit.lostCommit));
     if (unit.mayHaveOnlyRead) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.proveRead(unit));
     const behind = flights.last;
+    // What is run again must be answered first.
+    if (unit.sent === 0 && behind?.again === true) return 'blocked';
     if (unit.sent === 0 && behind?.from.expectations.isMidCopy === true) return this.#sender.send(unit, behind.from, 'behind a COPY');
     if (unit.sent === 0 && !this.#isReadyForResets(unit)) return 'blocked';
     if (unit.sent === 0 && behind !== undefined && this.#mayMeetOthers(unit, behind.from)) return 'blocked';
@@ -267,7 +269,7 @@ export class Dispatcher {
     }
     if (this.#hasOthersPlans(connection)) return this.#forgetPlans(connection);
     // Nobody can find out what becomes of a text that commits on its own: it must not meet a connection that has ended while it was free.
-    if (!connection.isSeenAlive && unit.kind === 'query' && unit.statements.length > 1 && mayCommit(unit, 'I', false)) {
+    if (!connection.isSeenAlive && commitsUnasked(unit)) {
       connection.isSeenAlive = true;
       return connection.ask('').then(() => undefined);
     }
@@ -480,6 +482,9 @@ export class Dispatcher {
     }
   }
 }
+
+const commitsUnasked = (unit: ClientUnit): boolean =>
+  mayCommitMidway(unit) || (unit.kind === 'query' && unit.statements.length > 1 && mayCommit(unit, 'I', false));
 
 /** A connection that broke before the statement was sent costs the client nothing: another one, or the next primary, takes it. */
 function unlessLost(connection: ServerConnection, error: Error): void {

@@ -3,7 +3,7 @@ import { Backend, backend, type ErrorFields, frontend, ProtocolError, readErrorF
 import { MAX_DIGEST_BYTES, MAX_ROWS_BYTES } from './open-transaction.ts';
 import { digestError } from './answer-digest.ts';
 import type { ClientStream } from './client-stream.ts';
-import type { ClientUnit } from '../units/client-unit.ts';
+import { type ClientUnit, mayCommitMidway } from '../units/client-unit.ts';
 import type { Resets } from './resets.ts';
 import { Deque } from '../servers/deque.ts';
 import { notReplicated } from '../errors.ts';
@@ -119,6 +119,10 @@ export class Flights implements ServerConnectionOwner {
     return this.#flights.last();
   }
 
+  [Symbol.iterator](): Iterator<Flight> {
+    return this.#flights[Symbol.iterator]();
+  }
+
   push(flight: Flight): void {
     this.#flights.push(flight);
   }
@@ -232,7 +236,7 @@ export class Flights implements ServerConnectionOwner {
     }
     if (fields.severity === 'FATAL') {
       // Behind a statement that is done the commit may have been made.
-      flight.fatal = !flight.completed;
+      flight.fatal = !flight.completed && !(flight.before === 'I' && mayCommitMidway(flight.unit));
       // The server goes down: what that means for the client is decided when the connection is gone.
       if (fields.code.startsWith('57P0') && fields.code !== '57P05') return;
       this.#release(flight);

@@ -30,7 +30,7 @@ async function isAny(
     const suspects = units.filter(isSuspect);
     if (suspects.length === 0) return false;
     const unknown = suspects.flatMap(unknownNames);
-    if (((unknown.length === 0 || evidence.lacks(unknown)) && !evidence.isInDoubt) || performance.now() > untilMs) return true;
+    if ((evidence.lacks(unknown) && !evidence.isInDoubt) || performance.now() > untilMs) return true;
     evidence.use(unknown);
     await evidence.learned(CATALOG_LOOK_MS);
   }

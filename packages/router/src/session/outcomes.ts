@@ -13,6 +13,7 @@ import {
   leftovers,
   looksLikeRead,
   mayCommit,
+  mayCommitMidway,
   mayWrite,
   noteLoss,
   runsCode,
@@ -215,7 +216,10 @@ export class Outcomes implements FlightObserver {
     this.losses += 1;
     if (this.#loop.ended) return;
     // The client waits for the rest of a row: whatever it is told would be taken for that.
-    if (from.isMidRow && lost[0]?.answered) return this.#loop.end();
+    if (from.isMidRow && lost[0]?.answered) {
+      for (const flight of lost) context.freshness.abandoned(flight.from.member);
+      return this.#loop.end();
+    }
     const [only] = lost;
     if (from.ending.isSilent && only !== undefined)
       only.unit.suspectedSince = { server: from.address, atMs: performance.now(), ledTerm: from.role === 'primary' ? from.term : null };
@@ -390,7 +394,7 @@ function hasNotCommitted({ fatal, answered, commit, from }: Flight): boolean {
  */
 function wasGivenUp(flight: Flight, why: Error): boolean {
   const { unit, fatal, answered, before, completed } = flight;
-  if (completed) return false;
+  if (completed || mayCommitMidway(unit)) return false;
   return (
     (fatal || why instanceof SessionEnded) &&
     !answered &&

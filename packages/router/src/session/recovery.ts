@@ -85,7 +85,7 @@ export class Recovery {
     const { classifier, evidence } = this.#parts;
     while (!mayDoAgain(done, classifier)) {
       const unknown = done.flatMap(({ unit }) => unknownNames(unit));
-      if (unknown.length === 0 && !evidence.isInDoubt) return 'it may have done what reaches beyond the database';
+      if (evidence.lacks(unknown) && !evidence.isInDoubt) return 'it may have done what reaches beyond the database';
       if (performance.now() > untilMs) return 'it was not known in time where its statements lead';
       evidence.use(unknown);
       await evidence.learned(CATALOG_LOOK_MS);

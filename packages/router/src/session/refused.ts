@@ -15,6 +15,8 @@ export function noteRefusal(
   if (cause.code === '25006') {
     for (const text of unit.texts) classifier.learnRefusedReadOnly(text);
     unit.demand = 'primary';
+    // It is judged anew before it is sent again: as what may write.
+    unit.generation = -1;
   }
   if (cause.code === '0A000' && cause.message.includes('hot standby')) state.refusedByReplicas = state.settings.current;
 }

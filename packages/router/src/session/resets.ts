@@ -62,7 +62,10 @@ function goesOnBehindReset({ statements, texts, runs, complete }: ClientUnit, ba
 }
 
 function usesSettings(statement: Statement): boolean {
-  return statement.kind !== 'session' || ['prepare', 'execute', 'declare-cursor', 'fetch-cursor'].includes(statement.effect.kind);
+  return (
+    statement.kind !== 'session' ||
+    ['prepare', 'execute', 'declare-cursor', 'fetch-cursor', 'temporary-object'].includes(statement.effect.kind)
+  );
 }
 
 /** Whether code may reset a setting of `base` while the unit, or its transaction, runs. `byCode`: what the database's own code resets. */

@@ -7,7 +7,7 @@ import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { askTransactionId, learnPeer } from '../servers/transaction-id.ts';
 import { pathOf } from '../servers/settings-set.ts';
-import { type ClientUnit, mayWrite, statusAfter } from '../units/client-unit.ts';
+import { type ClientUnit, forgetSent, mayWrite, statusAfter } from '../units/client-unit.ts';
 import type { PendingCommit } from '../units/pending-commit.ts';
 import { confirm, toConfirm } from '../units/prepare.ts';
 import { sendUnit } from '../units/send-unit.ts';
@@ -128,6 +128,7 @@ export class Sender {
     if (flight === undefined || flight.unit !== unit) return 'blocked';
     if (flight.from.role !== 'primary' && unit.demand !== 'replica' && flight.before === 'I' && !flight.failed)
       return this.#split(unit, flight);
+    if (flight.answered && flight.from.role === 'primary') forgetSent(unit);
     flight.after = statusAfter(unit, flight.before);
     return this.send(unit, flight.from, '');
   }

@@ -229,13 +229,13 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     }
     this.#pumping = false;
     this.#releaseFree();
+    if (this.#parts.state.pins.channels.size > 0) keepListening(this.#parts, this.#wait, why => this.fail(why));
     this.#updateReading();
   }
 
   /** What the head waited for is over. */
   #goOn(): void {
     this.pump();
-    keepListening(this.#parts, this.#wait, why => this.fail(why));
     this.flushClient();
   }
 
@@ -410,6 +410,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     this.#ended = true;
     this.#wait.cancel();
     this.#ride.leave();
+    for (const { from } of this.#parts.flights) this.#parts.context.freshness.abandoned(from.member);
     this.#parts.client.flush();
     this.#socket.end();
     // What the client still says is read and dropped, so that its end is noticed.

@@ -61,7 +61,10 @@ export class Databases {
       known.client = client;
       return known;
     }
-    if (this.#known.size >= MAX_DATABASES) this.#forget(this.#known.keys().next().value as string);
+    if (this.#known.size >= MAX_DATABASES) {
+      const all = [...this.#known];
+      this.#forget((all.find(([, { evidence }]) => !evidence.isInUse) ?? all[0]!)[0]);
+    }
     const evidence = new EvidenceWatch({
       servers: this.#servers,
       open: address => this.#open(address, name, database),

@@ -78,6 +78,11 @@ export class EvidenceWatch {
     return this.#isStale || this.#seenChanges !== this.#changes;
   }
 
+  /** Statements have run in the database of late. */
+  get isInUse(): boolean {
+    return this.#running;
+  }
+
   /** A change may be rewritten into several statements, each with an answer. */
   get mayHaveRules(): boolean {
     return this.isInDoubt || this.#hasRules;
@@ -105,7 +110,7 @@ export class EvidenceWatch {
 
   /** Each of these names was looked for, and is not there: a temporary table, or a mistake. */
   lacks(names: readonly string[]): boolean {
-    return this.#readingSinceMs === null && names.every(name => this.#missing.has(name));
+    return names.every(name => this.#readingSinceMs === null && this.#missing.has(name));
   }
 
   /** Leaves the database, until a statement runs in it. */

@@ -44,7 +44,7 @@ export class ClientReader implements FrameHandler {
   readonly #receiver: UnitReceiver;
   readonly #classifier: SqlClassifier;
   readonly #texts: Texts;
-  /** An extended unit of this many bytes is served before its Sync comes, so that no client can fill the memory. */
+  /** An extended unit is served in pieces of this many bytes before its Sync comes, so that no client can fill the memory. */
   readonly #maxOpenBytes: number;
   readonly #names = new StatementNames();
   readonly #portals = new Map<string, PreparedStatement | null>();
@@ -292,8 +292,9 @@ export class ClientReader implements FrameHandler {
   }
 
   #add(unit: ClientUnit, added: ClientMessage): void {
+    const pieces = Math.floor(unit.bytes / this.#maxOpenBytes);
     withMessage(unit, added);
-    if (unit.bytes >= this.#maxOpenBytes) this.#receiver.onUnit(unit);
+    if (unit.bytes >= (pieces + 1) * this.#maxOpenBytes) this.#receiver.onUnit(unit);
   }
 }
 

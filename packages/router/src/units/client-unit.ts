@@ -102,7 +102,7 @@ export interface ClientUnit {
   isUnproven: boolean;
   /** It has waited for the catalogue to be read, and does not do so again. */
   hasWaitedForCatalog: boolean;
-  /** Data that its client copied in went to the server and is not kept. */
+  /** Data that its client copied in, or a long batch, went to the server and is not kept. */
   lacksData: boolean;
   /** Reads on replicas have been told to the primary before the unit changes what they read. */
   hasWaitedForReads: boolean;
@@ -186,6 +186,7 @@ export function strongerDemand(a: Demand, b: Demand): Demand {
 /** Takes a text into the unit; `runs` when it is executed and not only prepared. */
 export function addText(unit: ClientUnit, text: CachedStatement, runs: boolean): void {
   const sql = text.unit;
+  if (unit.runs.length >= BATCH_RUNS && isRepetition(unit, text)) return;
   if (!unit.runsUnknown) unit.demand = unit.texts.length === 0 ? sql.demand : mergeDemand(unit.demand, sql.demand);
   if (unit.texts.length === 0) unit.generation = text.factsGeneration;
   unit.texts.push(text);
@@ -193,6 +194,27 @@ export function addText(unit: ClientUnit, text: CachedStatement, runs: boolean):
   unit.runs.push(text);
   for (const statement of sql.statements) unit.statements.push(statement);
   for (const effect of sql.effects) unit.effects.push(effect);
+}
+
+/** Beyond so many runs a unit is a batch, which may have millions of rows. */
+const BATCH_RUNS = 64;
+
+/** The text has run a moment ago, and neither it nor any since has touched session or transaction: once more tells nothing new. */
+function isRepetition({ runs }: ClientUnit, text: CachedStatement): boolean {
+  for (let at = runs.length - 1; at >= runs.length - BATCH_RUNS; at--) {
+    const { effects, statements } = (runs[at] as CachedStatement).unit;
+    if (effects.length > 0 || statements.some(({ kind }) => kind !== 'read' && kind !== 'write')) return false;
+    if (runs[at] === text) return true;
+  }
+  return false;
+}
+
+/** For a unit whose client has seen answers: what a server has of a batch that is too long to be done again is not kept, but for its first message. */
+export function forgetSent(unit: ClientUnit): void {
+  if (unit.bytes <= MAX_COPIED_BYTES) return;
+  unit.messages.splice(1, unit.sent - 1);
+  unit.sent = 1;
+  unit.lacksData = true;
 }
 
 /** Judges the unit by what is known of the database now: since it came, or since its statements were prepared, definitions may have changed. */
@@ -283,6 +305,11 @@ export function isAboutSettings({ complete, texts }: ClientUnit): boolean {
 export function mayCommit(unit: ClientUnit, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
   if (groupMayCommit(unit, statusBefore, wroteBefore)) return true;
   return (unit.kind === 'function' || unit.runsUnknown) && statusAfter(unit, statusBefore) === 'I';
+}
+
+/** Outside of a transaction, a block or a procedure may commit a part of its work, and fail later. */
+export function mayCommitMidway({ statements }: ClientUnit): boolean {
+  return statements.some(({ reason }) => reason.code === 'do-block' || reason.code === 'call');
 }
 
 /** Transaction status after the unit, if nothing in it fails. */

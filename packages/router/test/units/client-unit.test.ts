@@ -159,3 +159,10 @@ describe('losses of a unit', () => {
     expect(attempts(['n1', 0], ['n1', 1000], ['n1', 2000])).toBe(3);
   });
 });
+
+it('a batch keeps no more of its statements than say something new', () => {
+  const rows = Array.from({ length: 1000 }, () => ['insert into t values (1)', 'delete from u']).flat();
+  const unit = unitOf('begin', ...rows, 'rollback', ...rows);
+  expect(unit.statements.length).toBeLessThan(100);
+  expect(mayCommit(unit, 'I', false)).toBe(true);
+});

@@ -5,7 +5,7 @@ import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { answersOf } from './beside-plain.ts';
 import { failOverTo, replicasCaughtUp, sleepOn, whenAsleep } from './failing-over.ts';
-import { WireClient } from '../support/wire-client.ts';
+import { shape, WireClient } from '../support/wire-client.ts';
 import { COPY_DONE, copyData } from './exchanges.ts';
 import { connect, CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
 import { client, lastRoute, openProxyOn, openTopology, optionsWith, type ProxyBench } from './proxy-fixture.ts';
@@ -106,6 +106,47 @@ test('a listener who may not log in to the next primary is told so', async () =>
   await replicasCaughtUp(on);
   await lose();
   expect(await ended).toMatchObject([{ code: '28000' }]);
+});
+
+test('a block of code that has committed a part of its work is not run again', async () => {
+  const c = await client(on);
+  await definitionsKnown(c);
+  const told = answersOf(c, [`do $$ begin insert into t select count(*) from t; commit; perform ${sleepOn(on.primary)}; end $$`]);
+  await whenAsleep([on.primary]);
+  await replicasCaughtUp(on);
+  await on.primary.server.stop(60_000);
+  await failOverTo(on, n2, n3);
+  expect([await told, await rows()]).toEqual([[expect.stringMatching(/^08007 /)], [0]]);
+});
+
+test('answers keep their order when more is sent behind reads that must be run again', async () => {
+  await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (7) RETURNING i'");
+  await replicasCaughtUp(on);
+  const other = await client(on);
+  await definitionsKnown(other);
+  const holders = await Promise.all([n2, n3].map(replica => connect(replica)));
+  for (const holder of holders) await holder.query('SELECT pg_advisory_lock(1)');
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { 'understudy.consistency': 'eventual' });
+  const read = (what: string): Buffer => frontend.query(`/* understudy:replica */ select ${what}`);
+  await sql(on.primary, "CREATE FUNCTION waits() RETURNS int LANGUAGE sql AS 'SELECT 8 FROM pg_advisory_xact_lock(1)'");
+  await replicasCaughtUp(on);
+  c.send(read('adds()'), read('waits()'));
+  const waiting = () => Promise.all([n2, n3].map(replica => sql(replica, 'SELECT FROM pg_locks WHERE NOT granted')));
+  await eventually(async () => (await waiting()).flat().length, 'the second waits');
+  await other.query('select 1');
+  c.send(read('9'));
+  await other.query('select 1');
+  for (const holder of holders) await holder.end();
+  const answers = (await c.untilReady(3)).filter(({ type }) => type === 'D');
+  expect(answers.map(row => shape(row).at(-1))).toEqual(['7', '8', '9']);
+});
+
+test('a very long batch is one transaction, with an answer for each row', async () => {
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  const runs = Array.from({ length: 40_000 }, (_, i) => Buffer.concat([frontend.bind('', 's', [String(i)]), frontend.execute()]));
+  c.send(frontend.parse('s', 'insert into t values ($1)'), Buffer.concat(runs), frontend.SYNC);
+  expect((await c.untilReady()).filter(({ type }) => type === 'C')).toHaveLength(runs.length);
+  expect(await sql(on.primary, 'SELECT count(*)::int AS n FROM t GROUP BY xmin::text')).toEqual([{ n: runs.length }]);
 });
 
 describe('an open transaction whose primary is lost', () => {
@@ -327,6 +368,16 @@ describe('a commit that was on its way', () => {
     await lose();
     expect(await told).toEqual(['COMMIT [] I']);
     expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
+  });
+
+  test('leaves its client listening', async () => {
+    const c = await client(on);
+    await definitionsKnown(c);
+    await answersOf(c, ['listen news', 'begin', 'insert into t values (7)']);
+    const { told } = await hang('replicated', () => answersOf(c, ['commit']));
+    await lose();
+    expect(await told).toEqual(['COMMIT [] I']);
+    expect(await answersOf(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
   });
 
   test('which writes only then, by the query of a cursor WITH HOLD, is not told to be there when it is lost', async () => {
