@@ -16,6 +16,8 @@ export interface Seen {
   /** What was sent, and the definitions that it met. */
   readonly step: string;
   readonly setup: string;
+  /** The session has asked for repeatable read, and the router has moved its open transaction to the primary. */
+  readonly hasNewSnapshot?: boolean;
   readonly plain: readonly string[];
   readonly router: readonly string[];
 }
@@ -39,6 +41,8 @@ const sameBut =
     );
 
 const withoutPlaceOfLock = (line: string): string => (hasError([line], '55P03') ? line.replace(/ P:\d+$/, '') : line);
+
+const withoutRows = (lines: readonly string[]): string => lines.filter(line => !/^(?:[Dd] |C (?:SELECT|FETCH|COPY) |s$)/.test(line)).join();
 
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
@@ -272,6 +276,12 @@ export const MAY_DIFFER: readonly Exception[] = [
     why: 'The router may learn only partway through that a transaction needs the primary.',
     allows: ({ plain, router }) =>
       !hasError(plain, '40001') && router.some(line => line.includes('C:40001') && line.includes('could not continue on another server')),
+  },
+  {
+    what: 'The snapshot of a `REPEATABLE READ` transaction that moves',
+    how: 'It continues with a newer snapshot, in which all its earlier results are the same. It sees one consistent state, but that may include commits made after its first query, without an error. If the moment of the snapshot matters, set `understudy.route` to `primary`.',
+    why: 'A snapshot cannot be taken to another server.',
+    allows: ({ plain, router, hasNewSnapshot = false }) => hasNewSnapshot && withoutRows(plain) === withoutRows(router),
   },
   {
     what: "The standby's settings",

@@ -16,6 +16,8 @@ export interface Outcome {
 interface Pair {
   readonly plain: Peer;
   readonly router: Peer;
+  /** `asked`: for repeatable read; `moved`: and its transaction has changed servers; `over`: and has ended with the last step. */
+  snapshot?: 'asked' | 'moved' | 'over';
 }
 
 type Side = 'plain' | 'router';
@@ -116,7 +118,12 @@ export class TwinRun {
     this.#statements += messages.filter(({ type }) => type === 'Q' || type === 'E').length;
     const ready = readyCount(messages);
     const sides = ['plain', 'router'] as const;
+    const asks = messages.some(message => 'sql' in message && message.sql.includes('repeatable read'));
+    if (pair.snapshot === 'over' || (asks && pair.snapshot === undefined)) pair.snapshot = 'asked';
+    const moves = pair.snapshot === 'asked' ? await this.#servers.moves() : null;
     const answers = await Promise.all(sides.map(side => pair[side].say(this.#encode(messages, side), ready)));
+    if (moves !== null && (await this.#servers.moves()) > moves) pair.snapshot = 'moved';
+    if (pair.snapshot === 'moved' && answers[0]!.at(-1)?.equals(backend.READY.I)) pair.snapshot = 'over';
     if (messages.some(message => 'sql' in message && message.sql.includes('pg_export_snapshot')))
       for (const [i, side] of sides.entries()) this.#snapshots[side] = firstValue(answers[i]!)?.replaceAll('\0', '') ?? '';
     return [answers[0]!, answers[1]!];
@@ -142,7 +149,9 @@ export class TwinRun {
   async #judge(at: number, step: Step, [plain, router]: Answers): Promise<Difference | 'goes on' | null> {
     const told = { plain: show(plain), router: show(router) };
     const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
-    const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup });
+    const snapshot = 'session' in step ? this.#sessions.get(step.session)?.snapshot : undefined;
+    const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
+    const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup, hasNewSnapshot });
     if (exception !== null) return failures(told.plain) === failures(told.router) ? 'goes on' : null;
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }

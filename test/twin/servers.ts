@@ -65,6 +65,7 @@ export class TwinServers {
   /** One to each server of the cluster, past the router; the primary's is the first. */
   #operators: pg.Client[] = [];
   #plainOperator: pg.Client | null = null;
+  #routerOperator: pg.Client | null = null;
 
   private constructor(directory: string, ports: Ports) {
     this.#directory = directory;
@@ -122,6 +123,13 @@ export class TwinServers {
     await Promise.all(this.#operators.map(end));
   }
 
+  /** Transactions that the router has moved from a replica to the primary so far. */
+  async moves(): Promise<number> {
+    this.#routerOperator ??= await connect(this.#ports.router, this.#password);
+    const { rows } = await this.#routerOperator.query<{ name: string; value: string }>('show understudy.stats');
+    return Number(rows.find(({ name }) => name === 'retries.moved')?.value ?? 0);
+  }
+
   /** An empty database on both sides, in place of the one before. */
   async renewDatabase(): Promise<void> {
     this.#database = `twin_${Date.now()}`;
@@ -140,7 +148,7 @@ export class TwinServers {
   /** The cluster and the plain server stay; `start` finds them again. */
   async letGo(): Promise<void> {
     this.release();
-    await Promise.all([...this.#operators, this.#plainOperator].map(operator => operator?.end()));
+    await Promise.all([...this.#operators, this.#plainOperator, this.#routerOperator].map(operator => operator?.end()));
   }
 
   async stop(): Promise<void> {
