@@ -44,6 +44,9 @@ const withoutPlaceOfLock = (line: string): string => (hasError([line], '55P03') 
 
 const withoutRows = (lines: readonly string[]): string => lines.filter(line => !/^(?:[Dd] |C (?:SELECT|FETCH|COPY) |s$)/.test(line)).join();
 
+const withoutSources = (lines: readonly string[]): string =>
+  lines.filter(line => !/^(?:D "transaction_(?:isolation|read_only|deferrable)" |C SELECT |s$)/.test(line)).join();
+
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
 /** The same notification, from a process that nobody knows. */
@@ -82,6 +85,24 @@ export const MAY_DIFFER: readonly Exception[] = [
     how: '`pg_settings.source` shows `session` for startup parameters. `RESET` may report a setting that has not changed. `pg_stat_database.sessions` counts server connections. The temporary schema may exist before a client creates its first temporary object.',
     why: "A client's settings are applied to a connection that is already logged in.",
     allows: ({ plain, router }) => sameWithout(/^D "(search_path|TimeZone|DateStyle|application_name|transaction_\w+)" /, plain, router),
+  },
+  {
+    what: '`pg_settings.source` of `transaction_isolation`, `transaction_read_only` and `transaction_deferrable`',
+    how: 'It may not show `session` after an earlier transaction has set the mode. The values are the same.',
+    why: 'A server remembers that for the connection, and the earlier transaction may have run on another one.',
+    allows: ({ plain, router, step }) => step.includes("source = 'session'") && withoutSources(plain) === withoutSources(router),
+  },
+  {
+    what: 'Statements of a client that disconnects without waiting for their answers',
+    how: 'Those that have not been sent to a server yet are dropped.',
+    why: 'They may be waiting for a connection or a primary. A server, too, stops when it cannot send an answer.',
+    allows: null,
+  },
+  {
+    what: 'A cancel request while a transaction is replayed, or while settings are applied',
+    how: 'It has no effect. Send it again.',
+    why: "The client's statement is not running yet.",
+    allows: null,
   },
   {
     what: '`ALTER ROLE … SET` and connected clients',

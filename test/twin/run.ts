@@ -26,6 +26,7 @@ type Answers = readonly [plain: readonly Buffer[], router: readonly Buffer[]];
 /** What was notified is there by then. */
 const NOTIFIED_MS = 2000;
 const ENDED_MS = 1000;
+const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/;
 
 /** Runs a scenario on a plain server and through a router, step by step, until an answer differs. */
 export class TwinRun {
@@ -125,7 +126,8 @@ export class TwinRun {
     if (moves !== null && (await this.#servers.moves()) > moves) pair.snapshot = 'moved';
     if (pair.snapshot === 'moved' && answers[0]!.at(-1)?.equals(backend.READY.I)) pair.snapshot = 'over';
     if (messages.some(message => 'sql' in message && message.sql.includes('pg_export_snapshot')))
-      for (const [i, side] of sides.entries()) this.#snapshots[side] = firstValue(answers[i]!)?.replaceAll('\0', '') ?? '';
+      for (const [i, side] of sides.entries())
+        this.#snapshots[side] = SNAPSHOT.exec(Buffer.concat(answers[i]!).toString('latin1'))?.[0] ?? '';
     return [answers[0]!, answers[1]!];
   }
 

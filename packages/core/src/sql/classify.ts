@@ -327,7 +327,7 @@ function classifyCommand(type: string, fields: ParseNode): Statement {
       const effect = backendEffect(type, fields);
       if (effect) return { kind: 'session', reason: reason(effectReason(effect)), effect };
       if (isTemporaryTarget(fields)) return { kind: 'session', reason: reason('temporary-object'), effect: { kind: 'temporary-object' } };
-      return { kind: 'write', reason: reason('ddl') };
+      return { kind: 'write', reason: reason('ddl', fields['concurrent'] === true ? 'concurrently' : '') };
     }
   }
 }

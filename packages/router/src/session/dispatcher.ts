@@ -21,9 +21,10 @@ import type { HeadWait } from './head-wait.ts';
 import type { LaneRide } from './lane-ride.ts';
 import { listenAgain } from './listening.ts';
 import type { Outcomes } from './outcomes.ts';
+import { Pipelining } from './pipelining.ts';
 import { Recovery } from './recovery.ts';
 import { type Dispatch, Sender } from './sender.ts';
-import { codeMayReset, mayLackRights, resetsOf } from './resets.ts';
+import { codeMayReset, mayLackRights } from './resets.ts';
 import { routeOf } from './route.ts';
 import { levelOf } from './router-state.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
@@ -41,6 +42,7 @@ export class Dispatcher {
   readonly #outcomes: Outcomes;
   readonly #recovery: Recovery;
   readonly #sender: Sender;
+  readonly #pipelining = new Pipelining();
 
   constructor(parts: SessionParts, wait: HeadWait, ride: LaneRide, outcomes: Outcomes, loop: SessionLoop) {
     this.#outcomes = outcomes;
@@ -71,10 +73,9 @@ export class Dispatcher {
     if (unit.lostCommit !== null) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.findOut(unit, unit.lostCommit));
     if (unit.mayHaveOnlyRead) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.proveRead(unit));
     const behind = flights.last;
-    // What is run again must be answered first.
-    if (unit.sent === 0 && behind?.again === true) return 'blocked';
     if (unit.sent === 0 && behind?.from.expectations.isMidCopy === true) return this.#sender.send(unit, behind.from, 'behind a COPY');
-    if (unit.sent === 0 && !this.#isReadyForResets(unit)) return 'blocked';
+    if (unit.sent === 0 && this.#pipelining.mustWait(unit, behind, state.settings)) return 'blocked';
+    if (unit.sent === 0 && behind === undefined) this.#prepareForResets(unit);
     if (unit.sent === 0 && behind !== undefined && this.#mayMeetOthers(unit, behind.from)) return 'blocked';
     const isStandby = writesElsewhere(context.watch.topology) !== null;
     const status = this.#sender.predictedStatus;
@@ -117,17 +118,13 @@ export class Dispatcher {
     return (on.settingNames.size < state.settingNames.size || hasStrangeNames(on, state, unit)) && this.#asksForSettings(unit);
   }
 
-  /** Sees to it that the unit does not run under the server's defaults in the place of the client's (resets.ts). False: what is under way must be answered first. */
-  #isReadyForResets(unit: ClientUnit): boolean {
-    const { evidence, flights, servers, state } = this.#parts;
+  /** Sees to it that the unit does not run under the server's defaults in the place of the client's (resets.ts). */
+  #prepareForResets(unit: ClientUnit): void {
+    const { evidence, servers, state } = this.#parts;
     const { base } = state.settings;
-    const { last } = flights;
-    if (servers.hasOwnDefaults) return true;
-    if (last !== undefined) return resetsOf(last.unit.effects, base).size === 0;
-    if (state.isPlaced || state.pins.holds || servers.user.logins !== 'shared') return true;
+    if (servers.hasOwnDefaults || state.isPlaced || state.pins.holds || servers.user.logins !== 'shared') return;
     if (mayLackRights(unit, state.settings) || codeMayReset(unit, state.status, evidence.facts.evidence?.resets, base))
       servers.logInWith(base);
-    return true;
   }
 
   /**

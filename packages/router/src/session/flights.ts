@@ -309,6 +309,12 @@ export class Flights implements ServerConnectionOwner {
   onAside(from: ServerConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const flight = this.#flights.peek();
     const mine = flight?.from === from ? flight : undefined;
+    // The client has a part of a row from another server: nothing can be put into it.
+    if (flight?.from.isMidRow && mine === undefined) {
+      if (type !== Backend.notificationResponse) return;
+      this.#observer.onNotified();
+      return this.#client.notifyLater(chunk, start, end, from.key?.processId);
+    }
     switch (type) {
       case Backend.noticeResponse:
         // The field that names the server's routine is the same in every language.

@@ -75,11 +75,16 @@ export class HeadWait {
   }
 
   /** A cancel of the client calls `giveUp`, and the unit fails. */
-  async cancellable<T>(unit: ClientUnit, work: Promise<T>, giveUp: () => void): Promise<T> {
-    this.#cancel = () => {
+  cancellable<T>(unit: ClientUnit, work: Promise<T>, giveUp: () => void): Promise<T> {
+    return this.interruptible(work, () => {
       giveUp();
       this.fail(unit, canceled());
-    };
+    });
+  }
+
+  /** A cancel of the client calls `interrupt`; what becomes of the unit follows from the work. */
+  async interruptible<T>(work: Promise<T>, interrupt: () => void): Promise<T> {
+    this.#cancel = interrupt;
     try {
       return await work;
     } finally {

@@ -8,6 +8,7 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { SettingsSet } from '../servers/settings-set.ts';
 import {
   type ClientUnit,
+  commits,
   isAboutSettings,
   isRepeatable,
   leftovers,
@@ -46,6 +47,8 @@ export class Outcomes implements FlightObserver {
   #replicaInDoubt = false;
   /** Of the transaction: those that may have left something in the session. */
   #suspects: ClientUnit[] = [];
+  /** A transaction that is over may have set something, and its server has been too busy since to be asked. */
+  #isUnlearned = false;
   /** What is run again needs a connection that nobody has had. */
   #mustRenew = false;
   /** Connections lost so far: tells a loop that one was lost under its hands. */
@@ -125,12 +128,18 @@ export class Outcomes implements FlightObserver {
     if (this.#suspects.length < MAX_SUSPECTS) this.#suspects.push(unit);
   }
 
-  onSettled({ from }: Flight, status: TransactionStatus): void {
-    if (status === 'I' && this.#parts.flights.size === 0) {
-      if (from.role === 'primary') this.#settlePrimary(from);
-      else this.#settleReplica(from);
-    }
+  onSettled({ from, unit }: Flight, status: TransactionStatus): void {
+    const { flights, state } = this.#parts;
+    if (status === 'I' && flights.size === 0) this.#settle(from);
+    else if (status === 'I' || unit.statements.some(commits))
+      this.#isUnlearned ||= state.settings.hasTouched || this.#suspects.some(isKnownToLeave);
     this.#loop.pump();
+  }
+
+  #settle(on: ServerConnection): void {
+    this.#isUnlearned = false;
+    if (on.role === 'primary') this.#settlePrimary(on);
+    else this.#settleReplica(on);
   }
 
   /** A transaction is over: nothing is sent anywhere before it is known what it has made of the session. */
@@ -157,6 +166,7 @@ export class Outcomes implements FlightObserver {
     const { state } = this.#parts;
     const suspects = this.#suspects;
     this.#suspects = [];
+    this.#isUnlearned = false;
     const hasSet = state.settings.hasTouched || suspects.length === MAX_SUSPECTS;
     try {
       await ask();
@@ -204,8 +214,14 @@ export class Outcomes implements FlightObserver {
     const { context, state, queue, servers } = this.#parts;
     for (let i = 0; i < units.length; i++) context.freshness.abandoned(from.member);
     if (state.transaction?.on === from) state.transaction.on = null;
+    // Only the first has failed; what was learned from that holds for the others, too.
+    for (const follower of units.slice(1)) {
+      follower.attempts -= 1;
+      follower.generation = -1;
+    }
     queue.putBack(units);
     if (this.#mustRenew) servers.renew(from);
+    else if (this.#isUnlearned && from.status === 'I') this.#settle(from);
     this.#mustRenew = false;
     this.#loop.pump();
   }
@@ -224,7 +240,12 @@ export class Outcomes implements FlightObserver {
     if (from.ending.isSilent && only !== undefined)
       only.unit.suspectedSince = { server: from.address, atMs: performance.now(), ledTerm: from.role === 'primary' ? from.term : null };
     const isUndone = only !== undefined && hasNotCommitted(only);
-    const obstacle = this.#obstacle(from, lost, isUndone);
+    const hadSettings = this.#isUnlearned && (only !== undefined || state.transaction?.on === from);
+    if (hadSettings) {
+      this.#isUnlearned = false;
+      state.settingsLost();
+    }
+    const obstacle = this.#obstacle(from, lost, isUndone) ?? (hadSettings ? 'settings of the session were lost with the server' : null);
     const isPlain = obstacle === null || from.role === 'replica' || lost.every(flight => wasGivenUp(flight, why));
     const sought = isPlain ? null : whatToSeek(lost);
     if (obstacle === null) this.#takeBack(lost, again);
@@ -404,6 +425,8 @@ function wasGivenUp(flight: Flight, why: Error): boolean {
     isRepeatable(unit)
   );
 }
+
+const isKnownToLeave = (unit: ClientUnit): boolean => !unit.isUnproven && unknownNames(unit).length === 0;
 
 /** A block of code is often a migration. */
 function changesDefinitions({ reason }: Statement): boolean {

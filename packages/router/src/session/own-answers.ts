@@ -1,6 +1,6 @@
 import { backend, type TransactionStatus } from '@understudy/wire';
 import type { ClientStream } from './client-stream.ts';
-import { type ClientUnit, passOver } from '../units/client-unit.ts';
+import { type ClientUnit, newUnit, passOver } from '../units/client-unit.ts';
 import { RouterFailure } from '../errors.ts';
 import { answerLocally, isReady, type LocalResult, tagOnly } from './local-answer.ts';
 import { runRouterUnit } from './router-answers.ts';
@@ -54,6 +54,8 @@ export class OwnAnswers {
     if (this.#state.status === 'I') this.#client.transactionIsOver();
     for (const part of answerLocally(unit, results, this.#state.status)) this.#client.add(part);
     for (const { statement } of unit.messages) if (statement !== null) statement.state = 'accepted';
+    // What still comes of its group may be for a server.
+    if (!unit.complete) Object.assign(unit, newUnit(unit.kind, unit.arrivedAtMs), { waitingBytes: unit.waitingBytes });
     unit.sent = unit.messages.length;
   }
 

@@ -112,6 +112,8 @@ export class Recovery {
       return this.#wait.fail(unit, rolledBack(obstacle));
     }
     if (transaction.done.some(({ rows }) => rows.length > 0)) await this.#definitionsKnown(this.#heldUntilMs(unit));
+    // The connection may be another client's by now.
+    if (servers.hasEnded || on.lost) return;
     // Code that asks for the number drawn last would find another one than the new row has.
     const numbers = evidence.facts.evidence?.asksSequences === false ? 'given' : 'drawn';
     const outcome = await replay(transaction, on, sending, numbers);

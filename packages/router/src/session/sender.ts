@@ -1,7 +1,7 @@
 import { performance } from 'node:perf_hooks';
 import { observe } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
-import { RouterFailure } from '../errors.ts';
+import { readInterrupted, RouterFailure } from '../errors.ts';
 import type { PreparedStatement } from '../servers/prepared.ts';
 import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -101,9 +101,12 @@ export class Sender {
 
   /** The unit does more than to read: that its statements give what the client was told must be known before they run. */
   async #confirm(unit: ClientUnit, statements: readonly PreparedStatement[], to: ServerConnection): Promise<void> {
-    const { own, queue, sending, state } = this.#parts;
+    const { context, own, queue, sending, state } = this.#parts;
     try {
-      unit.invalid = await confirm(statements, to, sending.texts);
+      unit.invalid = await this.#wait.interruptible(
+        confirm(statements, to, sending.texts),
+        () => void to.cancel(context.options.connectTimeoutMs),
+      );
       if (unit.invalid !== null) state.transaction?.forget('a statement of it could not be prepared');
     } catch (error) {
       if (to.lost) return;
@@ -139,10 +142,12 @@ export class Sender {
     for (const message of unit.messages.splice(0, unit.sent)) unit.bytes -= message.end - message.start;
     unit.sent = 0;
     unit.primaryBecause = reasonOf(unit);
-    const settle = (): void => {
+    const settle = (ok: boolean): void => {
       this.#parts.flights.dropHead();
       this.#parts.context.freshness.abandoned(flight.from.member);
-      unit.skipped = flight.failed;
+      if (flight.from.isMidRow) return this.#loop.end();
+      unit.skipped = flight.failed && !flight.from.ending.farewell;
+      if (!ok && !unit.skipped) this.#wait.fail(unit, readInterrupted());
       this.#loop.pump();
       this.#loop.flushClient();
     };

@@ -251,7 +251,7 @@ export class SessionState {
   /** A connection is gone, with the transaction that was open on it. `inFlight`: units were under way there, which are told by themselves. `why` it does not go on elsewhere. */
   connectionLost(from: ServerConnection, inFlight: boolean, why: string = ''): void {
     this.#lostBecause = why;
-    if (from.role === 'primary') this.#lostState = this.pins.takeLost();
+    if (from.role === 'primary') this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
     else this.#spoilsReplica = false;
     if (!inFlight && this.transaction?.on === from) this.#lostTransaction = 'untold';
   }

@@ -245,7 +245,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     const unit = queue.head;
     // A client that does not read its answers gets no new ones.
     if (unit === undefined || this.#ride.isUnderWay || (unit.sent === 0 && this.#socket.writableNeedDrain)) return false;
-    if (unit.sent === 0 && this.#mustYield()) return false;
+    if (unit.messages.length === 0 || (unit.sent === 0 && this.#mustYield())) return false;
     const { losses } = this.#outcomes;
     if (this.#dispatcher.dispatch(unit) === 'blocked') return losses !== this.#outcomes.losses;
     queue.served(unit);
@@ -410,7 +410,13 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     this.#ended = true;
     this.#wait.cancel();
     this.#ride.leave();
-    for (const { from } of this.#parts.flights) this.#parts.context.freshness.abandoned(from.member);
+    for (const { from } of this.#parts.flights) {
+      this.#parts.context.freshness.abandoned(from.member);
+      // Also where all is answered: before its Sync a group is an open transaction, which the next client would commit.
+      from.owner = null;
+      from.destroy(new Error('the client is gone'));
+      this.#parts.servers.forget(from);
+    }
     this.#parts.client.flush();
     this.#socket.end();
     // What the client still says is read and dropped, so that its end is noticed.
@@ -429,7 +435,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
 
   #onClientDrained(): void {
     this.#parts.servers.each(connection => connection.socket.resume());
-    this.pump();
+    this.#goOn();
   }
 
   /** The client is read from only while there is room for what it says. */

@@ -11,6 +11,8 @@ const MAX_STATEMENTS = 10_000;
 const MAX_PORTALS = 1_000;
 /** Names that may change their meaning ahead of their answers. */
 const MAX_OPEN_NAMES = 1_000;
+/** Close, Parse, Describe, Bind, Describe, Execute. */
+const MESSAGES_OF_A_RUN = 6;
 
 /** Who takes a client's work. */
 export interface UnitReceiver {
@@ -49,6 +51,8 @@ export class ClientReader implements FrameHandler {
   readonly #names = new StatementNames();
   readonly #portals = new Map<string, PreparedStatement | null>();
   #building: ClientUnit | null = null;
+  /** Messages since a piece of it became due. */
+  #overdue = 0;
   #held: HeldMessage[] = [];
 
   constructor(receiver: UnitReceiver, classifier: SqlClassifier, texts: Texts, maxOpenBytes: number) {
@@ -286,6 +290,7 @@ export class ClientReader implements FrameHandler {
   #unit(kind: ClientUnit['kind'] = 'extended'): ClientUnit {
     if (this.#building === null) {
       if (this.#names.openCount > 0 && this.#receiver.isAnswered(null)) this.#names.settle(null);
+      this.#overdue = 0;
       this.#building = newUnit(kind, this.#receiver.nowMs());
     }
     return this.#building;
@@ -294,7 +299,12 @@ export class ClientReader implements FrameHandler {
   #add(unit: ClientUnit, added: ClientMessage): void {
     const pieces = Math.floor(unit.bytes / this.#maxOpenBytes);
     withMessage(unit, added);
-    if (unit.bytes >= (pieces + 1) * this.#maxOpenBytes) this.#receiver.onUnit(unit);
+    if (this.#overdue === 0 && unit.bytes < (pieces + 1) * this.#maxOpenBytes) return;
+    // The next piece may go to another server: a Bind stays with its Execute.
+    this.#overdue += 1;
+    if (added.type !== Frontend.execute && this.#overdue < MESSAGES_OF_A_RUN) return;
+    this.#overdue = 0;
+    this.#receiver.onUnit(unit);
   }
 }
 

@@ -307,9 +307,12 @@ export function mayCommit(unit: ClientUnit, statusBefore: TransactionStatus, wro
   return (unit.kind === 'function' || unit.runsUnknown) && statusAfter(unit, statusBefore) === 'I';
 }
 
-/** Outside of a transaction, a block or a procedure may commit a part of its work, and fail later. */
+/** Outside of a transaction, a block, a procedure or what is done CONCURRENTLY may commit a part of its work, and fail later. */
 export function mayCommitMidway({ statements }: ClientUnit): boolean {
-  return statements.some(({ reason }) => reason.code === 'do-block' || reason.code === 'call');
+  return statements.some(
+    ({ kind, reason: { code, detail } }) =>
+      code === 'do-block' || code === 'call' || kind === 'unknown' || (code === 'ddl' && detail === 'concurrently'),
+  );
 }
 
 /** Transaction status after the unit, if nothing in it fails. */

@@ -5,7 +5,7 @@ import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { answersOf } from './beside-plain.ts';
 import { failOverTo, replicasCaughtUp, sleepOn, whenAsleep } from './failing-over.ts';
-import { shape, WireClient } from '../support/wire-client.ts';
+import { type Received, shape, WireClient } from '../support/wire-client.ts';
 import { COPY_DONE, copyData } from './exchanges.ts';
 import { connect, CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
 import { client, lastRoute, openProxyOn, openTopology, optionsWith, type ProxyBench } from './proxy-fixture.ts';
@@ -147,6 +147,52 @@ test('a very long batch is one transaction, with an answer for each row', async 
   c.send(frontend.parse('s', 'insert into t values ($1)'), Buffer.concat(runs), frontend.SYNC);
   expect((await c.untilReady()).filter(({ type }) => type === 'C')).toHaveLength(runs.length);
   expect(await sql(on.primary, 'SELECT count(*)::int AS n FROM t GROUP BY xmin::text')).toEqual([{ n: runs.length }]);
+});
+
+const run = (text: string): Buffer => Buffer.concat([frontend.parse('', text), frontend.bind('', ''), frontend.execute()]);
+const types = (answers: readonly Received[]): string => answers.map(({ type }) => type).join('');
+
+test('what a client has written before it left without a Sync is not committed by the next one', async () => {
+  const next = await client(on);
+  await definitionsKnown(next);
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  c.send(run('insert into t values (7)'), frontend.FLUSH);
+  await c.until('C');
+  await c.end();
+  await next.query('insert into t values (8)');
+  expect(await sql(on.primary, 'TABLE t')).toEqual([{ i: 8 }]);
+});
+
+test('a write that was sent right behind a SET is done again under it', async () => {
+  await definitionsKnown(await client(on));
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  c.send(
+    frontend.query('set geqo_effort = 7'),
+    run(`insert into t select current_setting('geqo_effort')::int from ${sleepOn(on.primary)}`),
+    frontend.SYNC,
+  );
+  await whenAsleep([on.primary]);
+  await lose();
+  expect([types(await c.untilReady(2)), (await rows())[0]]).toEqual(['CZ12CZ', 7]);
+});
+
+test('a group that the router answers may have its Sync later', async () => {
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  c.send(run("set understudy.route = 'primary'"), frontend.FLUSH);
+  await c.until('C');
+  c.send(frontend.SYNC, frontend.query('select 1'));
+  expect(types(await c.untilReady(2))).toBe('ZTDCZ');
+});
+
+test('a write behind a read of its group that is lost with a replica is not done', async () => {
+  await definitionsKnown(await client(on));
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { 'understudy.consistency': 'eventual' });
+  c.send(run('/* understudy:replica */ select pg_sleep(100)'), frontend.FLUSH);
+  await whenAsleep([n2, n3]);
+  c.send(run('insert into t values (7)'), frontend.SYNC);
+  await client(on);
+  for (const replica of [n2, n3]) await replica.server.fence();
+  expect([types(await c.untilReady()).replaceAll('N', ''), await sql(on.primary, 'TABLE t')]).toEqual(['EZ', []]);
 });
 
 describe('an open transaction whose primary is lost', () => {
