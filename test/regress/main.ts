@@ -1,5 +1,5 @@
 /**
- * PostgreSQL's own regression suite, on the primary itself and through the router: each file must be answered the same. What PostgreSQL expects does not matter here.
+ * PostgreSQL's own regression suite, on the primary itself and through the router: each file must be answered the same. What PostgreSQL expects matters only where they differ.
  *
  *   npm run regress -- [--data DIR] [TEST …]
  *
@@ -42,7 +42,11 @@ const files = readdirSync(join(direct, 'results')).filter(name => name.endsWith(
 for (const name of files) {
   const { code, stdout } = await run('diff', ['-U2', join(direct, 'results', name), join(router, 'results', name)]);
   if (code === 0) continue;
-  const reason = MAY_DIFFER.get(name.replace('.out', ''));
+  // Plans depend on when vacuum could do its work, on either side.
+  const isAsExpected = (await run('cmp', [join(router, 'expected', name), join(router, 'results', name)])).code === 0;
+  const reason = isAsExpected
+    ? 'the router answered as PostgreSQL expects, and the direct run did not'
+    : MAY_DIFFER.get(name.replace('.out', ''));
   if (reason === undefined) faults += 1;
   process.stdout.write(`${reason === undefined ? 'DIFFERS' : 'may differ'} ${name}: ${reason ?? ''}\n`);
   if (reason === undefined) process.stdout.write(`${stdout.split('\n').slice(2, SHOWN_LINES).join('\n')}\n`);

@@ -19,7 +19,7 @@ const unknown = (why: string): CommitFate => ({ kind: 'unknown', why });
 export async function fateOf(commit: LostCommit, { context, servers, state }: SessionParts, untilMs: number): Promise<CommitFate> {
   const { id } = commit;
   // Without a write there is nothing that could be missing.
-  if (id === null) return COMMITTED;
+  if (id === null) return commit.mayWriteLast ? unknown('a cursor WITH HOLD may have written at the commit') : COMMITTED;
   for (;;) {
     if (servers.hasEnded) return unknown('its client is gone');
     const { topology } = context.watch;

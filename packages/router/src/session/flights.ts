@@ -362,10 +362,12 @@ export class Flights implements ServerConnectionOwner {
     else this.#client.range(chunk, start, end);
   }
 
-  onChunkEnd(_from: ServerConnection): void {
+  onChunkEnd(from: ServerConnection): void {
     const flight = this.#flights.peek();
     // A client that asked for answers before its Sync waits for them.
     if (flight !== undefined && !flight.unit.complete) this.#release(flight);
+    // What has waited for this unit's answer may be the Sync that its COPY needs.
+    if (from.expectations.isMidCopy) this.#observer.onServerDrained();
     this.#observer.flushClient();
   }
 

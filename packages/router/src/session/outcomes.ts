@@ -140,6 +140,7 @@ export class Outcomes implements FlightObserver {
     this.#isUnlearned = false;
     if (on.role === 'primary') this.#settlePrimary(on);
     else this.#settleReplica(on);
+    this.#suspects.length = 0;
   }
 
   /** A transaction is over: nothing is sent anywhere before it is known what it has made of the session. */

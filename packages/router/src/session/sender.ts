@@ -143,6 +143,7 @@ export class Sender {
     unit.sent = 0;
     unit.primaryBecause = reasonOf(unit);
     const settle = (ok: boolean): void => {
+      if (this.#loop.ended) return;
       this.#parts.flights.dropHead();
       this.#parts.context.freshness.abandoned(flight.from.member);
       if (flight.from.isMidRow) return this.#loop.end();

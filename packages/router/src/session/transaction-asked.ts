@@ -21,9 +21,8 @@ export function pendingCommit(
   const { timeline } = primary.server;
   const control = loneControl(unit);
   if (before === 'T' && to.status === 'T' && flights.size === 0 && control?.kind === 'commit' && !control.chain) {
-    // A cursor WITH HOLD is run by the commit, and may be the first to write.
-    if (state.pins.has('cursors with hold') && !state.transaction?.id) return null;
-    return state.wrote ? { id: state.transaction?.id ?? undefined, asked: 'before-commit', term, timeline } : null;
+    const mayWriteLast = state.pins.has('cursors with hold');
+    return state.wrote ? { id: state.transaction?.id ?? undefined, asked: 'before-commit', term, timeline, mayWriteLast } : null;
   }
   // Behind what surely ends a transaction none is open, though the server has not said so yet.
   const isIdle = to.status === 'I' || (flights.last !== undefined && flights.last.commit !== null);

@@ -6,6 +6,8 @@ export interface PendingCommit {
   id: string | null | undefined;
   /** When the server was asked: while the transaction was open, or behind a statement that commits by itself, whose answer was there by then. */
   readonly asked: 'before-commit' | 'after-statement';
+  /** The commit runs the query of a cursor WITH HOLD, which may be the first to write. */
+  readonly mayWriteLast?: boolean;
   /** The rule and the history under which it was sent. */
   readonly term: number;
   readonly timeline: number;

@@ -176,12 +176,14 @@ test('a write that was sent right behind a SET is done again under it', async ()
   expect([types(await c.untilReady(2)), (await rows())[0]]).toEqual(['CZ12CZ', 7]);
 });
 
-test('a group that the router answers may have its Sync later', async () => {
+test('a group that the router answers, or one with a SET and a COPY, may have its Sync later', async () => {
   const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
   c.send(run("set understudy.route = 'primary'"), frontend.FLUSH);
   await c.until('C');
   c.send(frontend.SYNC, frontend.query('select 1'));
   expect(types(await c.untilReady(2))).toBe('ZTDCZ');
+  c.send(run('set geqo = off'), run('copy t from stdin'), frontend.SYNC, copyData('7\n'), COPY_DONE, frontend.SYNC);
+  expect(types(await c.untilReady())).toBe('12C12GCZ');
 });
 
 test('a write behind a read of its group that is lost with a replica is not done', async () => {
