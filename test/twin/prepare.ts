@@ -5,7 +5,7 @@ import { type Door, Peer } from './peer.ts';
 import { type Names, named, type Scenario } from './scenario.ts';
 
 /** Longer than a router takes to learn of new functions. */
-const KNOWN_MS = 6_000;
+const KNOWN_MS = 30_000;
 
 /** Makes the objects of these runs on both sides, and waits until the router knows them. For each, the error of its setup; null: none. */
 export async function prepareRuns(
@@ -22,7 +22,7 @@ export async function prepareRuns(
     if (refusal !== null) await Promise.all(sides.map(side => side.say([frontend.query('rollback')], 1)));
     refusals.push(refusal);
   }
-  const usesReplicas = await whenKnown(sides[1]!);
+  const usesReplicas = await whenKnown(other, sides[1]!);
   for (const side of sides) side.leave();
   return { refusals, usesReplicas };
 }
@@ -31,16 +31,22 @@ export async function prepareRuns(
  * A router asks the catalogue from time to time, and sends what it does not know to the primary, where nothing can go wrong. Once it lets a replica run
  * the function that was made last it knows the others, too. A server that is no router says at once that it has no routes. False: not even that read is for replicas.
  */
-async function whenKnown(router: Peer): Promise<boolean> {
-  const ask = async (sql: string): Promise<string> => show(await router.say([frontend.query(sql)], 1)).join(' ');
+async function whenKnown(door: Door, maker: Peer): Promise<boolean> {
   const name = `twin_known_${process.pid}_${Math.trunc(performance.now())}`;
-  await ask(`create function ${name}() returns int stable language sql as 'select 1'`);
-  for (const end = performance.now() + KNOWN_MS; performance.now() < end; await pause(50)) {
-    await ask(`select ${name}()`);
-    const route = await ask('show understudy.last_route');
-    if (route.startsWith('E') || route.includes('leads to')) return false;
-    if (route.includes('replica')) return true;
-  }
   // It stays: to drop it would be another change to learn of.
-  return false;
+  await maker.say([frontend.query(`create function ${name}() returns int stable language sql as 'select 1'`)], 1);
+  // Who has changed definitions may be kept on the primary.
+  const { peer: reader } = await Peer.login(door, 'postgres', {});
+  const ask = async (sql: string): Promise<string> => show(await reader.say([frontend.query(sql)], 1)).join(' ');
+  try {
+    for (const end = performance.now() + KNOWN_MS; performance.now() < end; await pause(50)) {
+      await ask(`select ${name}()`);
+      const route = await ask('show understudy.last_route');
+      if (route.startsWith('E') || route.includes('leads to')) return false;
+      if (route.includes('replica')) return true;
+    }
+    return false;
+  } finally {
+    reader.leave();
+  }
 }
