@@ -22,6 +22,8 @@ process.stdin.once('close', () => {
         // It is gone.
       }
     }
+    // Sockets that are still closing keep a namespace and its link for a while, and the next network of this process wants the name.
+    ip('link', 'delete', `v${name.slice(2)}`.slice(0, 15));
     ip('netns', 'delete', name);
   }
   ip('link', 'delete', prefix);

@@ -21,6 +21,9 @@ import { ServerWatcher } from './watcher.ts';
 
 /** While something is being waited for (an election, a promotion, a barrier), the server is looked at this often. */
 const URGENT_INTERVAL_MS = 20;
+/** Replicas follow a promotion within a few milliseconds, and all writes wait until that is seen. */
+const OPENING_INTERVAL_MS = 4;
+const OPENING_MS = 100;
 /** A server that was stopped by a signal is looked at from outside this often: soon it is certain that no answer will come. */
 const STOPPED_INTERVAL_MS = 50;
 /** After something was done the agent stays alert for this long. */
@@ -362,7 +365,8 @@ export class Agent {
       const overdueInMs = lookoutTimes(failover).silentMs - this.#silentWhenSeenMs();
       return overdueInMs > 0 ? Math.min(heartbeatMs, overdueInMs) : heartbeatMs;
     }
-    return Math.min(Math.max(URGENT_INTERVAL_MS, this.#watcher.lookTookMs), heartbeatMs);
+    const isOpening = this.#talk.state?.rule?.established === false && monotonicMs() - this.#performer.endedAtMs < OPENING_MS;
+    return Math.min(Math.max(isOpening ? OPENING_INTERVAL_MS : URGENT_INTERVAL_MS, this.#watcher.lookTookMs), heartbeatMs);
   }
 
   /** For how long no message of the primary had come at the last look. What came since then is not known yet. */
