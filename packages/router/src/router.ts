@@ -50,7 +50,7 @@ export class Router {
   readonly #onTopology: () => void;
 
   constructor({ options, source, parser, onEvent, onTopology, stats, statements, commits, peers, tables }: RouterRequest) {
-    const freshness = new Freshness(options, source.current(), commits);
+    const freshness: Freshness = new Freshness(options, source.current(), commits, server => pools.connectionsTo(server));
     source.onSourcePosition?.((lsn, atMs) => freshness.lag.sample(lsn, atMs));
     this.#interrupted = new InterruptedWork(stats.retries, (term, counts) => onEvent({ kind: 'interrupted', term, counts }));
     const watch = new ClusterWatch(

@@ -4,6 +4,7 @@ export * from './duration.ts';
 export * from './lsn.ts';
 export * from './member.ts';
 export * from './nearest.ts';
+export * from './own-roles.ts';
 export * from './postgres-settings.ts';
 export * from './rule.ts';
 export * from './server-report.ts';

@@ -54,7 +54,7 @@ import type { Replay } from './monitor.ts';
 import type { RouterOptions } from '../options.ts';
 import { type PollHost, ReplicaPoll } from './replica-poll.ts';
 import { PrimaryProbe, type ProbeHost, type ProbePurpose } from './primary-probe.ts';
-import { SharedCommits } from './shared-commits.ts';
+import type { SharedCommits } from './shared-commits.ts';
 
 /** How often the servers are asked while nobody waits for them. */
 const SLOW_POLL_MS = 250;
@@ -93,6 +93,8 @@ export class Freshness implements ProbeHost, PollHost {
   readonly #commits: SharedCommits;
   readonly #waits: FreshWaits;
   readonly lag: LagClock = new LagClock();
+  readonly floors: ProbeHost['floors'] = { asked: 0, proven: 0 };
+  readonly connectionsTo: ProbeHost['connectionsTo'];
   #view: RouterView;
   #primary: PrimaryProbe | null = null;
   readonly #polls = new Map<MemberId, ReplicaPoll>();
@@ -111,7 +113,8 @@ export class Freshness implements ProbeHost, PollHost {
   /** pg_control's system identifier as decimal text, to which tokens are bound; null until a primary has told it. */
   systemIdentifier: string | null = null;
 
-  constructor(options: RouterOptions, topology: Topology, commits: SharedCommits = new SharedCommits()) {
+  constructor(options: RouterOptions, topology: Topology, commits: SharedCommits, connectionsTo: ProbeHost['connectionsTo']) {
+    this.connectionsTo = connectionsTo;
     this.#options = options;
     this.#commits = commits;
     this.#policy = policyOf(options);
@@ -255,8 +258,12 @@ export class Freshness implements ProbeHost, PollHost {
     const known = withNeed(this.#view, { mark: this.probes.answered, floor });
     const choice = choose(known, asRead(request), session, now, Math.random);
     if (choice.kind !== 'replica') return null;
-    this.#primary?.want(need.mark);
     return { server: choice.replica.server, position: choice.replica.position, need };
+  }
+
+  /** A foreseen read is on its way: while its replica works, it is found out what it had to see. */
+  confirm({ need }: Foreseen): void {
+    this.#primary?.want(need.mark);
   }
 
   /** Whether the foreseen server had all that the read had to see; `unknown` until the primary has answered. */

@@ -59,6 +59,16 @@ export class Monitor {
     this.#options = options;
   }
 
+  /** Of the process that answers; null while there is no connection. */
+  get processId(): number | null {
+    return this.#connection?.key?.processId ?? null;
+  }
+
+  /** Any other question; rows as text. Rejects when the server refuses, or does not answer in time. */
+  ask(sql: string): Promise<(string | null)[][]> {
+    return this.#during(connection => connection.ask(sql));
+  }
+
   /** The primary's insert position. Rejects when the server is no primary or does not answer in time. */
   probePrimary(): Promise<Position> {
     const known = this.#timeline;
@@ -100,16 +110,14 @@ export class Monitor {
   async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<boolean> {
     const version = Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10);
     if (version < WAIT_FOR_LSN_VERSION) return false;
-    await this.#during(connection =>
-      connection.ask(`WAIT FOR LSN '${formatLsn(lsn)}' WITH (TIMEOUT '${Math.ceil(timeoutMs)}ms', NO_THROW)`),
-    );
+    await this.ask(`WAIT FOR LSN '${formatLsn(lsn)}' WITH (TIMEOUT '${Math.ceil(timeoutMs)}ms', NO_THROW)`);
     return true;
   }
 
   /** The cluster's identity, the same on all its servers. Null where the role may not ask: tokens are not bound to the cluster then. */
   async systemIdentifier(): Promise<string | null> {
     try {
-      return (await this.#during(connection => connection.ask(ASK_IDENTITY)))[0]?.[0] ?? null;
+      return (await this.ask(ASK_IDENTITY))[0]?.[0] ?? null;
     } catch (error) {
       if (error instanceof StatementRefused) return null;
       throw error;

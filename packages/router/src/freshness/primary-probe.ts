@@ -2,6 +2,8 @@ import { performance } from 'node:perf_hooks';
 import { type LagClock, type Position, probeSent, type Probes, type RoutableServer, type ServerClock } from '@understudy/core/routing';
 import { Monitor } from './monitor.ts';
 import type { RouterOptions } from '../options.ts';
+import type { ServerConnection } from '../servers/server-connection.ts';
+import { StillPrimary } from './still-primary.ts';
 
 /** `floor`: somebody must know where the primary is now; `sample`: only for the lag of the replicas. */
 export type ProbePurpose = 'floor' | 'sample';
@@ -9,6 +11,10 @@ export type ProbePurpose = 'floor' | 'sample';
 export interface ProbeHost {
   readonly probes: Probes;
   readonly lag: LagClock;
+  /** Floors for which the primary was asked, and those for which it was proven that it need not be. */
+  readonly floors: { asked: number; proven: number };
+  /** The connections on which clients are served there. */
+  connectionsTo(server: RoutableServer): Iterable<ServerConnection>;
   /** The primary has answered question `number`. */
   onFloor(number: number, position: Position): void;
   onIdentity(systemIdentifier: string): void;
@@ -19,6 +25,7 @@ export class PrimaryProbe {
   readonly server: RoutableServer;
   readonly term: number;
   readonly #monitor: Monitor;
+  readonly #still: StillPrimary;
   readonly #host: ProbeHost;
   #asking: ProbePurpose | null = null;
   /** A floor was wanted while a question was under way that does not cover it. */
@@ -32,6 +39,7 @@ export class PrimaryProbe {
     this.server = server;
     this.term = term;
     this.#monitor = new Monitor(server, options);
+    this.#still = new StillPrimary(this.#monitor, () => host.connectionsTo(server));
     this.#host = host;
   }
 
@@ -66,20 +74,26 @@ export class PrimaryProbe {
 
   readonly #askDue = (): void => {
     this.#isDue = false;
-    void this.ask('floor');
+    // Questions are answered in the order of their numbers.
+    const position = this.#asking === null ? this.#still.position() : null;
+    if (position === null) return void this.ask('floor');
+    this.#host.floors.proven += 1;
+    this.#host.onFloor(probeSent(this.#host.probes), position);
   };
 
   end(): void {
     this.#ended = true;
+    this.#still.end();
     this.#monitor.end();
   }
 
   /** A floor is raised only for those who ask: at rest the newest records of the log may not be on their way to any replica yet. */
   async #ask(purpose: ProbePurpose): Promise<boolean> {
     const number = purpose === 'floor' ? probeSent(this.#host.probes) : null;
+    if (number !== null) this.#host.floors.asked += 1;
     // The primary was there no later than now, but surely still when it was asked.
     const askedAtMs = performance.now();
-    const position = await this.#monitor.probePrimary();
+    const position = await this.#still.ask();
     // An answer that comes after the end speaks of another primary, or of another life of this one.
     if (this.#ended) return false;
     this.#host.lag.sample(position.lsn, askedAtMs);

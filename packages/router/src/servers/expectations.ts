@@ -76,6 +76,12 @@ export class Expectations {
   #done = 0;
   /** The group that runs has failed and its Sync was not sent yet: the server passes over everything that comes before it. */
   #skipping = false;
+  #total = 0;
+
+  /** How many answers were ever expected. */
+  get total(): number {
+    return this.#total;
+  }
 
   get size(): number {
     return this.#due.size;
@@ -103,6 +109,7 @@ export class Expectations {
   }
 
   expect(item: Expectation): void {
+    this.#total += 1;
     if (this.#copyingIn && item.kind !== 'given') {
       if (item.kind === 'sync') return item.settle?.(true);
       // The server takes it for an error that ends the COPY.

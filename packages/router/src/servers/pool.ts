@@ -47,6 +47,8 @@ const any = (): boolean => true;
 /** Connections of one user to one database on one server, shared by sessions between their units of work. First come, first served. */
 export class Pool implements ConnectionHome {
   readonly key: PoolKey;
+  /** All that are open, whoever has them. */
+  readonly connections: Set<ServerConnection> = new Set();
   readonly #options: RouterOptions;
   readonly #budget: ServerBudget;
   readonly #hasReplayed: ReplayCheck;
@@ -345,6 +347,7 @@ export class Pool implements ConnectionHome {
       const reach = waiter.reach === 'socket' ? 'socket' : 'address';
       const connection = await openPooled(this.key, reach, this.#options, this.#hasReplayed, abort.signal);
       connection.pool = this;
+      this.connections.add(connection);
       this.#trusted.add(connection);
       connection.onClosed = () => this.#forget(connection);
       if (waiter.isDone || this.#closed) this.release(connection);
@@ -388,6 +391,7 @@ export class Pool implements ConnectionHome {
   }
 
   #forget(connection: ServerConnection): void {
+    this.connections.delete(connection);
     const at = this.#idle.indexOf(connection);
     if (at >= 0) this.#idle.splice(at, 1);
     else if (connection.wasCutOff) for (const pool of this.#budget.pools) pool.distrust();

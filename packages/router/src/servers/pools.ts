@@ -94,6 +94,11 @@ export class Pools {
     this.#heirs.clear();
   }
 
+  /** The open connections to a server. */
+  connectionsTo(server: RoutableServer): ServerConnection[] {
+    return [...this.#budget(server).pools].flatMap(pool => [...pool.connections]);
+  }
+
   /** Takes back a connection of a session. */
   release(connection: ServerConnection): void {
     if (connection.pool === null) connection.destroy(new Error('the connection belongs to no pool'));

@@ -75,6 +75,7 @@ export class LaneRide implements LaneRider {
     if (ride instanceof Promise) return this.#awaitLane(unit, server, ride);
     this.#read = ride;
     this.#foreseen = foreseen;
+    if (foreseen !== null) context.freshness.confirm(foreseen);
     context.freshness.started(server.id);
     unit.attempts += 1;
     noteRoute(unit, { member: server.id, because });

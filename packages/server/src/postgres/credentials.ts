@@ -1,4 +1,5 @@
 import { createHmac } from 'node:crypto';
+import { AGENT_ROLE } from '@understudy/core/cluster';
 
 /** The generated passwords of a cluster. The same on all members, since they lie in the database that they share. */
 export interface Credentials {
@@ -21,8 +22,8 @@ export interface Credentials {
 /** The superuser of a cluster that Understudy made: it belongs to people, and nothing of Understudy's rests on it. */
 export const SUPERUSER = 'postgres';
 export const ROUTER_ROLE = 'understudy_router';
-/** The superuser as which agents log in, and the small database that they log in to. What people do to roles and databases of their own concerns neither. */
-export const AGENT_ROLE = 'understudy_agent';
+export { AGENT_ROLE };
+/** The small database that agents log in to. What people do to databases of their own does not concern it. */
 export const OWN_DATABASE = 'understudy_agent';
 
 /** Somebody who may log in. */

@@ -3,6 +3,7 @@ import {
   parseFollowName,
   parseStreamName,
   type PostgresSettings,
+  REPLICATION_ROLE,
   type SourceSpec,
   type SourceTls,
 } from '@understudy/core/cluster';
@@ -96,7 +97,7 @@ export function tlsOfMember({ tlsDirectory }: ServerSettings): TlsSources | null
   return tlsDirectory === null ? null : tlsPaths(tlsDirectory);
 }
 
-export const REPLICATION_ROLE = 'understudy_replication';
+export { REPLICATION_ROLE };
 
 /** A configuration-file string: quotes doubled, backslashes too since the file's own scanner reads them (guc-file.l). */
 export function quoteSetting(value: string): string {

@@ -183,6 +183,7 @@ export class ProxyServer {
       pools: () => context().pools.report(),
       *stats() {
         yield* stats.counts();
+        for (const [how, count] of Object.entries(context().freshness.floors)) yield [`floors.${how}`, count];
         for (const [reason, waits] of context().freshness.waits) yield [`waits.${reason}`, observed(waits)];
       },
     };

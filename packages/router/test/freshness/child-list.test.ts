@@ -1,0 +1,51 @@
+import { type ChildProcessWithoutNullStreams, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
+import { ChildList } from '../../src/freshness/child-list.ts';
+
+let shell: ChildProcessWithoutNullStreams;
+let child: number;
+let list: ChildList;
+
+/** Has the shell do something; resolves with the ID of its newest background process. */
+async function run(command: string): Promise<number> {
+  shell.stdin.write(`${command}\necho $!\n`);
+  return Number((await once(shell.stdout, 'data'))[0]);
+}
+
+describe.runIf(process.platform === 'linux')('the children of a process', () => {
+  beforeEach(async () => {
+    shell = spawn('sh', { detached: true });
+    child = await run('/bin/true; tail -f /dev/null &');
+    list = await vi.waitUntil(() => ChildList.around(child), { timeout: 20_000 });
+  });
+
+  afterEach(() => {
+    list.close();
+    process.kill(-shell.pid!, 'SIGKILL');
+  });
+
+  test('are the same while nothing happens', () => {
+    expect(list.pids).toEqual([child]);
+    expect(list.isUnchanged()).toBe(true);
+  });
+
+  test.each([
+    ['one more lives', 'tail -f /dev/null &'],
+    ['one has come and gone', '/bin/true'],
+  ])('are not the same when %s', async (_, command) => {
+    await run(command);
+    (await vi.waitUntil(() => ChildList.around(child), { timeout: 20_000 })).close();
+    expect(list.isUnchanged()).toBe(false);
+  });
+
+  test('are not the same when their parent is gone', async () => {
+    shell.kill('SIGKILL');
+    await once(shell, 'exit');
+    expect(list.isUnchanged()).toBe(false);
+  });
+});
+
+test('nothing is known around a process that does not exist', () => {
+  expect(ChildList.around(2 ** 30)).toBeNull();
+});

@@ -1,0 +1,120 @@
+import { existsSync } from 'node:fs';
+import type pg from 'pg';
+import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { withSockets } from '../../src/proxy/topology/local-sockets.ts';
+import { direct } from './beside-plain.ts';
+import { eventually, type Member, sql } from './postgres-fixture.ts';
+import { client, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+
+let on: ProxyBench;
+let n2: Member;
+let reader: pg.Client;
+
+const count = async (): Promise<number> => (await reader.query('SELECT count(*)::int AS n FROM t')).rows[0].n;
+
+async function proven(): Promise<number> {
+  const { rows } = await reader.query<{ name: string; value: string }>('SHOW understudy.stats');
+  return Number(rows.find(({ name }) => name === 'floors.proven')?.value);
+}
+
+/** Reads until one of them needed no question to the primary. */
+async function untilProven(): Promise<void> {
+  await eventually(async () => {
+    for (let i = 0; i < 50; i++) await count();
+    const before = await proven();
+    await count();
+    return (await proven()) > before;
+  }, 'a read needs no question to the primary');
+}
+
+/** With a delay, a read that does not ask the primary when it should gets an old answer. */
+async function delayReplay(by: string): Promise<void> {
+  await sql(n2, `ALTER SYSTEM SET recovery_min_apply_delay = '${by}'`);
+  await sql(n2, 'SELECT pg_reload_conf()');
+  await eventually(async () => (await sql(n2, 'SHOW recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === by, 'the delay');
+}
+
+/** What the replica answers without a question to the primary, and will go on answering. */
+async function lastOnReplica(): Promise<number> {
+  await untilProven();
+  await delayReplay('1h');
+  return await count();
+}
+
+const pidOf = async (of: pg.Client): Promise<number> => (await of.query('SELECT pg_backend_pid() AS pid')).rows[0].pid;
+
+async function leave(of: pg.Client): Promise<void> {
+  const pid = await pidOf(of);
+  await of.end();
+  await eventually(async () => !existsSync(`/proc/${pid}`), 'its process is gone');
+}
+
+describe.runIf(process.platform === 'linux')('strong reads, where the router is alone with a primary on its machine', () => {
+  beforeAll(async () => {
+    on = await openProxyBench(1, { freshWaitMs: 50 });
+    n2 = on.replicas[0] as Member;
+    on.topology.set({ ...withSockets(on.topology.current(), `${on.primary.spec.paths.memberDirectory}/..`), term: 2 });
+    await sql(on.primary, 'CREATE TABLE t (i int)');
+    reader = await client(on);
+  });
+
+  afterAll(() => on?.close());
+  afterEach(() => delayReplay('0'));
+
+  test('see what a client has written that came past the router and is gone again', async () => {
+    const before = await lastOnReplica();
+    const stranger = await direct(on);
+    await stranger.query('SET synchronous_commit = off; INSERT INTO t VALUES (1)');
+    await leave(stranger);
+    expect(await count()).toBe(before + 1);
+  });
+
+  test('see what a client has written that came past the router and stays', async () => {
+    const before = await lastOnReplica();
+    const stranger = await direct(on);
+    await stranger.query('INSERT INTO t VALUES (2)');
+    expect(await count()).toBe(before + 1);
+    await leave(stranger);
+  });
+
+  test('ask the primary as long as a stranger is connected, however idle', async () => {
+    const stranger = await direct(on);
+    const before = await proven();
+    for (let i = 0; i < 500; i++) await count();
+    expect(await proven()).toBe(before);
+    await leave(stranger);
+    await untilProven();
+  });
+
+  test('see what was written through the router, also in a transaction that was open all the time', async () => {
+    const writer = await client(on);
+    await writer.query('BEGIN; INSERT INTO t VALUES (3)');
+    // Nothing else would bring what it has written to the replica.
+    await sql(on.primary, 'CHECKPOINT');
+    const before = await lastOnReplica();
+    await writer.query('COMMIT');
+    expect(await count()).toBe(before + 1);
+  });
+
+  test('ask the primary as long as a statement of the router is at work there', async () => {
+    const [holder, waiter] = [await client(on), await client(on)];
+    await holder.query('SELECT pg_advisory_lock(1)');
+    const waiting = waiter.query('SELECT pg_advisory_xact_lock(1)');
+    await eventually(async () => (await holder.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount === 1, 'it waits');
+    const before = await proven();
+    for (let i = 0; i < 500; i++) await count();
+    expect(await proven()).toBe(before);
+    await holder.query('SELECT pg_advisory_unlock(1)');
+    await waiting;
+  });
+
+  test('see what was written through another router', async () => {
+    const writer = await client(await secondProxy(on, {}));
+    await writer.query('INSERT INTO t SELECT 4 WHERE false');
+    for (let i = 0; i < 300; i++) await count();
+    await delayReplay('1h');
+    const before = await count();
+    await writer.query('INSERT INTO t VALUES (4)');
+    expect(await count()).toBe(before + 1);
+  });
+});
