@@ -101,10 +101,16 @@ function sourcesOf(...directories) {
 const lock = createHash('sha256')
   .update(readFileSync(join(root, 'package-lock.json')))
   .digest('hex');
-if (stampOf('installed') !== lock) {
+// Linters, test runners and type checks take most of the time, and are of no use to somebody who only wants a cluster.
+const isForStart = process.env.npm_lifecycle_event === 'prestart';
+const withoutTools = `${lock} without tools`;
+if (stampOf('installed') !== lock && !(isForStart && stampOf('installed') === withoutTools)) {
+  // npm would remove the tools where somebody has installed them.
+  const omitsTools = isForStart && !existsSync(join(root, 'node_modules', 'vitest'));
+  const options = ['--prefer-offline', '--no-save', '--no-audit', '--no-fund', '--loglevel=error'];
   // Not `npm ci`: it refuses a lock file that lacks an optional package of some other platform, which registries do not always have.
-  run('Installing dependencies', 'npm', ['install', '--prefer-offline', '--no-save', '--no-audit', '--no-fund', '--loglevel=error']);
-  setStamp('installed', lock);
+  run('Installing dependencies', 'npm', ['install', omitsTools ? '--omit=dev' : '--include=dev', ...options]);
+  setStamp('installed', omitsTools ? withoutTools : lock);
 }
 
 const packages = ['core', 'wire', 'router', 'client', 'server'];
@@ -115,8 +121,7 @@ if (
   !existsSync(join(root, 'packages/client/dist/index.cjs')) ||
   !existsSync(join(root, 'packages/server/dist/bundle/cli-main.js'))
 ) {
-  // Checking types is most of a build, and of no use to somebody who only wants a cluster.
-  const check = process.env.npm_lifecycle_event === 'prestart' ? ['--noCheck'] : [];
+  const check = isForStart ? ['--noCheck'] : [];
   run('Building', process.execPath, [join(root, 'node_modules', 'typescript', 'bin', 'tsc'), '-b', ...check]);
   run('Bundling the client', process.execPath, [join(root, 'packages/client/build.mjs')]);
   run('Bundling the programs', process.execPath, [join(root, 'packages/server/build.mjs')]);
