@@ -246,7 +246,7 @@ export class Agent {
     // PostgreSQL writes a file when somebody logs in: on a full disk that is what keeps the agent out.
     this.#care.noteRefusal(this.#watcher.diskFullForMs === null ? this.#watcher.refusal : null, this.#watcher.isBlind);
     this.#noteCalm(now);
-    this.#talk.tell(report, now, this.#rest.isResting ? this.#options.restMs : 0);
+    this.#talk.tell(report, now, this.#restMs());
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#restart.lookIfDue().catch((error: Error) => log(`what a restart would change: ${error.message}`));
     if (this.#talk.state) this.#source.round(this.#talk.state, report.server);
@@ -359,7 +359,7 @@ export class Agent {
     const { failover } = this.#options;
     const { heartbeatMs } = failover;
     if (this.#watcher.isStopped) return STOPPED_INTERVAL_MS;
-    if (this.#rest.isResting) return heartbeatMs + this.#options.restMs;
+    if (this.#rest.isResting) return heartbeatMs + this.#restMs();
     if (!this.#awaitsServer()) {
       // The moment that a message of the primary is overdue: it may have come since the last look.
       const overdueInMs = lookoutTimes(failover).silentMs - this.#silentWhenSeenMs();
@@ -367,6 +367,13 @@ export class Agent {
     }
     const isOpening = this.#talk.state?.rule?.established === false && monotonicMs() - this.#performer.endedAtMs < OPENING_MS;
     return Math.min(Math.max(isOpening ? OPENING_INTERVAL_MS : URGENT_INTERVAL_MS, this.#watcher.lookTookMs), heartbeatMs);
+  }
+
+  /** By how much the next round is late. */
+  #restMs(): number {
+    const { member, restMs } = this.#options;
+    if (!this.#rest.isResting) return 0;
+    return this.#talk.state?.rule?.primary === member ? restMs.primary : restMs.replica;
   }
 
   /** For how long no message of the primary had come at the last look. What came since then is not known yet. */

@@ -14,7 +14,7 @@ export interface AgentOptions {
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
   /** By how much its rounds are longer while nothing is written. 0 where only its silence would tell the others that its machine is lost. */
-  readonly restMs: number;
+  readonly restMs: { readonly primary: number; readonly replica: number };
   /** PostgreSQL's own settings, as the operator says them. */
   readonly postgres: PostgresSettings;
   readonly repository: Settings['repository'];

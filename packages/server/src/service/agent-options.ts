@@ -31,7 +31,7 @@ export function agentOptions(
     binaryCopies: BINARY_COPIES,
     credentials: { superuser, superuserRole, replication, router, ...sourcePassword(settings) },
     failover: settings.failover,
-    restMs: 0,
+    restMs: { primary: 0, replica: 0 },
     postgres: settings.postgres,
     repository: settings.repository,
     applyDelayMs,

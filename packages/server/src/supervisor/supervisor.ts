@@ -43,8 +43,11 @@ const FIRST_ALONE_MS = 2000;
 
 /** Whoever waits for the cluster hears this often what it waits for. */
 const TELL_WAITING_MS = 5000;
-/** An agent that ends is started again from here, so nobody depends on its heartbeat alone. With this, a hang at rest is still noticed within three seconds (G5). */
-const REST_MS = 1000;
+/**
+ * An agent that ends is started again from here, so nobody depends on its heartbeat alone. With this, a primary that hangs at rest is still replaced within three seconds (G5).
+ * No failover waits for a replica's round: a new term wakes it.
+ */
+const REST_MS = { primary: 1000, replica: 3000 };
 
 /** After a release, the API stays up this long to answer the request for it. */
 const RELEASE_GRACE_MS = 1000;

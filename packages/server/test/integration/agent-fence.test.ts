@@ -51,7 +51,7 @@ test('a running primary that is asked for a newer term is fenced once, and its a
       postgres: {},
       repository: { fetchBackup: null, fetchWal: null },
       applyDelayMs: 0,
-      restMs: 0,
+      restMs: { primary: 0, replica: 0 },
       tls: null,
     },
     {

@@ -99,6 +99,17 @@ interface Watching {
   apply: (active: boolean) => void;
 }
 
+/** Only what has changed: an idle proxy wakes nobody. */
+function tellStats(server: ProxyServer, say: (message: FromProxy) => void): NodeJS.Timeout {
+  let told = '';
+  return setInterval(() => {
+    const stats = server.stats();
+    const text = JSON.stringify(stats);
+    if (text !== told) say({ kind: 'stats', stats });
+    told = text;
+  }, STATS_INTERVAL_MS);
+}
+
 async function begin(
   { options }: Begin,
   topology: WatchedTopology,
@@ -111,7 +122,7 @@ async function begin(
   await topology.start();
   const address = await server.start();
   say({ kind: 'listening', ...address });
-  const reporting = setInterval(() => say({ kind: 'stats', stats: server.stats() }), STATS_INTERVAL_MS);
+  const reporting = tellStats(server, say);
   const draining = watchDrain(topology, server, say);
   const unwatch = tellStatements(server.statements, watching, say);
   return {
