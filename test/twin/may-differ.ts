@@ -44,8 +44,16 @@ const withoutPlaceOfLock = (line: string): string => (hasError([line], '55P03') 
 
 const withoutRows = (lines: readonly string[]): string => lines.filter(line => !/^(?:[Dd] |C (?:SELECT|FETCH|COPY) |s$)/.test(line)).join();
 
-const withoutSources = (lines: readonly string[]): string =>
-  lines.filter(line => !/^(?:D "transaction_(?:isolation|read_only|deferrable)" |C SELECT |s$)/.test(line)).join();
+const OF_LOGIN = /^D "(search_path|TimeZone|DateStyle|application_name|transaction_\w+)" /;
+
+const withoutSources = (lines: readonly string[]): readonly string[] =>
+  lines.filter(line => !/^(?:D "transaction_(?:isolation|read_only|deferrable)" |C SELECT |s$)/.test(line));
+
+/** One answer may show this difference together with that of the login's settings. */
+function sameButSources({ plain, router, step }: Seen): boolean {
+  const [ours, theirs] = [withoutSources(plain), withoutSources(router)];
+  return step.includes("source = 'session'") && (ours.join() === theirs.join() || sameWithout(OF_LOGIN, ours, theirs));
+}
 
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
@@ -84,13 +92,13 @@ export const MAY_DIFFER: readonly Exception[] = [
     what: 'Login state',
     how: '`pg_settings.source` shows `session` for startup parameters. `RESET` may report a setting that has not changed. `pg_stat_database.sessions` counts server connections. The temporary schema may exist before a client creates its first temporary object.',
     why: "A client's settings are applied to a connection that is already logged in.",
-    allows: ({ plain, router }) => sameWithout(/^D "(search_path|TimeZone|DateStyle|application_name|transaction_\w+)" /, plain, router),
+    allows: ({ plain, router }) => sameWithout(OF_LOGIN, plain, router),
   },
   {
     what: '`pg_settings.source` of `transaction_isolation`, `transaction_read_only` and `transaction_deferrable`',
     how: 'It may not show `session` after an earlier transaction has set the mode. The values are the same.',
     why: 'A server remembers that for the connection, and the earlier transaction may have run on another one.',
-    allows: ({ plain, router, step }) => step.includes("source = 'session'") && withoutSources(plain) === withoutSources(router),
+    allows: sameButSources,
   },
   {
     what: 'Statements of a client that disconnects without waiting for their answers',
@@ -268,12 +276,6 @@ export const MAY_DIFFER: readonly Exception[] = [
     what: 'Parameters after a schema change that bypasses the router',
     how: 'For a tenth of a second, an unnamed statement may be interpreted as before the change. Its parameters keep the old types, and a name refers to the old table.',
     why: 'This saves parsing the same query thousands of times a second. If it causes an error outside a transaction, the query is parsed again and the client sees no error.',
-    allows: null,
-  },
-  {
-    what: 'Schema changes that are detected late',
-    how: 'If they bypass the router, a replaced trigger, an attached partition and a new column type are detected only with the next change to a function, view or policy.',
-    why: 'The counters that signal a change do not cover these.',
     allows: null,
   },
   {

@@ -226,7 +226,7 @@ export class EvidenceWatch {
       const beganAtMs = performance.now();
       const [row] = await connection.ask(ASK_FINGERPRINT);
       const tookMs = performance.now() - beganAtMs;
-      // The fingerprint says nothing of new relations. A reading that was cut off is made again.
+      // Names that are wanted are found to be missing by a reading. One that was cut off is made again.
       const isDue = this.#wanted.size > 0 || this.#readingSinceMs !== null;
       if (isDue || (row?.[0] ?? '') !== this.#fingerprint || changes !== this.#seenChanges) await this.#read(connection);
       this.#seenChanges = changes;

@@ -11,8 +11,8 @@ import type { SourceFacts } from './source-code.ts';
 export const PREPARE_TO_ASK = 'SET enable_nestloop = off';
 
 /**
- * Changes whenever code does that a statement may lead to; it costs index scans over what users have defined. New relations change nothing: a name that is
- * not known is asked for.
+ * Changes whenever code does that a statement may lead to, or the way there; it costs scans over what users have defined. Of a relation only counts what the other questions ask, since its row
+ * changes with every TRUNCATE. Temporary tables come and go all day, and their names are never taken for known.
  */
 export const ASK_FINGERPRINT = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -20,11 +20,19 @@ export const ASK_FINGERPRINT = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_policy),
   (SELECT sum(xmin::text::int8) FROM pg_operator WHERE oid >= 16384),
   (SELECT sum(xmin::text::int8) FROM pg_cast WHERE oid >= 16384),
-  (SELECT sum(xmin::text::int8) FROM pg_constraint WHERE conrelid = 0),
-  (SELECT sum(xmin::text::int8) FROM pg_type WHERE oid >= 16384 AND typdefaultbin IS NOT NULL),
+  (SELECT sum(xmin::text::int8) FROM pg_constraint
+    WHERE oid >= 16384 AND contype IN ('c', 'f') AND conrelid NOT IN (SELECT oid FROM pg_class WHERE oid >= 16384 AND relpersistence = 't')),
+  (SELECT sum(xmin::text::int8) FROM pg_type WHERE oid >= 16384 AND (typdefaultbin IS NOT NULL OR typtype IN ('d', 'r', 'm', 'e'))),
+  (SELECT sum(hashtext(concat_ws(' ', oid, relnamespace, relpersistence, relam, relname))) FROM pg_class
+    WHERE oid >= 16384 AND relpersistence <> 't' AND relkind NOT IN ('i', 'I', 't')),
+  (SELECT sum(xmin::text::int8) FROM pg_depend
+    WHERE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass) AND refobjid >= 16384 AND classid = 'pg_class'::regclass
+      AND objid NOT IN (SELECT oid FROM pg_class WHERE oid >= 16384 AND relpersistence = 't')),
+  (SELECT sum(xmin::text::int8) FROM pg_inherits),
+  (SELECT sum(xmin::text::int8) FROM pg_trigger),
   (SELECT sum(xmin::text::int8) FROM pg_event_trigger),
   (SELECT sum(xmin::text::int8) FROM pg_namespace WHERE oid >= 16384),
-  (SELECT max(oid) FROM pg_trigger), (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop))`;
+  (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop))`;
 
 /** What a relation is, if it is not the same on every server. */
 export type RelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';

@@ -1,0 +1,76 @@
+import { ASK_FINGERPRINT } from '@understudy/core/sql';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { eventually, sql } from './postgres-fixture.ts';
+import { direct } from './beside-plain.ts';
+import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+
+let on: ProxyBench;
+
+beforeAll(async () => {
+  on = await openProxyBench(1);
+  await sql(
+    on.primary,
+    `CREATE SCHEMA other;
+     CREATE FUNCTION one() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+     CREATE FUNCTION two() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+     CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2 * $1';
+     CREATE DOMAIN positive AS int CHECK (twice(VALUE) > 0);
+     CREATE TABLE t (i int PRIMARY KEY, j int); CREATE TRIGGER fired BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION one();
+     CREATE TABLE parted (i int) PARTITION BY LIST (i); CREATE TABLE part (i int);
+     CREATE VIEW v AS SELECT 1 AS i; CREATE TABLE loose (i int)`,
+  );
+});
+
+afterAll(() => on?.close());
+
+const fingerprint = async (): Promise<unknown> => Object.values((await sql(on.primary, ASK_FINGERPRINT))[0] ?? {})[0];
+
+describe('the fingerprint of the definitions', () => {
+  test.each([
+    'CREATE OR REPLACE TRIGGER fired BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION two()',
+    'ALTER TABLE parted ATTACH PARTITION part FOR VALUES IN (1)',
+    'ALTER TABLE t ALTER j TYPE positive',
+    'ALTER TABLE t ADD k positive',
+    'ALTER TABLE t ADD CHECK (random() < 2)',
+    'CREATE INDEX ON t (twice(i))',
+    'ALTER VIEW v RENAME TO w',
+    'ALTER VIEW w SET SCHEMA other',
+    'ALTER TABLE loose SET UNLOGGED',
+    'ALTER DOMAIN positive RENAME TO above_zero',
+    'CREATE SEQUENCE other.t',
+  ])('changes with %s', async change => {
+    const before = await fingerprint();
+    await sql(on.primary, change);
+    expect(await fingerprint()).not.toBe(before);
+  });
+
+  test('stays with what applications do all day', async () => {
+    const c = await direct(on);
+    // The first one makes a schema.
+    await c.query('CREATE TEMP TABLE first (i int)');
+    const before = await fingerprint();
+    for (const statement of [
+      'INSERT INTO t VALUES (1)',
+      'VACUUM ANALYZE t',
+      'TRUNCATE t',
+      'REINDEX TABLE t',
+      'GRANT SELECT ON t TO PUBLIC',
+    ])
+      await c.query(statement);
+    await c.query('CREATE TEMP TABLE scratch (i int PRIMARY KEY CHECK (i > 0), j above_zero)');
+    expect(await fingerprint()).toBe(before);
+  });
+});
+
+test('a view that takes the name of a table past the router is followed to what it does', async () => {
+  await sql(
+    on.primary,
+    'CREATE TABLE numbers AS SELECT 1::bigint AS n; CREATE SEQUENCE s; CREATE VIEW drawn AS SELECT last_value AS n FROM s',
+  );
+  const c = await client(on);
+  const read = async (): Promise<string> => `${(await c.query('SELECT n FROM numbers')).rows[0].n} from ${await lastRoute(c)}`;
+  await eventually(async () => (await read()).startsWith('1 from n2'), 'a replica answers');
+  // A replica knows a sequence 32 numbers ahead.
+  await sql(on.primary, "SELECT nextval('s'), nextval('s'); ALTER TABLE numbers RENAME TO old; ALTER VIEW drawn RENAME TO numbers");
+  await eventually(async () => (await read()).startsWith('2 from n1'), 'the primary answers');
+});
