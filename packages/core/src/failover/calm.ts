@@ -1,5 +1,6 @@
 import type { Lsn, MemberReport, Rule } from '../cluster/index.ts';
 import { electionUnderWay, isLive, leadingServer, reportOf } from './facts.ts';
+import { overdueAtMs } from './sight.ts';
 import type { View } from './view.ts';
 
 /**
@@ -13,6 +14,8 @@ export function calmAt(view: View, nowMs: number): Lsn | null {
   const members = Object.keys(state.members);
   // Its reports renew the lease by which it leads. One that is alone needs it the moment a replica is added.
   if (rule.primary === self && rule.acks === 0) return null;
+  // Without acknowledgements nobody looks out for it, and the end of its lease must not be slept through.
+  if (nowMs >= overdueAtMs(view)) return null;
   const lsn = leadingServer(reportOf(view, rule.primary), rule)?.flushLsn;
   if (lsn === undefined) return null;
   return members.every(id => isLive(view, id, nowMs) && standsAt(reportOf(view, id), rule, lsn)) ? lsn : null;

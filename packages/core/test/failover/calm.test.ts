@@ -13,6 +13,7 @@ describe('a cluster stands still', () => {
     ['a replica is behind', { reports: healthy({ n3: streaming('n3', { replayLsn: 900n }) }) }],
     ['a replica does not stream', { reports: healthy({ n3: replica() }) }],
     ['a member is silent', { silentMs: { n3: 1100 } }],
+    ['a report of the primary is overdue', { self: 'n2', silentMs: { n1: 500 } }],
     ['a term is asked for', { state: { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } } }],
     ['the primary leads by its lease', { state: { rule: { ...RULE, cohort: [], acks: 0 } } }],
     [

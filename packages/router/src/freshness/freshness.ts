@@ -461,7 +461,9 @@ export class Freshness implements ProbeHost, PollHost {
   }
 
   #pollAll(): void {
-    if (!this.#stopped) for (const poll of this.#polls.values()) void poll.ask();
+    if (this.#stopped) return;
+    this.#primary?.flush.watch();
+    for (const poll of this.#polls.values()) void poll.ask();
   }
 
   #slowPoll(): void {

@@ -1,5 +1,7 @@
 import { performance } from 'node:perf_hooks';
+import type { Lsn } from '@understudy/core/cluster';
 import { type LagClock, type Position, probeSent, type Probes, type RoutableServer, type ServerClock } from '@understudy/core/routing';
+import { FlushNudge } from './flush-nudge.ts';
 import { Monitor } from './monitor.ts';
 import type { RouterOptions } from '../options.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -11,6 +13,8 @@ export type ProbePurpose = 'floor' | 'sample';
 export interface ProbeHost {
   readonly probes: Probes;
   readonly lag: LagClock;
+  /** The lowest position that a read waits for. */
+  readonly wantedLsn: Lsn | null;
   /** Floors for which the primary was asked, and those for which it was proven that it need not be. */
   readonly floors: { asked: number; proven: number };
   /** The connections on which clients are served there. */
@@ -24,6 +28,7 @@ export interface ProbeHost {
 export class PrimaryProbe {
   readonly server: RoutableServer;
   readonly term: number;
+  readonly flush: FlushNudge;
   readonly #monitor: Monitor;
   readonly #still: StillPrimary;
   readonly #host: ProbeHost;
@@ -39,6 +44,7 @@ export class PrimaryProbe {
     this.server = server;
     this.term = term;
     this.#monitor = new Monitor(server, options);
+    this.flush = new FlushNudge(this.#monitor, () => host.wantedLsn);
     this.#still = new StillPrimary(this.#monitor, () => host.connectionsTo(server));
     this.#host = host;
   }

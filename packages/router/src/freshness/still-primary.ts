@@ -6,13 +6,13 @@ import { ChildList } from './child-list.ts';
 import type { Monitor } from './monitor.ts';
 
 /**
- * Processes that commit nothing for a user: PostgreSQL's own, senders of WAL that cannot run SQL, and the sessions in which Understudy looks at the server. Any other
- * kind, a background worker for instance, may. The view reads catalogues that somebody may have locked, and the questions behind this one must not wait for that.
+ * Processes that commit nothing for a user: PostgreSQL's own, senders of WAL that cannot run SQL, and the sessions in which Understudy looks at the server and keeps its roles. Any other
+ * kind may: a background worker, or a sender that is still logging in and has no database yet. The view reads catalogues that somebody may have locked, and the questions behind this one must not wait for that.
  */
 const BYSTANDERS = `SET LOCAL lock_timeout = 1;
   SELECT pid FROM pg_stat_activity
   WHERE backend_type IN ('checkpointer', 'background writer', 'walwriter', 'walsummarizer', 'io worker', 'archiver', 'autovacuum launcher', 'logical replication launcher')
-    OR backend_type = 'walsender' AND datid IS NULL
+    OR backend_type = 'walsender' AND datid IS NULL AND usesysid IS NOT NULL
     OR backend_type IN ('client backend', 'walsender') AND (usename = current_user OR usename IN ('${AGENT_ROLE}', '${REPLICATION_ROLE}') AND datname = current_database())`;
 
 /** A census costs about as much as ten questions: it is taken when so many have been asked without one. */

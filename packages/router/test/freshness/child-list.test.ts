@@ -1,5 +1,6 @@
 import { type ChildProcessWithoutNullStreams, spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { existsSync } from 'node:fs';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { ChildList } from '../../src/freshness/child-list.ts';
 
@@ -13,7 +14,7 @@ async function run(command: string): Promise<number> {
   return Number((await once(shell.stdout, 'data'))[0]);
 }
 
-describe.runIf(process.platform === 'linux')('the children of a process', () => {
+describe.runIf(existsSync('/proc/thread-self/children'))('the children of a process', () => {
   beforeEach(async () => {
     shell = spawn('sh', { detached: true });
     child = await run('/bin/true; tail -f /dev/null &');

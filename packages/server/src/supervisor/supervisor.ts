@@ -45,9 +45,9 @@ const FIRST_ALONE_MS = 2000;
 const TELL_WAITING_MS = 5000;
 /**
  * An agent that ends is started again from here, so nobody depends on its heartbeat alone. With this, a primary that hangs at rest is still replaced within three seconds (G5).
- * No failover waits for a replica's round: a new term wakes it.
+ * No failover waits for a replica's round: a new term wakes it, and so does a primary that is overdue.
  */
-const REST_MS = { primary: 1000, replica: 3000 };
+const REST_MS = { primary: 1000, replica: 2000 };
 
 /** After a release, the API stays up this long to answer the request for it. */
 const RELEASE_GRACE_MS = 1000;

@@ -153,6 +153,28 @@ describe('what a session has learned it does not forget', () => {
   });
 });
 
+test('what an open transaction has written does not keep reads from the replicas', async () => {
+  const [writer, reader] = [await client(on), await client(on)];
+  await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
+  // Now and then they write a record, which takes along all before it.
+  const others = await sql(on.primary, "SELECT pid FROM pg_stat_activity WHERE backend_type IN ('background writer', 'autovacuum launcher')");
+  const pids = others.map(({ pid }) => Number(pid));
+  for (const pid of pids) process.kill(pid, 'SIGSTOP');
+  try {
+    await writer.query('BEGIN');
+    await writer.query('INSERT INTO t VALUES (9)');
+    const route = async (): Promise<string> => {
+      // Of a table, a read on the primary might have WAL of its own to flush.
+      await reader.query('SELECT 1');
+      return await lastRoute(reader);
+    };
+    await eventually(async () => (await route()).startsWith('n2'), 'reads on the replica');
+    await writer.query('ROLLBACK');
+  } finally {
+    for (const pid of pids) process.kill(pid, 'SIGCONT');
+  }
+});
+
 test('what a replica cannot read from its disk, the primary answers', async () => {
   await sql(on.primary, 'CREATE TABLE cold AS SELECT 1 AS i');
   const [row] = await sql(on.primary, "SELECT pg_relation_filepath('cold') AS path, pg_current_wal_flush_lsn()::text AS lsn");

@@ -1,9 +1,9 @@
 import { existsSync } from 'node:fs';
-import type pg from 'pg';
+import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
 import { withSockets } from '../../src/proxy/topology/local-sockets.ts';
 import { direct } from './beside-plain.ts';
-import { eventually, type Member, sql } from './postgres-fixture.ts';
+import { CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
 import { client, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
 let on: ProxyBench;
@@ -37,8 +37,9 @@ async function delayReplay(by: string): Promise<void> {
 /** What the replica answers without a question to the primary, and will go on answering. */
 async function lastOnReplica(): Promise<number> {
   await untilProven();
+  const last = await count();
   await delayReplay('1h');
-  return await count();
+  return last;
 }
 
 const pidOf = async (of: pg.Client): Promise<number> => (await of.query('SELECT pg_backend_pid() AS pid')).rows[0].pid;
@@ -49,7 +50,7 @@ async function leave(of: pg.Client): Promise<void> {
   await eventually(async () => !existsSync(`/proc/${pid}`), 'its process is gone');
 }
 
-describe.runIf(process.platform === 'linux')('strong reads, where the router is alone with a primary on its machine', () => {
+describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where the router is alone with a primary on its machine', () => {
   beforeAll(async () => {
     on = await openProxyBench(1, { freshWaitMs: 50 });
     n2 = on.replicas[0] as Member;
@@ -89,8 +90,6 @@ describe.runIf(process.platform === 'linux')('strong reads, where the router is 
   test('see what was written through the router, also in a transaction that was open all the time', async () => {
     const writer = await client(on);
     await writer.query('BEGIN; INSERT INTO t VALUES (3)');
-    // Nothing else would bring what it has written to the replica.
-    await sql(on.primary, 'CHECKPOINT');
     const before = await lastOnReplica();
     await writer.query('COMMIT');
     expect(await count()).toBe(before + 1);
@@ -99,6 +98,8 @@ describe.runIf(process.platform === 'linux')('strong reads, where the router is 
   test('ask the primary as long as a statement of the router is at work there', async () => {
     const [holder, waiter] = [await client(on), await client(on)];
     await holder.query('SELECT pg_advisory_lock(1)');
+    await waiter.query('BEGIN; SELECT pg_advisory_xact_lock(2)');
+    await untilProven();
     const waiting = waiter.query('SELECT pg_advisory_xact_lock(1)');
     await eventually(async () => (await holder.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount === 1, 'it waits');
     const before = await proven();
@@ -106,6 +107,39 @@ describe.runIf(process.platform === 'linux')('strong reads, where the router is 
     expect(await proven()).toBe(before);
     await holder.query('SELECT pg_advisory_unlock(1)');
     await waiting;
+    await waiter.query('COMMIT');
+  });
+
+  test('ask the primary as long as it works for a client of the router that has left', async () => {
+    const [holder, leaver] = [await client(on), await client(on)];
+    await holder.query('SELECT pg_advisory_lock(3)');
+    await leaver.query('BEGIN; SELECT pg_advisory_xact_lock(4)');
+    const pid = await pidOf(leaver);
+    await untilProven();
+    const waiting = leaver.query('SELECT pg_advisory_xact_lock(3); COMMIT').catch(() => undefined);
+    await eventually(async () => (await holder.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount === 1, 'it waits');
+    await Promise.all([leaver.end(), waiting]);
+    const before = await proven();
+    for (let i = 0; i < 500; i++) await count();
+    expect([existsSync(`/proc/${pid}`), await proven()]).toEqual([true, before]);
+    await holder.query('SELECT pg_advisory_unlock(3)');
+  });
+
+  test('ask the primary while somebody logs in who may turn out to be more than a replica', async () => {
+    await untilProven();
+    let tellPassword: ((password: string) => void) | undefined;
+    const password = (): Promise<string> => new Promise(resolve => (tellPassword = resolve));
+    const at = { host: '127.0.0.1', port: on.primary.spec.settings.port, user: 'postgres', database: 'postgres' };
+    const slow = new pg.Client({ ...at, password, replication: 'database' } as pg.ClientConfig);
+    const connected = slow.connect();
+    await eventually(async () => tellPassword !== undefined, 'it is asked for its password');
+    const before = await proven();
+    for (let i = 0; i < 500; i++) await count();
+    const after = await proven();
+    tellPassword?.(CREDENTIALS.superuser);
+    await connected;
+    await leave(slow);
+    expect(after).toBe(before);
   });
 
   test('see what was written through another router', async () => {
