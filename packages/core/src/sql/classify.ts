@@ -1,3 +1,4 @@
+import { builtinRole } from './builtins.ts';
 import { type Leftover, worse } from './leftover.ts';
 import { readSource } from './evidence/source-code.ts';
 import { functionEffect } from './function-effects.ts';
@@ -199,8 +200,9 @@ function judgeCalls(calls: readonly FoundCall[], knowledge: Knowledge): JudgedCa
     if (judgement.kind === 'unknown') unknown.push(named);
     const own = knowledge.facts.function(named);
     asksTime ||= tellsTime(call.name) || own?.asksTime === true;
-    // What PostgreSQL's own functions leave is among the effects.
+    // What PostgreSQL's own functions leave is among the effects, unless they run a text.
     leaves = worse(leaves, judgement.kind === 'unknown' ? 'state' : (own?.leaves ?? 'nothing'));
+    if (builtinRole(call.name) === 'volatile' && !call.name.startsWith('pg_input_')) leaves = worse(leaves, 'unknown');
   }
   const first = unknown[0];
   const because =

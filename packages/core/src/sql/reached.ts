@@ -50,7 +50,11 @@ export function reach(findings: Findings, facts: DatabaseFacts): Reached {
 /** What triggers, defaults and checks of the relations may leave in the session. */
 export function leftByWriting(relations: readonly RelationName[], facts: DatabaseFacts): Leftover {
   let leaves: Leftover = 'nothing';
-  for (const { schema, name } of relations) leaves = worse(leaves, facts.relation(schema, name)?.leavesWhenWritten ?? 'state');
+  for (const { schema, name } of relations) {
+    // A rule of PostgreSQL's own makes a SET of an UPDATE of it.
+    const known = name === 'pg_settings' ? null : facts.relation(schema, name);
+    leaves = worse(leaves, known?.leavesWhenWritten ?? 'state');
+  }
   return leaves;
 }
 

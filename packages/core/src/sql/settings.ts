@@ -78,6 +78,8 @@ function setEffect(kind: string, name: string, scope: SettingScope, statement: P
     case 'VAR_SET_DEFAULT':
       return { kind: 'set', name, value: null, scope };
     default: {
+      // No setting that could be set again, and it outlasts its transaction.
+      if (name === 'seed') return { kind: 'random-seed' };
       const modes = withMode(NO_MODES, name, settingWords(statement).join(' '));
       if (modes !== NO_MODES) return { kind: 'set-transaction', modes };
       return { kind: 'set', name, value: settingWords(statement).map(quoted).join(', '), scope };

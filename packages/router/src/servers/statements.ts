@@ -86,6 +86,8 @@ export interface KnownText {
   readonly tellsTime: boolean;
   /** How often it came. */
   uses: number;
+  /** Of which {@link Texts.redefined} its statements and readings are. */
+  era: number;
   readonly statements: ServerStatement[];
   /** The last reading for each scope that connections read texts in. */
   readonly readings: Map<string, Reading>;
@@ -109,6 +111,7 @@ export class Texts {
   #youngBytes = 0;
   /** Counts changes of the database's definition. */
   #definitions = 0;
+  #era = 0;
 
   /** `keepsPast`: plans may hold what was true when they were made; see DatabaseEvidence. */
   constructor(
@@ -153,6 +156,22 @@ export class Texts {
     this.#definitions += 1;
   }
 
+  /**
+   * It surely has changed: what servers have prepared is shared with no Parse to come. PostgreSQL parses a statement again when something changes that it uses, but not when one of its names
+   * has come to mean something else: a table earlier in the search path, a better overload, a label of an enum that is given anew.
+   */
+  redefined(): void {
+    this.definitionChanged();
+    this.#era += 1;
+  }
+
+  #forgetEarlierEra(text: KnownText): void {
+    if (text.era === this.#era) return;
+    text.era = this.#era;
+    text.statements.length = 0;
+    text.readings.clear();
+  }
+
   /** Changes with each {@link definitionChanged}: what was sent to be read before it says nothing of what comes after. */
   get definitions(): number {
     return this.#definitions;
@@ -173,6 +192,7 @@ export class Texts {
 
   /** The statement that a text is likely to be once it is read. */
   likely(text: KnownText, scope: string, readScope: string): ServerStatement {
+    this.#forgetEarlierEra(text);
     const last = text.readings.get(readScope)?.statement;
     if (last !== undefined && last.scope === scope) return last;
     return text.statements.find(s => s.scope === scope) ?? this.#share(this.statementAlone(text, scope));
@@ -186,6 +206,7 @@ export class Texts {
     sent: { readonly readScope: string; readonly definitions: number; readonly atMs: number } | null,
   ): ServerStatement {
     if (sent === null) return this.statementAlone(text, scope, description);
+    this.#forgetEarlierEra(text);
     const statement = this.#shared(text, scope, description);
     if (text.readings.size >= MAX_READINGS && !text.readings.has(sent.readScope)) text.readings.clear();
     text.readings.set(sent.readScope, { statement, definitions: sent.definitions, atMs: sent.atMs });
@@ -227,7 +248,18 @@ export class Texts {
     const tail = Buffer.from(chunk.subarray(start, end));
     const { generation } = this.#classifier;
     const tellsTime = TIME_WORD.test(tail.toString('latin1', 0, textEnd - start));
-    return { tail, textBytes: textEnd + 1 - start, hash, sql, generation, tellsTime, uses: 0, statements: [], readings: new Map() };
+    return {
+      tail,
+      textBytes: textEnd + 1 - start,
+      hash,
+      sql,
+      generation,
+      tellsTime,
+      uses: 0,
+      era: this.#era,
+      statements: [],
+      readings: new Map(),
+    };
   }
 
   /** Two generations: what was not used in the last one goes. */
@@ -254,7 +286,8 @@ export function isWorthPreparing(text: KnownText): boolean {
 
 const DATA_CHANGES: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte', 'row-lock']);
 
-const TIME_WORD = /'\s*(?:now|today|tomorrow|yesterday)\s*(?:[\d+-][^']*)?'/i;
+/** Wherever it is not called: it may stand in a range, an array or a row, in any kind of quotes. */
+const TIME_WORD = /(?<![a-z_])(?:now|today|tomorrow|yesterday)(?![a-z_]|\s*\()/i;
 
 /** FNV-1a. */
 function hashOf(bytes: Buffer, start: number, end: number): number {

@@ -1,4 +1,5 @@
 import type { SessionEffect, Statement } from '@understudy/core/sql';
+import { mayCommitMidway } from '../units/client-unit.ts';
 import type { Flight } from './flight.ts';
 
 /** What an error does not undo, when the statement that has done it came before the one that failed, or had done it when it failed. */
@@ -19,7 +20,11 @@ export function doneBy(flight: Flight): readonly SessionEffect[] {
   const { statements, effects } = flight.unit;
   if (!flight.failed || effects.length === 0) return effects;
   // What was committed before the error holds; the server is asked.
-  if (statements.some(({ kind }) => kind === 'transaction')) return effects;
+  if (statements.some(({ kind }) => kind === 'transaction') || mayCommitMidway(flight.unit)) {
+    // It cannot be asked for all that a DISCARD would have dropped.
+    const undone = new Set(statements.slice(flight.tags).flatMap(each => (each.kind === 'session' ? [each.effect] : [])));
+    return effects.filter(effect => effect.kind !== 'discard' || !undone.has(effect));
+  }
   if (statements.length === 1 && statements[0]?.kind === 'session') return committedAtOnce(flight);
   return [...committedAtOnce(flight), ...effects.filter(({ kind }) => OUTLIVES_ERRORS.has(kind))];
 }

@@ -25,7 +25,7 @@ export interface Findings {
 }
 
 /** What no command takes back: it stays until the backend ends. */
-const UNTIL_THE_END: readonly Pin[] = ['loaded libraries', 'what ends with its connection'];
+const UNTIL_THE_END: readonly Pin[] = ['a random seed', 'loaded libraries', 'what ends with its connection'];
 /** Some state can be seen by reads, which then stay with the primary. */
 const SEEN_BY_READS: ReadonlySet<Pin> = new Set<Pin>([
   'temporary objects',
@@ -34,7 +34,7 @@ const SEEN_BY_READS: ReadonlySet<Pin> = new Set<Pin>([
   'loaded libraries',
 ]);
 /** What an audit of the backend cannot find out: the statement that makes it is believed. */
-const NOT_AUDITED: ReadonlySet<Pin> = new Set<Pin>(['settings that cannot be known', 'sequence values', 'a random seed', ...UNTIL_THE_END]);
+const NOT_AUDITED: ReadonlySet<Pin> = new Set<Pin>(['settings that cannot be known', 'sequence values', ...UNTIL_THE_END]);
 
 /**
  * What ties a session to its backend. A statement that may make or drop such state leaves the session in doubt; an audit of the backend

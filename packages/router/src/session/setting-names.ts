@@ -30,7 +30,7 @@ export function asksForSettings({ texts, statements, effects }: ClientUnit, inTr
   return texts.some(
     ({ unit }) =>
       unit.functions.some(({ name }) => name === 'current_setting') ||
-      unit.statements.some(({ reason }) => reason.code === 'show' && isCustom(reason.detail)),
+      unit.statements.some(({ reason }) => reason.code === 'do-block' || (reason.code === 'show' && isCustom(reason.detail))),
   );
 }
 

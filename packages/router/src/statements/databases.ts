@@ -68,7 +68,10 @@ export class Databases {
     const evidence = new EvidenceWatch({
       servers: this.#servers,
       open: address => this.#open(address, name, database),
-      onLearned: () => classifier.functionsChanged(),
+      onLearned: () => {
+        classifier.functionsChanged();
+        texts.redefined();
+      },
     });
     const classifier = new SqlClassifier({ parser: this.#parser, facts: evidence.facts, overrides: this.#overrides });
     const texts = new Texts(
@@ -86,7 +89,7 @@ export class Databases {
   /** The definition of the database has changed: until it is known anew, its statements run on the primary. */
   definitionChanged(name: string): void {
     const database = this.#known.get(name);
-    database?.texts.definitionChanged();
+    database?.texts.redefined();
     database?.evidence.changed();
   }
 

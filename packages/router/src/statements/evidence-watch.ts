@@ -12,7 +12,7 @@ const LOOK_SHARE = 20;
 const READ_SHARE = 1;
 /** The next reading may take so much less than the last. */
 const HOPE = 3;
-/** Names that are not there have the catalogue read once more after this. */
+/** Names that are not there are looked for once more after this. */
 const FORGET_MISSING_MS = 10_000;
 const MAX_MISSING = 1_000;
 /** A database that no client has used for so many looks is left alone. */
@@ -224,11 +224,13 @@ export class EvidenceWatch {
     try {
       const changes = this.#changes;
       const beganAtMs = performance.now();
+      const wanted = [...this.#wanted];
       const [row] = await connection.ask(ASK_FINGERPRINT);
       const tookMs = performance.now() - beganAtMs;
-      // Names that are wanted are found to be missing by a reading. One that was cut off is made again.
-      const isDue = this.#wanted.size > 0 || this.#readingSinceMs !== null;
-      if (isDue || (row?.[0] ?? '') !== this.#fingerprint || changes !== this.#seenChanges) await this.#read(connection);
+      // A reading that was cut off is made again.
+      const isDue = this.#readingSinceMs !== null || changes !== this.#seenChanges;
+      if (isDue || (row?.[0] ?? '') !== this.#fingerprint) await this.#read(connection);
+      else this.#noteMissing(wanted, beganAtMs);
       this.#seenChanges = changes;
       this.#isStale = false;
       return tookMs;
@@ -245,7 +247,7 @@ export class EvidenceWatch {
   async #read(connection: ServerConnection): Promise<void> {
     const beganAtMs = performance.now();
     this.#readingSinceMs = beganAtMs;
-    this.#noteMissing(beganAtMs);
+    this.#noteMissing([...this.#wanted], beganAtMs);
     const reading = readCatalog(this.#sources);
     let step = reading.next();
     while (!step.done) {
@@ -261,14 +263,16 @@ export class EvidenceWatch {
     this.#options.onLearned();
   }
 
-  /** Those that are wanted now are either known after this reading, or not there. */
-  #noteMissing(nowMs: number): void {
+  /** These were wanted before the catalogue was asked: they are known after that, or not there. */
+  #noteMissing(names: readonly string[], nowMs: number): void {
     if (nowMs - this.#missingSinceMs > FORGET_MISSING_MS || this.#missing.size > MAX_MISSING) {
       this.#missing.clear();
       this.#missingSinceMs = nowMs;
     }
-    for (const name of this.#wanted) this.#missing.add(name);
-    this.#wanted.clear();
+    for (const name of names) {
+      this.#missing.add(name);
+      this.#wanted.delete(name);
+    }
   }
 
   /** Until the next look is due. Whoever waits for the catalogue has it read as soon as its size allows. */

@@ -2,10 +2,11 @@ import type { ErrorFields } from '@understudy/wire';
 
 /**
  * Errors of a replica that the primary would not have: it was told to write, replay got in the way of the read, its files are damaged (XX001, XX002, 58030), it is in recovery (55000), or its disk or its limit of
- * open files is full (53100, 53000).
+ * open files is full (53100, 53000). Or code looks for a cursor that the session holds on the primary (34000).
  */
 const TRY_ON_PRIMARY: ReadonlySet<string> = new Set([
   '25006',
+  '34000',
   '40001',
   '40P01',
   '0A000',

@@ -10,7 +10,7 @@ beforeAll(async () => {
   on = await openProxyBench(1);
   await sql(
     on.primary,
-    `CREATE SCHEMA other;
+    `CREATE SCHEMA other; CREATE TYPE mood AS ENUM ('good');
      CREATE FUNCTION one() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
      CREATE FUNCTION two() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
      CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2 * $1';
@@ -38,6 +38,7 @@ describe('the fingerprint of the definitions', () => {
     'ALTER TABLE loose SET UNLOGGED',
     'ALTER DOMAIN positive RENAME TO above_zero',
     'CREATE SEQUENCE other.t',
+    "ALTER TYPE mood RENAME VALUE 'good' TO 'fine'",
   ])('changes with %s', async change => {
     const before = await fingerprint();
     await sql(on.primary, change);

@@ -29,6 +29,7 @@ export const ASK_FINGERPRINT = `SELECT concat_ws(' ',
     WHERE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass) AND refobjid >= 16384 AND classid = 'pg_class'::regclass
       AND objid NOT IN (SELECT oid FROM pg_class WHERE oid >= 16384 AND relpersistence = 't')),
   (SELECT sum(xmin::text::int8) FROM pg_inherits),
+  (SELECT sum(xmin::text::int8) FROM pg_enum),
   (SELECT sum(xmin::text::int8) FROM pg_trigger),
   (SELECT sum(xmin::text::int8) FROM pg_event_trigger),
   (SELECT sum(xmin::text::int8) FROM pg_namespace WHERE oid >= 16384),

@@ -369,4 +369,5 @@ const OF_CATALOG =
 const NAMING = /^reg(?:class|proc|procedure|oper|operator|type|role|namespace|collation|config|dictionary)$/;
 
 /** PostgreSQL makes a moment of such a word when it reads the text, and keeps it for as long as it keeps the statement. */
-export const isTimeWord = (text: string): boolean => /^\s*(?:now|today|tomorrow|yesterday)\s*(?:[\d+-].*)?$/i.test(text);
+export const isTimeWord = (text: string): boolean =>
+  /^\s*(?:now|today|tomorrow|yesterday)\s*(?:[\d+-].*)?$|^\s*[[({](?:.*,)?\s*(?:now|today|tomorrow|yesterday)\s*[,\])}]/i.test(text);
