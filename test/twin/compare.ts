@@ -18,8 +18,8 @@ const PLACE = /\(\d+,\d+\)/g;
 /** What log_duration says. */
 const DURATION = /(?<=^duration: )[\d.]+/;
 
-/** OIDs, and the number of a server process's temporary schema, in the words of errors and notices. */
-const NUMBER = /\d{5,}|(?<=pg_temp_)\d+/g;
+/** OIDs, process IDs, and the number of a server process's temporary schema, in the words of errors and notices. */
+const NUMBER = /\d{5,}|(?<=pg_temp_|PID )\d+/g;
 
 /** A message as text that can be compared, and the OIDs that were in it. */
 interface Told {

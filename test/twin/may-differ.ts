@@ -18,6 +18,8 @@ export interface Seen {
   readonly setup: string;
   /** The session has asked for repeatable read, and the router has moved its open transaction to the primary. */
   readonly hasNewSnapshot?: boolean;
+  /** Settings whose default for a role was changed before this step. */
+  readonly altered?: readonly string[];
   readonly plain: readonly string[];
   readonly router: readonly string[];
 }
@@ -49,11 +51,19 @@ const OF_LOGIN = /^D "(search_path|TimeZone|DateStyle|application_name|transacti
 const withoutSources = (lines: readonly string[]): readonly string[] =>
   lines.filter(line => !/^(?:D "transaction_(?:isolation|read_only|deferrable)" |C SELECT |s$)/.test(line));
 
-/** One answer may show this difference together with that of the login's settings. */
-function sameButSources({ plain, router, step }: Seen): boolean {
+/** One answer may show this difference together with those of the login's settings and of a role's old defaults. */
+function sameButSources({ plain, router, step, altered = [] }: Seen): boolean {
+  const more = new RegExp([OF_LOGIN.source, ...altered.map(name => `^D "${name}" `)].join('|'));
   const [ours, theirs] = [withoutSources(plain), withoutSources(router)];
-  return step.includes("source = 'session'") && (ours.join() === theirs.join() || sameWithout(OF_LOGIN, ours, theirs));
+  return step.includes("source = 'session'") && (ours.join() === theirs.join() || sameWithout(more, ours, theirs));
 }
+
+const ANSWERED_BY_ROUTER = /^C (BEGIN|START TRANSACTION|COMMIT|ROLLBACK|SET)$/;
+
+const isLog = (line: string): boolean => line.startsWith('N V:LOG ');
+
+const withoutLogOfControl = (lines: readonly string[]): string =>
+  lines.filter((line, i) => !(isLog(line) && ANSWERED_BY_ROUTER.test(lines[i - 1] ?? ''))).join();
 
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
@@ -114,9 +124,9 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: '`ALTER ROLE … SET` and connected clients',
-    how: 'Clients keep the defaults they logged in with, as on a server. For superuser-only settings, they get the new defaults with a new server connection.',
+    how: 'Clients keep the defaults they logged in with, as on a server. For superuser-only settings, they get the new defaults with a new server connection. `pg_settings.source` may show `session` for an old default.',
     why: 'A server connection gets its defaults at login. The router applies the old defaults to connections opened later.',
-    allows: null,
+    allows: seen => (seen.altered ?? []).length > 0 && sameButSources(seen),
   },
   {
     what: 'A role that is dropped, changes its password, or loses the right to log in while its clients are connected',
@@ -220,8 +230,8 @@ export const MAY_DIFFER: readonly Exception[] = [
     how: 'BEGIN is sent to a server with the first statement that follows it. `now()` returns the time of that statement. A client that receives log messages gets none for BEGIN.',
     why: 'Only then does the router know which server the transaction needs. This also saves a round trip.',
     allows: ({ plain, router }) =>
-      router.some(line => /^C (BEGIN|START TRANSACTION|COMMIT|ROLLBACK|SET)$/.test(line)) &&
-      plain.filter(line => !line.startsWith('N V:LOG ')).join() === router.join(),
+      router.some(line => ANSWERED_BY_ROUTER.test(line)) &&
+      (plain.filter(line => !isLog(line)).join() === router.join() || withoutLogOfControl(plain) === withoutLogOfControl(router)),
   },
   {
     what: 'A prepared statement whose table or column is gone, late in a group of an open transaction',
@@ -280,7 +290,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
-    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of ''.",
+    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function, or `set_config` with a parameter for the name, sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of ''.",
     why: 'PostgreSQL does not list custom settings anywhere.',
     allows: ({ plain, router, step, setup }) =>
       step.includes('current_setting(') &&
@@ -295,7 +305,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: 'Read-only transactions that cannot stay on their replica',
-    how: 'When a transaction reaches a statement that needs the primary, it is replayed there and continues. If other commits have changed its results in the meantime, it fails with 40001.',
+    how: 'When a transaction reaches a statement that needs the primary, it is replayed there and continues. If other commits have changed its results in the meantime, it fails with 40001. One that cannot be replayed, such as a very long one, waits for a late replica instead, for up to `proxy.holdTimeoutMs`.',
     why: 'The router may learn only partway through that a transaction needs the primary.',
     allows: ({ plain, router }) =>
       !hasError(plain, '40001') && router.some(line => line.includes('C:40001') && line.includes('could not continue on another server')),

@@ -18,6 +18,7 @@ interface Pair {
   readonly router: Peer;
   /** `asked`: for repeatable read; `moved`: and its transaction has changed servers; `over`: and has ended with the last step. */
   snapshot?: 'asked' | 'moved' | 'over';
+  inTransaction?: boolean;
 }
 
 type Side = 'plain' | 'router';
@@ -26,6 +27,7 @@ type Answers = readonly [plain: readonly Buffer[], router: readonly Buffer[]];
 /** What was notified is there by then. */
 const NOTIFIED_MS = 2000;
 const ENDED_MS = 1000;
+const HELD_MS = 1000;
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/;
 
 /** Runs a scenario on a plain server and through a router, step by step, until an answer differs. */
@@ -40,6 +42,7 @@ export class TwinRun {
   #job: Pair | null = null;
   #statements = 0;
   #setup = '';
+  readonly #altered: string[] = [];
 
   /** `other`: what is compared with the plain server. */
   constructor(servers: TwinServers, other: Door, names: Names) {
@@ -53,6 +56,7 @@ export class TwinRun {
     await this.#servers.endServerConnections();
     try {
       for (const [at, step] of scenario.steps.entries()) {
+        for (const [, name] of printStep(step).matchAll(/alter role \S+ set (\w+) =/g)) this.#altered.push(name!);
         const answers = await this.#take(step);
         if (answers === null || this.#comparison.same(...answers)) continue;
         const verdict = await this.#judge(at, step, answers);
@@ -122,7 +126,11 @@ export class TwinRun {
     const asks = messages.some(message => 'sql' in message && message.sql.includes('repeatable read'));
     if (pair.snapshot === 'over' || (asks && pair.snapshot === undefined)) pair.snapshot = 'asked';
     const moves = pair.snapshot === 'asked' ? await this.#servers.moves() : null;
+    // A transaction that cannot leave its replica waits for it.
+    const patience = pair.inTransaction ? setTimeout(() => this.#servers.release(), HELD_MS) : undefined;
     const answers = await Promise.all(sides.map(side => pair[side].say(this.#encode(messages, side), ready)));
+    clearTimeout(patience);
+    pair.inTransaction = answers[0]!.at(-1)?.equals(backend.READY.I) === false;
     if (moves !== null && (await this.#servers.moves()) > moves) pair.snapshot = 'moved';
     if (pair.snapshot === 'moved' && answers[0]!.at(-1)?.equals(backend.READY.I)) pair.snapshot = 'over';
     if (messages.some(message => 'sql' in message && message.sql.includes('pg_export_snapshot')))
@@ -153,7 +161,7 @@ export class TwinRun {
     const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
     const snapshot = 'session' in step ? this.#sessions.get(step.session)?.snapshot : undefined;
     const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
-    const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup, hasNewSnapshot });
+    const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup, hasNewSnapshot, altered: this.#altered });
     if (exception !== null) return failures(told.plain) === failures(told.router) ? 'goes on' : null;
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }
@@ -185,6 +193,9 @@ export class TwinRun {
 
   /** They come when they come; what is compared is who was told what, in which order, by whom. */
   async #compareNotifications(at: number): Promise<Difference | null> {
+    // One that was on its way when a transaction began comes after that.
+    for (const [session, { plain, router, inTransaction }] of this.#sessions)
+      if (inTransaction && plain.notified !== router.notified) await this.#say(session, [{ type: 'Q', sql: 'rollback' }]);
     await this.#whenEvenlyNotified();
     for (const [session, pair] of this.#sessions) {
       const [plain, router] = [this.#notifications(pair, 'plain'), this.#notifications(pair, 'router')];

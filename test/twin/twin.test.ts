@@ -128,4 +128,4 @@ b Q select * from t§`;
 });
 
 /** What the router answers as a plain server does. Whoever mends a fault adds the features that it belongs to, until this is all of them. */
-const CLEAN = 'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold';
+const CLEAN = 'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';

@@ -45,6 +45,7 @@ export const FEATURES = {
   'role-defaults': 'ALTER ROLE … SET, roles that are dropped and made again',
   // What happens around them.
   hold: 'replay on the replicas is held back',
+  overtaken: 'read-only transactions whose replica misses a write between two of their statements',
   past: 'jobs that write on the primary itself, past the router',
   comings: 'clients that leave and others that come',
 } as const;

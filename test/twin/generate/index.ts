@@ -52,6 +52,7 @@ function takeTurn(client: Client, all: readonly Client[], place: Place): Step[] 
     client.user = pickUser(place);
     return [{ kind: 'leave', session: client.name }, connect(client, r)];
   }
+  if (on('overtaken') && !client.inTransaction && r.chance(0.05)) return overtaken(client, place);
   if (on('names') && !client.inTransaction && r.chance(0.08)) return [{ kind: 'say', session: client.name, messages: renaming(client, r) }];
   const one = (): readonly Message[] => (on('extended') && r.chance(0.4) ? group(client, all, place) : simple(client, all, place));
   const messages = [...one()];
@@ -62,6 +63,31 @@ function takeTurn(client: Client, all: readonly Client[], place: Place): Step[] 
   // What has run a few times is treated otherwise by servers and routers: generic plans, shared connections.
   const times = r.chance(0.06) ? r.int(4, 7) : 1;
   return Array.from({ length: times }, () => ({ kind: 'say', session: client.name, messages }));
+}
+
+const OVERTAKEN = {
+  begins: ['begin read only', 'begin read only', 'begin isolation level repeatable read read only'],
+  before: ['select 1', 'select 1', `set local work_mem = '5MB'`, 'savepoint s', 'select 1 / 0', 'commit and chain'],
+  around: ['', '', 'savepoint s', 'rollback to s', 'commit', 'rollback', 'commit and chain', 'commit; begin read only'],
+  reads: ['select * from w§a.log order by i', 'copy w§a.log to stdout', 'declare o cursor for select * from w§a.log; fetch all from o'],
+} as const;
+
+/** By chance alone, the four things that this takes hardly ever come in this order. */
+function overtaken({ name: session }: Client, { r }: Place): Step[] {
+  const say = (sql: string): Step => ({ kind: 'say', session, messages: [{ type: 'Q', sql }] });
+  const texts = [r.pick(OVERTAKEN.around), r.pick(OVERTAKEN.reads), r.pick(OVERTAKEN.around)]
+    .flatMap(text => text.split('; '))
+    .filter(Boolean);
+  const flush: readonly Message[] = r.chance(0.5) ? [{ type: 'H' }] : [];
+  const extended = texts.flatMap((sql): Message[] => [{ type: 'P', name: '', sql }, ...run('', '', [], 0), ...flush]);
+  const reading = r.pick<Step[]>([
+    texts.map(say),
+    [say(texts.join('; '))],
+    [{ kind: 'say', session, messages: [...extended, { type: 'S' }] }],
+  ]);
+  const missed: Step[] = [{ kind: 'hold' }, { kind: 'past', sql: `insert into w§a.log(what) values ('missed')` }];
+  const begun = [say(r.pick(OVERTAKEN.begins)), say(r.pick(OVERTAKEN.before))];
+  return [{ kind: 'release' }, ...begun, ...missed, ...reading, { kind: 'release' }, say('rollback')];
 }
 
 /** The tester waits for the invitation to copy, and could not tell it from the answer to something else. */

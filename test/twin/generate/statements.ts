@@ -64,7 +64,7 @@ export const READS: readonly Kind[] = [
   {
     feature: 'temporary',
     weight: 1,
-    make: () => `select relname from pg_class where relpersistence = 't' and pg_table_is_visible(oid) and relkind = 'r'`,
+    make: () => `select relname from pg_class where relpersistence = 't' and pg_table_is_visible(oid) and relkind = 'r' order by 1`,
   },
   {
     feature: 'locks',

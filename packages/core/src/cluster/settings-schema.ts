@@ -95,7 +95,10 @@ const words = (text: string): string[] =>
     .filter(word => word !== '');
 
 const failover = z.strictObject({
-  heartbeatMs: timing('heartbeatMs', 'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas two.'),
+  heartbeatMs: timing(
+    'heartbeatMs',
+    'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas two.',
+  ),
   leaseMs: timing(
     'leaseMs',
     'A member that has not reported for this long may be dead. A primary that no replica can connect to is replaced sooner, after about two thirds of this time. Raise it to ride out longer network outages.',

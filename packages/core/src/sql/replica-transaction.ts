@@ -69,7 +69,8 @@ export function fitsReplicaTransaction({ demand, statements, effects }: Unit): b
 function fits(statement: Statement): boolean {
   switch (statement.kind) {
     case 'transaction':
-      return statement.control.kind !== 'prepare-transaction';
+      if (statement.control.kind === 'begin') return isPossibleInRecovery(statement.control.modes);
+      return statement.reason.code !== 'two-phase-commit';
     case 'session':
       return true;
     case 'utility':
@@ -86,6 +87,26 @@ function fits(statement: Statement): boolean {
   }
 }
 
+const isPossibleInRecovery = ({ readOnly, isolation }: TransactionModes): boolean => readOnly !== false && isolation !== 'serializable';
+
+/** Whether the statement looks at data as of its own beginning, or of its transaction's. A cursor's rows are chosen when it is declared. */
+export function takesSnapshot(statement: Statement): boolean {
+  return (
+    statement.kind === 'read' || statement.kind === 'copy' || (statement.kind === 'session' && statement.effect.kind === 'declare-cursor')
+  );
+}
+
+/** COMMIT or ROLLBACK, with or without a chain. */
+export function isEndOfTransaction(statement: Statement): boolean {
+  return statement.kind === 'transaction' && (statement.control.kind === 'commit' || statement.control.kind === 'rollback');
+}
+
+/** Whether any of these runs in a transaction that has failed: one does behind a statement that ends the failure. */
+export function goOnAfterFailure(statements: readonly Statement[]): boolean {
+  const [first, second] = statements;
+  return first?.kind === 'transaction' && second !== undefined && (isEndOfTransaction(first) || first.control.kind === 'rollback-to');
+}
+
 /** In a read-only transaction all servers say the same of that. */
 const showsTheSame = (setting: string): boolean => setting === 'transaction_read_only' || !isOfServer(setting);
 
@@ -94,11 +115,12 @@ function isOfTransaction(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':
     case 'reset':
-    case 'set-transaction':
     case 'set-characteristics':
     case 'fetch-cursor':
     case 'close-cursor':
       return true;
+    case 'set-transaction':
+      return isPossibleInRecovery(effect.modes);
     case 'set-config':
       return effect.name !== null;
     case 'declare-cursor':

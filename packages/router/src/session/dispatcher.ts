@@ -8,14 +8,14 @@ import {
   writesElsewhere,
 } from '@understudy/core/routing';
 import { needsRoom, type Statement } from '@understudy/core/sql';
-import { cannotGoOn, diskFull, noServer, RouterFailure, standbyCluster, standbyLevel } from '../errors.ts';
+import { diskFull, noServer, RouterFailure, standbyCluster, standbyLevel } from '../errors.ts';
 import { BehindLogin, type ServerRole, Superseded } from '../servers/open-pooled.ts';
 import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 import { applySettings, forgetPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
 import { pathOf, SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, onlyFetches, unknownNames } from '../units/client-unit.ts';
+import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, unknownNames } from '../units/client-unit.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
 import type { LaneRide } from './lane-ride.ts';
@@ -26,10 +26,10 @@ import { Recovery } from './recovery.ts';
 import { type Dispatch, Sender } from './sender.ts';
 import { codeMayReset, mayLackRights } from './resets.ts';
 import { routeOf } from './route.ts';
-import { levelOf } from './router-state.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { asksForSettings, hasStrangeNames, tellNames } from './setting-names.ts';
 import { isFinal, RECONNECT_MS } from './session-start.ts';
+import { Staying } from './staying.ts';
 
 const changesTables = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
@@ -39,18 +39,18 @@ export class Dispatcher {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
   readonly #ride: LaneRide;
-  readonly #outcomes: Outcomes;
   readonly #recovery: Recovery;
   readonly #sender: Sender;
+  readonly #staying: Staying;
   readonly #pipelining = new Pipelining();
 
   constructor(parts: SessionParts, wait: HeadWait, ride: LaneRide, outcomes: Outcomes, loop: SessionLoop) {
-    this.#outcomes = outcomes;
     this.#parts = parts;
     this.#wait = wait;
     this.#ride = ride;
     this.#recovery = new Recovery(parts, wait);
     this.#sender = new Sender(parts, wait, loop, this.#recovery);
+    this.#staying = new Staying(parts, wait, this.#sender, outcomes);
   }
 
   readonly #suits = (connection: ServerConnection): boolean =>
@@ -86,7 +86,7 @@ export class Dispatcher {
       case 'await':
         return 'blocked';
       case 'continue':
-        return this.#sender.continueOpen(unit);
+        return this.#staying.inGroup(unit);
       case 'router':
         return this.#answerHere(unit);
       default:
@@ -95,9 +95,9 @@ export class Dispatcher {
     if (learning !== null) return this.#wait.during(learning);
     switch (route.kind) {
       case 'transaction-replica':
-        return this.#inReplicaTransaction(unit, on as ServerConnection);
+        return this.#staying.inTransaction(unit, on as ServerConnection);
       case 'move':
-        return flights.size > 0 ? 'blocked' : this.#move(unit, on as ServerConnection, route.because);
+        return flights.size > 0 ? 'blocked' : this.#staying.move(unit, on as ServerConnection, route.because);
       case 'primary': {
         const holding = this.#holdReads(unit);
         return holding === null ? this.#toPrimary(unit, route.because) : this.#wait.during(holding);
@@ -148,48 +148,6 @@ export class Dispatcher {
     if (unit.hasWaitedForReads || flights.size > 0 || !unit.statements.some(changesTables)) return null;
     unit.hasWaitedForReads = true;
     return context.longReads.hold();
-  }
-
-  /** At READ COMMITTED each statement sees what was committed before it: the replica must have that, or the transaction goes on where it is. */
-  #inReplicaTransaction(unit: ClientUnit, on: ServerConnection): Dispatch {
-    const { context, state, flights } = this.#parts;
-    const { freshness, options } = context;
-    const because = 'in a read-only transaction';
-    const isSettled = state.transaction?.hasSnapshot === true || this.#sender.predictedStatus === 'E' || onlyFetches(unit);
-    if (unit.demand !== 'replica' || isSettled || writesElsewhere(context.watch.topology) !== null)
-      return this.#sender.send(unit, on, because);
-    unit.need ??= freshness.needNow();
-    const level = this.#levelOf(unit);
-    if (freshness.mayFollow(on.member, level, unit.need, state.causality)) return this.#sender.send(unit, on, because);
-    if (flights.size > 0) return 'blocked';
-    const now = performance.now();
-    if (unit.beganAtMs === 0) unit.beganAtMs = now;
-    const waitedMs = now - unit.beganAtMs;
-    // One that cannot be done again elsewhere has to wait.
-    const limitMs = state.transaction?.unrepeatable === null ? options.freshWaitMs : options.holdTimeoutMs;
-    if (waitedMs >= limitMs) return this.#move(unit, on, `${on.member} is behind`);
-    return this.#wait.during(freshness.untilCloser(unit.need));
-  }
-
-  #levelOf(unit: ClientUnit): ConsistencyLevel {
-    const { wishes, transaction } = this.#parts.state;
-    const hint = unit.texts[0]?.unit.hints.consistency ?? transaction?.hints.consistency;
-    return levelOf(hint ?? wishes.consistency, wishes.maxLagMs);
-  }
-
-  /** The transaction leaves its replica for the primary, where all that it has done is done again. */
-  #move(unit: ClientUnit, from: ServerConnection, because: string): Dispatch {
-    const { context, state } = this.#parts;
-    const { transaction } = state;
-    if (transaction === null || transaction.unrepeatable !== null) {
-      state.wasStranded = true;
-      return this.#refuse(unit, cannotGoOn(`it began on a replica, which cannot take this statement (${because})`));
-    }
-    transaction.on = null;
-    unit.primaryBecause ??= because;
-    context.stats.countRetry('moved');
-    this.#outcomes.rollBack(from);
-    return 'blocked';
   }
 
   #answerHere(unit: ClientUnit): Dispatch {
@@ -247,7 +205,7 @@ export class Dispatcher {
     const { state, servers } = this.#parts;
     const { settings } = state;
     // What another client's statements left of sequences must not answer this one's.
-    if (state.status !== 'E' && connection.sequencesOf !== servers) {
+    if (state.status !== 'E' && connection.sequencesOf !== servers && !(state.isPlaced && mustBeFirst(unit))) {
       const asks = this.#asksSequences(unit);
       if (asks) connection.pool?.sequencesAreAsked();
       const other = connection.sequencesOf;
@@ -347,7 +305,7 @@ export class Dispatcher {
     const { freshness } = context;
     const { wishes, causality, settings } = state;
     unit.need ??= freshness.needNow();
-    const level = asked ?? this.#levelOf(unit);
+    const level = asked ?? state.levelOf(unit);
     const last = flights.last;
     const untilDueMs =
       last === undefined && level.kind !== 'eventual' && unit.texts.some(text => text.unit.asksTime)
@@ -482,6 +440,10 @@ export class Dispatcher {
 
 const commitsUnasked = (unit: ClientUnit): boolean =>
   mayCommitMidway(unit) || (unit.kind === 'query' && unit.statements.length > 1 && mayCommit(unit, 'I', false));
+
+/** It is refused once its transaction has a snapshot, which even DISCARD takes. */
+const mustBeFirst = ({ effects }: ClientUnit): boolean =>
+  effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
 
 /** A connection that broke before the statement was sent costs the client nothing: another one, or the next primary, takes it. */
 function unlessLost(connection: ServerConnection, error: Error): void {

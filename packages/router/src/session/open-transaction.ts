@@ -1,4 +1,12 @@
-import { beginStatements, type Hints, mergeModes, NO_MODES, type TransactionModes } from '@understudy/core/sql';
+import {
+  beginStatements,
+  type Hints,
+  isEndOfTransaction,
+  mergeModes,
+  NO_MODES,
+  takesSnapshot,
+  type TransactionModes,
+} from '@understudy/core/sql';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import type { ClientUnit } from '../units/client-unit.ts';
 
@@ -32,6 +40,8 @@ export class OpenTransaction {
   readonly inherited: TransactionModes | null;
   #on: ServerConnection | null = null;
   #hasBeenOnPrimary = false;
+  #hasRead = false;
+  #laterIsolation: TransactionModes['isolation'] = null;
   readonly #done: DoneUnit[] = [];
   #bytes = 0;
   #unrepeatable: string | null = null;
@@ -85,10 +95,14 @@ export class OpenTransaction {
     return this.#done;
   }
 
-  /** It sees one state of the data, which its first query has chosen: SET, SHOW and the like choose none. */
-  get hasSnapshot(): boolean {
-    if (this.#modes?.isolation !== 'repeatable read') return false;
-    return this.#unrepeatable !== null || this.#done.some(({ unit }) => unit.demand === 'replica');
+  /** It has run a query: SET, SHOW and the like are none. */
+  get hasRead(): boolean {
+    return this.#hasRead;
+  }
+
+  /** The level that it was given last; null: the session's default. */
+  get isolation(): TransactionModes['isolation'] {
+    return this.#laterIsolation ?? this.#modes?.isolation ?? null;
   }
 
   /** Why it cannot be done again; null: it can. */
@@ -98,6 +112,10 @@ export class OpenTransaction {
 
   /** A unit of it was answered. `digest` null: the answer was too long. */
   note(unit: ClientUnit, digest: string | null, rows: readonly Buffer[] = []): void {
+    // Beside the end of the transaction before it, a read may have been that one's.
+    this.#hasRead ||= unit.statements.some(takesSnapshot) && !unit.statements.some(isEndOfTransaction);
+    for (const effect of unit.effects)
+      if (effect.kind === 'set-transaction') this.#laterIsolation = effect.modes.isolation ?? this.#laterIsolation;
     if (this.#unrepeatable !== null) return;
     if (digest === null) return this.forget('one of its answers was too long');
     this.#bytes += rows.reduce((sum, { length }) => sum + length, unit.bytes);

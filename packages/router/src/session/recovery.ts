@@ -18,6 +18,8 @@ import type { SessionParts } from './session-parts.ts';
 /** A new primary is asked for its catalogue; as long as nobody has, what a transaction has done may reach anywhere. */
 const CATALOG_LOOK_MS = 200;
 
+const FAIL = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
+
 /** What becomes of the head of a session's queue after the server that had it, or its transaction, was lost: its outcome is found out, or it is done again. */
 export class Recovery {
   readonly #parts: SessionParts;
@@ -104,7 +106,7 @@ export class Recovery {
 
   /** The transaction goes on at this server if all that its client was told is the same there. */
   async doAgain(unit: ClientUnit, transaction: OpenTransaction, on: ServerConnection): Promise<void> {
-    const { sending, servers, evidence } = this.#parts;
+    const { sending, servers, state, evidence } = this.#parts;
     const again = unit.attempts > 0 ? [...transaction.done, { unit }] : transaction.done;
     const obstacle = transaction.hasBeenOnPrimary ? await this.#whyUnrepeatable(again, this.#heldUntilMs(unit)) : null;
     if (obstacle !== null) {
@@ -117,8 +119,11 @@ export class Recovery {
     // Code that asks for the number drawn last would find another one than the new row has.
     const numbers = evidence.facts.evidence?.asksSequences === false ? 'given' : 'drawn';
     const outcome = await replay(transaction, on, sending, numbers);
+    // The read that had failed it may be among those that are not run again.
+    if (outcome.kind === 'same' && state.status === 'E' && on.status !== 'E') await on.ask(FAIL).catch(() => undefined);
     switch (outcome.kind) {
       case 'same':
+        if (on.lost) return;
         transaction.on = on;
         on.sequencesOf = transaction.hasGivenNumbers ? null : servers;
         this.#parts.context.stats.countRetry('carried-over');

@@ -1,7 +1,7 @@
 import { type ConsistencyLevel, EVENTUAL } from '@understudy/core/routing';
-import { describeReason, fitsReplicaTransaction } from '@understudy/core/sql';
+import { describeReason, fitsReplicaTransaction, goOnAfterFailure } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { type ClientUnit, isAboutSettings, looksLikeRead } from '../units/client-unit.ts';
+import { type ClientUnit, isAboutSettings, looksLikeRead, namedStatements } from '../units/client-unit.ts';
 import type { SessionState } from './session-state.ts';
 
 /** Where a unit of work goes, as far as its session decides it. Which server that is, topology and freshness say. */
@@ -58,7 +58,10 @@ export function routeOf(unit: ClientUnit, state: SessionState, moment: Moment): 
 function inTransaction(unit: ClientUnit, state: SessionState, { status, transactionOn, cluster }: Moment): Route {
   const { transaction } = state;
   // In a failed transaction every server says the same.
-  const fits = cluster === 'standby' || status === 'E' || (unit.primaryBecause === null && fitsReplica(unit));
+  const isRefused = status === 'E' && !goOnAfterFailure(namedStatements(unit));
+  // In the middle of a unit it could not leave the replica any more, whatever follows.
+  const mayBeTrapped = !unit.complete && transaction?.unrepeatable === null;
+  const fits = cluster === 'standby' || isRefused || (unit.primaryBecause === null && !mayBeTrapped && fitsReplica(unit));
   if (transactionOn === 'replica') {
     // It was chained to one that was read only, and is not.
     if (status === 'T' && transaction !== null && transaction.modes !== null && !state.mayRunOnReplica(transaction, cluster)) {

@@ -7,7 +7,7 @@ import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { askTransactionId, learnPeer } from '../servers/transaction-id.ts';
 import { pathOf } from '../servers/settings-set.ts';
-import { type ClientUnit, forgetSent, mayWrite, statusAfter } from '../units/client-unit.ts';
+import { type ClientUnit, forgetSent, mayWrite, mayWriteUnseen, statusAfter } from '../units/client-unit.ts';
 import type { PendingCommit } from '../units/pending-commit.ts';
 import { confirm, toConfirm } from '../units/prepare.ts';
 import { sendUnit } from '../units/send-unit.ts';
@@ -90,7 +90,8 @@ export class Sender {
     to.onlySession = to.codePath === null || to.onlySession === servers ? servers : null;
     to.codePath ??= pathOf(state.settings.current);
     if (this.#parts.evidence.facts.evidence?.namesRows && to.codePath !== pathOf(state.settings.current)) to.codePath = 'several';
-    if (to.role === 'primary' && mayWrite(unit) && state.transaction?.hasGivenNumbers !== true) to.sequencesOf = servers;
+    if (to.role === 'primary' && (mayWrite(unit) || mayWriteUnseen(unit)) && state.transaction?.hasGivenNumbers !== true)
+      to.sequencesOf = servers;
     servers.sent();
     if (!servers.hasOwnDefaults) unit.inserts = restoring(unit, this.predictedStatus, state.settings.base);
     const own = commit?.asked === 'after-statement' ? commit : null;
@@ -130,18 +131,18 @@ export class Sender {
     const flight = this.#parts.flights.last;
     if (flight === undefined || flight.unit !== unit) return 'blocked';
     if (flight.from.role !== 'primary' && unit.demand !== 'replica' && flight.before === 'I' && !flight.failed)
-      return this.#split(unit, flight);
+      return this.split(unit, flight, reasonOf(unit));
     if (flight.answered && flight.from.role === 'primary') forgetSent(unit);
     flight.after = statusAfter(unit, flight.before);
     return this.send(unit, flight.from, '');
   }
 
   /** A unit began with reads on a replica and goes on with something for the primary: nothing ties the two together but the answers' order. */
-  #split(unit: ClientUnit, flight: Flight): Dispatch {
+  split(unit: ClientUnit, flight: Flight, because: string): Dispatch {
     flight.split = true;
     for (const message of unit.messages.splice(0, unit.sent)) unit.bytes -= message.end - message.start;
     unit.sent = 0;
-    unit.primaryBecause = reasonOf(unit);
+    unit.primaryBecause = because;
     const settle = (ok: boolean): void => {
       if (this.#loop.ended) return;
       this.#parts.flights.dropHead();

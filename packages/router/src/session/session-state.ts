@@ -1,4 +1,4 @@
-import { newSessionCausality, ROUTE_IS_PRIMARY, type SessionCausality } from '@understudy/core/routing';
+import { type ConsistencyLevel, newSessionCausality, ROUTE_IS_PRIMARY, type SessionCausality } from '@understudy/core/routing';
 import {
   type Hints,
   type Leftover,
@@ -20,7 +20,7 @@ import { doneBy, undoes } from './done.ts';
 import type { Flight } from './flight.ts';
 import { OpenTransaction } from './open-transaction.ts';
 import { Pins } from './pins.ts';
-import type { LastRoute, RouterWishes } from './router-state.ts';
+import { type LastRoute, levelOf, type RouterWishes } from './router-state.ts';
 import type { SessionSettings } from './settings.ts';
 import type { SettingsSet } from '../servers/settings-set.ts';
 import { READ_FOR_MS } from '../servers/statements.ts';
@@ -120,9 +120,29 @@ export class SessionState {
     return !this.pins.holdsState && !this.wasStranded && mayRunOnReplica(modes, { ...defaults, readOnly });
   }
 
+  /** How fresh a read must be: as its hint says, that of its transaction, or the session's wish. */
+  levelOf(unit: ClientUnit): ConsistencyLevel {
+    const hint = unit.texts[0]?.unit.hints.consistency ?? this.transaction?.hints.consistency;
+    return levelOf(hint ?? this.wishes.consistency, this.wishes.maxLagMs);
+  }
+
+  /** The open transaction is on a replica, or on no server yet and may begin on one. */
+  get isForReplica(): boolean {
+    const { status, transaction } = this;
+    if (status !== 'T' || transaction === null) return false;
+    return this.onReplica || (transaction.on === null && this.mayRunOnReplica(transaction, 'takes-writes'));
+  }
+
   /** Transactions of this session see one state of the data, whatever is committed meanwhile. */
   get seesOneState(): boolean {
     return (this.settings.current.values.get('default_transaction_isolation') ?? 'read committed') !== 'read committed';
+  }
+
+  /** The open transaction sees one state of the data, and has chosen it. */
+  get hasSnapshot(): boolean {
+    const { transaction } = this;
+    if (transaction === null || transaction.modes === null || !transaction.hasRead) return false;
+    return (transaction.isolation ?? this.settings.current.values.get('default_transaction_isolation')) === 'repeatable read';
   }
 
   /** The open transaction is a read-only one on a replica. */

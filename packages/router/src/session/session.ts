@@ -208,6 +208,10 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     return last === undefined || (last.unit === unit && flights.size === 1) || last.from.expectations.copyingIn;
   }
 
+  isForReplica(unit: ClientUnit): boolean {
+    return this.#parts.state.isForReplica && this.isAnswered(unit);
+  }
+
   reads(chunk: Buffer, start: number, end: number): boolean {
     return this.#parts.client.reads(chunk, start, end);
   }

@@ -1,4 +1,4 @@
-import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
+import { type CachedStatement, isEndOfTransaction, type SqlClassifier } from '@understudy/core/sql';
 import { type FrameHandler, Frontend, frontend, HEADER_BYTES, ProtocolError } from '@understudy/wire';
 import { addText, type ClientMessage, type ClientUnit, forgets, forgetsAll, newUnit, onlyPrepares } from './client-unit.ts';
 import { type NameChange, StatementNames } from './statement-names.ts';
@@ -25,6 +25,8 @@ export interface UnitReceiver {
   onTerminate(): void;
   /** All that came before this unit is answered; null: all that came. */
   isAnswered(unit: ClientUnit | null): boolean;
+  /** That is so, and the unit is of an open transaction that a replica serves or may serve. */
+  isForReplica(unit: ClientUnit): boolean;
   /** The server reads the text as the classifier does. */
   reads(chunk: Buffer, start: number, end: number): boolean;
   nowMs(): number;
@@ -51,6 +53,8 @@ export class ClientReader implements FrameHandler {
   readonly #names = new StatementNames();
   readonly #portals = new Map<string, PreparedStatement | null>();
   #building: ClientUnit | null = null;
+  /** The unit that goes on with a transaction for a replica, behind a Flush. */
+  #ofReplica: ClientUnit | null = null;
   /** Messages since a piece of it became due. */
   #overdue = 0;
   #held: HeldMessage[] = [];
@@ -272,11 +276,16 @@ export class ClientReader implements FrameHandler {
   #flush(chunk: Buffer, start: number, end: number): void {
     const unit = this.#building;
     if (unit === null) return;
+    // Within a transaction a Sync ends nothing. Cut there, each part can be seen to by itself: is the replica fresh enough, and may it run this?
+    const isForReplica = unit.sent === 0 && (unit === this.#ofReplica || this.#receiver.isForReplica(unit));
+    const ends = unit.statements.findIndex(isEndOfTransaction);
+    const isPart = isForReplica && (ends < 0 || (ends === unit.statements.length - 1 && unit.messages.at(-1)?.type === Frontend.execute));
     // With more behind it in the same packet the client does not wait for the answers.
-    if (onlyPrepares(unit) && unit.messages.length > 0 && end === chunk.length) {
+    if (unit.messages.length > 0 && (isPart || (onlyPrepares(unit) && end === chunk.length))) {
       unit.endsInFlush = true;
       unit.complete = true;
       this.#building = { ...newUnit('extended', this.#receiver.nowMs()), behind: unit };
+      this.#ofReplica = isPart && ends < 0 ? this.#building : null;
     }
     this.#receiver.onUnit(withMessage(unit, message(Frontend.flush, chunk, start, end, null)));
   }

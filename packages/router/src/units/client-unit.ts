@@ -34,7 +34,8 @@ export interface ClientMessage {
 
 /**
  * What PostgreSQL takes as one implicit transaction: a simple Query, a function call, or the messages up to a Sync. A unit runs on one
- * server. It is open while its Sync has not come: a client may ask for answers before (Flush). What has only been prepared by then is a unit of its own.
+ * server. It is open while its Sync has not come: a client may ask for answers before (Flush). What has only been prepared by then is a unit of its own, and so is
+ * any such part in a transaction that is for a replica.
  */
 export interface ClientUnit {
   readonly kind: 'query' | 'extended' | 'function';
@@ -68,6 +69,8 @@ export interface ClientUnit {
   skipped: boolean;
   /** What the unit must see if it reads; null until it is first looked at. */
   need: ReadNeed | null;
+  /** Of a group that is sent in pieces: how many messages it had when the need of its last piece was taken. */
+  needsFor: number;
   /** When it was first looked at, on the monotonic clock. */
   beganAtMs: number;
   /** When it began to wait for a primary; 0: it does not. */
@@ -128,6 +131,7 @@ export function newUnit(kind: ClientUnit['kind'], arrivedAtMs: number): ClientUn
     arrivedAtMs,
     skipped: false,
     need: null,
+    needsFor: 0,
     beganAtMs: 0,
     heldAtMs: 0,
     waitingBytes: 0,
@@ -322,7 +326,14 @@ export function statusAfter(unit: ClientUnit, before: TransactionStatus): Transa
 
 /** True when the unit only goes on with portals, whose rows were chosen when they were bound. */
 export function onlyFetches({ kind, messages }: ClientUnit): boolean {
-  return kind === 'extended' && messages.every(({ type, ofPortal }) => type === Frontend.execute || type === Frontend.sync || ofPortal);
+  return kind === 'extended' && messages.every(({ type, ofPortal }) => ofPortal || NEEDS_NO_STATEMENT.has(type));
+}
+
+const NEEDS_NO_STATEMENT: ReadonlySet<number> = new Set([Frontend.execute, Frontend.sync, Frontend.flush]);
+
+/** The statements that the unit parses, describes or runs, in order; one may stand there several times. */
+export function namedStatements({ texts }: ClientUnit): readonly Statement[] {
+  return texts.flatMap(text => text.unit.statements);
 }
 
 /** True when rows of its portals may be asked for later: they have a name, or not all was asked for. */

@@ -24,6 +24,7 @@ function unitOf(...messages: readonly Buffer[]): ClientUnit {
     onCopy: () => undefined,
     takesLoneSync: () => false,
     isAnswered: () => true,
+    isForReplica: () => false,
     onTerminate: () => undefined,
     reads: () => true,
     nowMs: () => 0,

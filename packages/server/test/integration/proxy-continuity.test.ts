@@ -65,6 +65,16 @@ async function withholdDefinitions(): Promise<void> {
 /** For a read that no replica will be fresh enough for. */
 const waitForNoReplica = (): Promise<void> => on.proxy.reload(optionsWith({ ...OPTIONS, freshWaitMs: 20 }));
 
+test('a transaction that a read has failed is still failed at the next primary', async () => {
+  const c = await client(on);
+  await definitionsKnown(c);
+  await answersOf(c, ['begin', 'select i from t', 'select 1 / (select count(*) from t)']);
+  await lose();
+  const [insert, commit] = await answersOf(c, ['insert into t values (1)', 'commit']);
+  expect([insert, commit]).toEqual([expect.stringContaining('25P02'), expect.stringContaining('ROLLBACK')]);
+  expect(await rows()).not.toContain(1);
+});
+
 test('numbers in committed rows are not given out again by the next primary, also in a database that was made from a used one', async () => {
   const insert = "INSERT INTO orders (item) VALUES ('a') RETURNING id";
   await sql(on.primary, 'CREATE DATABASE shop');

@@ -1,9 +1,11 @@
 import { chmodSync } from 'node:fs';
 import { join } from 'node:path';
+import { backend, frontend } from '@understudy/wire';
 import type pg from 'pg';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
+import { WireClient } from '../support/wire-client.ts';
 import { direct } from './beside-plain.ts';
-import { eventually, type Member, sql } from './postgres-fixture.ts';
+import { CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
 import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
 
 let on: ProxyBench;
@@ -153,11 +155,45 @@ describe('what a session has learned it does not forget', () => {
   });
 });
 
+describe('a read behind a Flush sees what was written since the one before', () => {
+  afterEach(() => delayReplay('0'));
+
+  test.each(['SELECT 1', 'BEGIN READ ONLY'])('after %s', async first => {
+    const [writer, wire] = [await client(on), await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser)];
+    const read = async (): Promise<string> => {
+      const text = 'SELECT count(*), pg_is_in_recovery() FROM t';
+      wire.send(frontend.parse('', text), frontend.bind('', ''), frontend.execute(), frontend.FLUSH);
+      return backend.readDataRow((await wire.until('C')).at(-2)!.frame).join();
+    };
+    const end = async (): Promise<void> => {
+      wire.send(frontend.SYNC, frontend.query('ROLLBACK'));
+      await wire.untilReady(2);
+    };
+    const before = await eventually(async () => {
+      await end();
+      wire.send(frontend.query(first));
+      await wire.untilReady();
+      const [rows, isReplica] = (await read()).split(',');
+      return isReplica === 't' && rows;
+    }, 'a replica answers');
+    await delayReplay('1h');
+    await writer.query('INSERT INTO t VALUES (10)');
+    const text = 'SELECT count(*) FROM t';
+    wire.send(frontend.parse('', text), frontend.bind('', ''), frontend.execute(), frontend.SYNC);
+    const row = (await wire.untilReady()).find(({ type }) => type === 'D');
+    expect(row && backend.readDataRow(row.frame)).toEqual([String(Number(before) + 1)]);
+    await wire.end();
+  });
+});
+
 test('what an open transaction has written does not keep reads from the replicas', async () => {
   const [writer, reader] = [await client(on), await client(on)];
   await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
   // Now and then they write a record, which takes along all before it.
-  const others = await sql(on.primary, "SELECT pid FROM pg_stat_activity WHERE backend_type IN ('background writer', 'autovacuum launcher')");
+  const others = await sql(
+    on.primary,
+    "SELECT pid FROM pg_stat_activity WHERE backend_type IN ('background writer', 'autovacuum launcher')",
+  );
   const pids = others.map(({ pid }) => Number(pid));
   for (const pid of pids) process.kill(pid, 'SIGSTOP');
   try {

@@ -1,0 +1,95 @@
+import { performance } from 'node:perf_hooks';
+import { writesElsewhere } from '@understudy/core/routing';
+import { goOnAfterFailure, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
+import { Frontend } from '@understudy/wire';
+import { cannotGoOn } from '../errors.ts';
+import type { ServerConnection } from '../servers/server-connection.ts';
+import { type ClientUnit, namedStatements, onlyFetches, usesPortalLater } from '../units/client-unit.ts';
+import type { HeadWait } from './head-wait.ts';
+import type { Outcomes } from './outcomes.ts';
+import type { Dispatch, Sender } from './sender.ts';
+import type { SessionParts } from './session-parts.ts';
+
+/** Work that has begun on a replica stays there as long as the replica has what each of its statements must see. Then it goes on at the primary. */
+export class Staying {
+  readonly #parts: SessionParts;
+  readonly #wait: HeadWait;
+  readonly #sender: Sender;
+  readonly #outcomes: Outcomes;
+
+  constructor(parts: SessionParts, wait: HeadWait, sender: Sender, outcomes: Outcomes) {
+    this.#parts = parts;
+    this.#wait = wait;
+    this.#sender = sender;
+    this.#outcomes = outcomes;
+  }
+
+  /** A unit of the transaction that is open on this replica. At READ COMMITTED each statement sees what was committed before it. */
+  inTransaction(unit: ClientUnit, on: ServerConnection): Dispatch {
+    const { context, state, flights } = this.#parts;
+    if (!this.#readsAnew(unit) || this.#isFresh(unit, on)) return this.#sender.send(unit, on, 'in a read-only transaction');
+    if (flights.size > 0) return 'blocked';
+    // One that cannot be done again elsewhere has to wait.
+    const { freshWaitMs, holdTimeoutMs } = context.options;
+    const waiting = this.#untilCloser(unit, state.transaction?.unrepeatable === null ? freshWaitMs : holdTimeoutMs);
+    return waiting ?? this.move(unit, on, `${on.member} is behind`);
+  }
+
+  /** More of a group whose beginning a server has. A read that comes behind a Flush must see what was committed since. */
+  inGroup(unit: ClientUnit): Dispatch {
+    const { context, flights } = this.#parts;
+    const flight = flights.last;
+    const mayBeStale = flight?.unit === unit && flight.from.role === 'replica' && flight.before === 'I' && !flight.failed;
+    if (!mayBeStale || unit.demand !== 'replica' || !unit.messages.slice(unit.sent).some(({ type }) => type === Frontend.bind))
+      return this.#sender.continueOpen(unit);
+    if (unit.needsFor !== unit.messages.length) Object.assign(unit, { needsFor: unit.messages.length, need: null, beganAtMs: 0 });
+    if (this.#isFresh(unit, flight.from)) return this.#sender.continueOpen(unit);
+    // A portal cannot be taken along.
+    const { freshWaitMs, holdTimeoutMs } = context.options;
+    const waiting = this.#untilCloser(unit, usesPortalLater(unit) ? holdTimeoutMs : freshWaitMs);
+    return waiting ?? this.#sender.split(unit, flight, `${flight.from.member} is behind`);
+  }
+
+  /** The transaction leaves its replica for the primary, where all that it has done is done again. */
+  move(unit: ClientUnit, from: ServerConnection, because: string): Dispatch {
+    const { context, state, own } = this.#parts;
+    const { transaction } = state;
+    if (transaction === null || transaction.unrepeatable !== null) {
+      state.wasStranded = true;
+      own.fail(unit, cannotGoOn(`it began on a replica, which cannot take this statement (${because})`));
+      return 'served';
+    }
+    transaction.on = null;
+    unit.primaryBecause ??= because;
+    context.stats.countRetry('moved');
+    this.#outcomes.rollBack(from);
+    return 'blocked';
+  }
+
+  /** Something of the unit looks at the data as it is now. */
+  #readsAnew(unit: ClientUnit): boolean {
+    const statements = namedStatements(unit);
+    if (onlyFetches(unit)) return false;
+    if (this.#sender.predictedStatus === 'E' && !goOnAfterFailure(statements)) return false;
+    const { state, flights } = this.#parts;
+    const isSameTransaction = [...flights].every(flight => !flight.unit.statements.some(isEndOfTransaction));
+    if (!state.hasSnapshot || !isSameTransaction) return statements.some(takesSnapshot);
+    const end = statements.findIndex(isEndOfTransaction);
+    return end >= 0 && statements.slice(end).some(takesSnapshot);
+  }
+
+  #isFresh(unit: ClientUnit, on: ServerConnection): boolean {
+    const { context, state } = this.#parts;
+    if (writesElsewhere(context.watch.topology) !== null) return true;
+    unit.need ??= context.freshness.needNow();
+    return context.freshness.mayFollow(on.member, state.levelOf(unit), unit.need, state.causality);
+  }
+
+  /** Null: the unit has waited long enough. */
+  #untilCloser(unit: ClientUnit, limitMs: number): Dispatch | null {
+    const now = performance.now();
+    if (unit.beganAtMs === 0) unit.beganAtMs = now;
+    if (unit.need === null || now - unit.beganAtMs >= limitMs) return null;
+    return this.#wait.during(this.#parts.context.freshness.untilCloser(unit.need));
+  }
+}
