@@ -135,6 +135,8 @@ function sendExecute(message: ClientMessage, sending: Sending): void {
   // The rows that a portal has changed before it was suspended are seen from the next Parse on (exec_parse_message in postgres.c).
   to.prepared.mustParse = hasRowLimit(message);
   raw(message, to, telling(VISIBLE.execute, message));
+  // What follows in the same group must be prepared anew, too.
+  if (statement !== null && forgetsAll(statement.sql)) to.prepared.forgetAll();
   if (unit.inserts === null || statement === null) return;
   for (const command of statement.sql.unit.statements.flatMap(unit.inserts)) insertInGroup(command, to);
 }

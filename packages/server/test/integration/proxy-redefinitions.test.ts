@@ -17,6 +17,8 @@ beforeAll(async () => {
      CREATE DOMAIN positive AS int CHECK (twice(VALUE) > 0);
      CREATE TABLE t (i int PRIMARY KEY, j int); CREATE TRIGGER fired BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION one();
      CREATE TABLE parted (i int) PARTITION BY LIST (i); CREATE TABLE part (i int);
+     CREATE TYPE label AS ENUM ('x'); CREATE TABLE words AS SELECT 'old' AS word;
+     CREATE FUNCTION word(numeric) RETURNS text STABLE LANGUAGE sql AS $$ SELECT 'old' $$;
      CREATE VIEW v AS SELECT 1 AS i; CREATE TABLE loose (i int)`,
   );
 });
@@ -61,6 +63,32 @@ describe('the fingerprint of the definitions', () => {
     await c.query('CREATE TEMP TABLE scratch (i int PRIMARY KEY CHECK (i > 0), j above_zero)');
     expect(await fingerprint()).toBe(before);
   });
+});
+
+test.each([
+  [
+    'a label that is given anew',
+    "SELECT 'x'::label::text",
+    "ALTER TYPE label RENAME VALUE 'x' TO 'old'; ALTER TYPE label ADD VALUE 'x'",
+    'x',
+  ],
+  ['a table that hides another', 'SELECT word FROM words', "CREATE TABLE other.words AS SELECT 'new' AS word", 'new'],
+  ['a better overload', 'SELECT word(1)', "CREATE FUNCTION word(int) RETURNS text STABLE LANGUAGE sql AS $$ SELECT 'new' $$", 'new'],
+])('a text that comes again and again is read anew after %s', async (_, text, change, expected) => {
+  const config = { options: '-c search_path=other,public' };
+  const [c, migrator] = [await client(on, config), await client(on, config)];
+  const ask = async (): Promise<unknown> => {
+    const query = { text: `/* understudy:primary */ ${text}`, rowMode: 'array' as const, queryMode: 'extended' };
+    return (await c.query(query)).rows[0]?.[0];
+  };
+  // While definitions are in doubt nothing is shared.
+  const known = (): Promise<unknown> =>
+    eventually(async () => (await migrator.query(text)) && (await lastRoute(migrator)).startsWith('n2'), 'the definitions are known');
+  await known();
+  for (let i = 0; i < 4; i++) await ask();
+  await migrator.query(change);
+  await known();
+  expect([await ask(), await ask(), await ask()]).toEqual([expected, expected, expected]);
 });
 
 test('a view that takes the name of a table past the router is followed to what it does', async () => {
