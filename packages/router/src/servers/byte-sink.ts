@@ -1,3 +1,5 @@
+import { writeNow } from './write-now.ts';
+
 /** Where bytes go: a socket, or what stands for one in the same process. */
 export interface Outlet {
   readonly writable: boolean;
@@ -53,13 +55,18 @@ export class ByteSink {
     this.#last = null;
     this.#bytes = 0;
     if (!this.#socket.writable) return true;
-    if (first.next === null) return this.#socket.write(viewOf(first));
-    if (bytes <= COPY_BYTES) return this.#socket.write(joined(first, bytes));
+    if (first.next === null) return this.#write(first.chunk, first.start, first.end);
+    if (bytes <= COPY_BYTES) return this.#write(joined(first, bytes), 0, bytes);
     this.#socket.cork();
     let open = true;
     for (let range: Range | null = first; range !== null; range = range.next) open = this.#socket.write(viewOf(range));
     this.#socket.uncork();
     return open;
+  }
+
+  #write(chunk: Buffer, start: number, end: number): boolean {
+    const rest = start + writeNow(this.#socket, chunk, start, end);
+    return rest === end || this.#socket.write(chunk.subarray(rest, end));
   }
 }
 

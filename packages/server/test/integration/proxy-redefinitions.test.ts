@@ -10,7 +10,7 @@ beforeAll(async () => {
   on = await openProxyBench(1);
   await sql(
     on.primary,
-    `CREATE SCHEMA other; CREATE TYPE mood AS ENUM ('good');
+    `CREATE ROLE migrator SUPERUSER LOGIN PASSWORD 'secret'; CREATE SCHEMA other; CREATE TYPE mood AS ENUM ('good');
      CREATE FUNCTION one() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
      CREATE FUNCTION two() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
      CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2 * $1';
@@ -76,7 +76,8 @@ test.each([
   ['a better overload', 'SELECT word(1)', "CREATE FUNCTION word(int) RETURNS text STABLE LANGUAGE sql AS $$ SELECT 'new' $$", 'new'],
 ])('a text that comes again and again is read anew after %s', async (_, text, change, expected) => {
   const config = { options: '-c search_path=other,public' };
-  const [c, migrator] = [await client(on, config), await client(on, config)];
+  // Another role has other connections.
+  const [c, migrator] = [await client(on, config), await client(on, { ...config, user: 'migrator', password: 'secret' })];
   const ask = async (): Promise<unknown> => {
     const query = { text: `/* understudy:primary */ ${text}`, rowMode: 'array' as const, queryMode: 'extended' };
     return (await c.query(query)).rows[0]?.[0];
