@@ -56,7 +56,7 @@ export class TwinRun {
     await this.#servers.endServerConnections();
     try {
       for (const [at, step] of scenario.steps.entries()) {
-        for (const [, name] of printStep(step).matchAll(/alter role \S+ set (\w+) =/g)) this.#altered.push(name!);
+        for (const [, name] of printStep(step).matchAll(/alter role \S+ set (\S+) =/g)) this.#altered.push(name!);
         const answers = await this.#take(step);
         if (answers === null || this.#comparison.same(...answers)) continue;
         const verdict = await this.#judge(at, step, answers);

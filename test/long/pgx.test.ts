@@ -1,0 +1,21 @@
+import { join } from 'node:path';
+import { expect, it, onTestFinished } from 'vitest';
+import { here } from '../clients/drivers.ts';
+import { Cluster } from '../support/cluster.ts';
+import { expectDone, run } from '../support/program.ts';
+
+// Needs Debian's golang-go and golang-github-jackc-pgx-v4-dev.
+it('pgx sees the same as on the server itself, while tables change', async () => {
+  const cluster = await Cluster.start();
+  onTestFinished(() => cluster.destroy());
+  const [program, steps] = ['remembering.go', 'steps.txt'].map(name => join(here, 'migrations', name)) as [string, string];
+  const env = { GO111MODULE: 'off', GOPATH: '/usr/share/gocode', CGO_ENABLED: '0' };
+  const told = async (url: string): Promise<string> => {
+    const outcome = await run('go', ['run', program, url, steps], { env, limitMs: 400_000 });
+    expectDone(outcome);
+    return outcome.stdout;
+  };
+  const direct = await told((await cluster.command('url', '--role', 'primary')).stdout.trim());
+  expect(direct).toContain('0A000');
+  expect(await told(cluster.url)).toBe(direct);
+});
