@@ -55,7 +55,10 @@ const withoutSources = (lines: readonly string[]): readonly string[] =>
 function sameButSources({ plain, router, step, altered = [] }: Seen): boolean {
   const more = new RegExp([OF_LOGIN.source, ...altered.map(name => `^D "${name}" `)].join('|'));
   const [ours, theirs] = [withoutSources(plain), withoutSources(router)];
-  return step.includes("source = 'session'") && (ours.join() === theirs.join() || sameWithout(more, ours, theirs));
+  if (!step.includes("source = 'session'")) return false;
+  // Under a row limit such a row takes the place of another.
+  if (router.includes('s') && router.some(line => more.test(line)) && withoutRows(plain) === withoutRows(router)) return true;
+  return ours.join() === theirs.join() || sameWithout(more, ours, theirs);
 }
 
 const ANSWERED_BY_ROUTER = /^C (BEGIN|START TRANSACTION|COMMIT|ROLLBACK|SET)$/;

@@ -42,6 +42,7 @@ export class TwinRun {
   #job: Pair | null = null;
   #statements = 0;
   #setup = '';
+  #isExact = false;
   readonly #altered: string[] = [];
 
   /** `other`: what is compared with the plain server. */
@@ -53,6 +54,7 @@ export class TwinRun {
 
   async run(scenario: Scenario): Promise<Outcome> {
     this.#setup = scenario.setup.join('\n');
+    this.#isExact = scenario.isExact ?? false;
     await this.#servers.endServerConnections();
     try {
       for (const [at, step] of scenario.steps.entries()) {
@@ -162,7 +164,7 @@ export class TwinRun {
     const snapshot = 'session' in step ? this.#sessions.get(step.session)?.snapshot : undefined;
     const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
     const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup, hasNewSnapshot, altered: this.#altered });
-    if (exception !== null) return failures(told.plain) === failures(told.router) ? 'goes on' : null;
+    if (exception !== null && !this.#isExact) return failures(told.plain) === failures(told.router) ? 'goes on' : null;
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }
 

@@ -44,6 +44,8 @@ export type Step =
   | { readonly kind: 'past'; readonly sql: string };
 
 export interface Scenario {
+  /** No exception of may-differ.ts applies to its steps. */
+  readonly isExact?: boolean;
   readonly seed: number;
   readonly setup: readonly string[];
   readonly steps: readonly Step[];

@@ -3,7 +3,7 @@ import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseScenario, type Scenario } from './scenario.ts';
 
-/** A scenario with a name. Files hold several; each begins with `== NAME`, and with `== NAME (open)` while the router is known to answer differently. */
+/** A scenario with a name. Files hold several; each begins with `== NAME`, and with `== NAME (open)` while the router is known to answer differently, or with `== NAME (exact)` where nothing may differ, whatever the list allows. */
 export interface Script {
   readonly name: string;
   readonly isOpen: boolean;
@@ -11,6 +11,7 @@ export interface Script {
 }
 
 const OPEN = ' (open)';
+const EXACT = ' (exact)';
 
 /** What was found once, and its relatives. */
 export const SCRIPTS: readonly string[] = filesIn(fileURLToPath(new URL('./scripts', import.meta.url)));
@@ -24,7 +25,11 @@ export function readScripts(file: string): readonly Script[] {
   return parts.map(part => {
     const [heading = '', ...lines] = part.split('\n');
     const isOpen = heading.endsWith(OPEN);
-    return { name: isOpen ? heading.slice(0, -OPEN.length) : heading, isOpen, scenario: parseScenario(lines.join('\n')) };
+    return {
+      name: isOpen ? heading.slice(0, -OPEN.length) : heading,
+      isOpen,
+      scenario: { ...parseScenario(lines.join('\n')), isExact: heading.endsWith(EXACT) },
+    };
   });
 }
 

@@ -1,5 +1,6 @@
 import { builtinRole } from './builtins.ts';
 import type { Statement, Unit } from './statement.ts';
+import { tellsTime } from './time.ts';
 
 /** Functions that write, and whose work goes with the transaction that called them, or counts on as it does after any rollback. */
 const UNDONE: ReadonlySet<string> = new Set(
@@ -24,8 +25,11 @@ const CLOCK: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
  * Whether a text only shows rows that others have committed. At READ COMMITTED, where each statement sees the newest ones, a transaction that has written nothing yet may have been shown
  * others than it would be shown now. Code may have set something for the rest of the transaction meanwhile.
  */
-export function showsRowsOnly({ demand, reason, leaves, statements, functions }: Unit): boolean {
+export function showsRowsOnly({ demand, reason, leaves, statements, functions, asksTime }: Unit): boolean {
+  // Which time a view or a function asks for is not known.
+  const hidesClock = asksTime && !functions.some(({ name }) => tellsTime(name));
   return (
+    !hidesClock &&
     demand === 'replica' &&
     reason.code !== 'hint-replica' &&
     leaves === 'nothing' &&

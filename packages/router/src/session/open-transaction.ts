@@ -4,6 +4,7 @@ import {
   isEndOfTransaction,
   mergeModes,
   NO_MODES,
+  type Statement,
   takesSnapshot,
   type TransactionModes,
 } from '@understudy/core/sql';
@@ -112,15 +113,22 @@ export class OpenTransaction {
 
   /** A unit of it was answered. `digest` null: the answer was too long. */
   note(unit: ClientUnit, digest: string | null, rows: readonly Buffer[] = []): void {
-    // Beside the end of the transaction before it, a read may have been that one's.
-    this.#hasRead ||= unit.statements.some(takesSnapshot) && !unit.statements.some(isEndOfTransaction);
-    for (const effect of unit.effects)
-      if (effect.kind === 'set-transaction') this.#laterIsolation = effect.modes.isolation ?? this.#laterIsolation;
     if (this.#unrepeatable !== null) return;
     if (digest === null) return this.forget('one of its answers was too long');
     this.#bytes += rows.reduce((sum, { length }) => sum + length, unit.bytes);
     if (this.#done.length >= MAX_UNITS || this.#bytes > MAX_BYTES) return this.forget('it has done too much');
     this.#done.push({ unit, digest, rows });
+  }
+
+  /** What these statements mean for its snapshot. In doubt it has none, and each read is checked for freshness. */
+  noteSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
+    // Beside the end of the transaction before it, a read may have been that one's.
+    this.#hasRead ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
+    for (const each of statements) {
+      const said = each.kind === 'transaction' ? each.control : each.kind === 'session' ? each.effect : null;
+      const level = said?.kind === 'begin' || said?.kind === 'set-transaction' ? said.modes.isolation : null;
+      if (level !== null && (outcome === 'done' || level !== 'repeatable read')) this.#laterIsolation = level;
+    }
   }
 
   /** From here on it stays where it is. */

@@ -1,10 +1,11 @@
 import { performance } from 'node:perf_hooks';
+import { isEndOfTransaction } from '@understudy/core/sql';
 import { backend } from '@understudy/wire';
 import { cannotGoOn, crashed, outcomeUnknown, rolledBack } from '../errors.ts';
 import { hasCrashed } from '../servers/crashes.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { textOf } from '../telling/statement-watch.ts';
-import { type ClientUnit, unknownNames } from '../units/client-unit.ts';
+import { type ClientUnit, namedStatements, unknownNames } from '../units/client-unit.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
 import { fateOf, ROLLED_BACK } from './commit-fate.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
@@ -118,7 +119,9 @@ export class Recovery {
     if (servers.hasEnded || on.lost) return;
     // Code that asks for the number drawn last would find another one than the new row has.
     const numbers = evidence.facts.evidence?.asksSequences === false ? 'given' : 'drawn';
-    const outcome = await replay(transaction, on, sending, numbers);
+    const [first] = namedStatements(unit);
+    const onlyEnds = !transaction.hasBeenOnPrimary && first !== undefined && unit.statements[0] === first && isEndOfTransaction(first);
+    const outcome = await replay(transaction, on, sending, numbers, onlyEnds ? 'end' : 'go-on');
     // The read that had failed it may be among those that are not run again.
     if (outcome.kind === 'same' && state.status === 'E' && on.status !== 'E') await on.ask(FAIL).catch(() => undefined);
     switch (outcome.kind) {

@@ -27,12 +27,14 @@ export type ReplayOutcome =
 /**
  * Does on this connection, on which nothing is under way, what the transaction has done so far, and compares what its client would have been told. The
  * connection has its owner back afterwards; where the outcome is not `same`, the transaction may be open on it. `numbers`: whether new rows keep those that their client was told.
+ * `purpose`: `end` for a read-only transaction that comes only to be ended, so that nothing rests on what it was shown.
  */
 export async function replay(
   transaction: OpenTransaction,
   on: ServerConnection,
   sending: SendContext,
   numbers: 'given' | 'drawn',
+  purpose: 'go-on' | 'end' = 'go-on',
 ): Promise<ReplayOutcome> {
   let { done } = transaction;
   let numbered: ReadonlyMap<DoneUnit, ClientUnit> = new Map();
@@ -47,7 +49,7 @@ export async function replay(
       const [isolation] = await on.ask(
         hasAsked ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
       );
-      if (isolation?.[0] === 'read committed' && !mayDiffer) done = withoutOldReads(done);
+      if (purpose === 'end' || (isolation?.[0] === 'read committed' && !mayDiffer)) done = withoutOldReads(done);
     }
   } catch (error) {
     return { kind: 'lost', why: error as Error };

@@ -1,5 +1,5 @@
 import { type ConsistencyLevel, EVENTUAL } from '@understudy/core/routing';
-import { describeReason, fitsReplicaTransaction, goOnAfterFailure } from '@understudy/core/sql';
+import { describeReason, fitsReplicaTransaction, goOnAfterFailure, isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientUnit, isAboutSettings, looksLikeRead, namedStatements } from '../units/client-unit.ts';
 import type { SessionState } from './session-state.ts';
@@ -59,8 +59,9 @@ function inTransaction(unit: ClientUnit, state: SessionState, { status, transact
   const { transaction } = state;
   // In a failed transaction every server says the same.
   const isRefused = status === 'E' && !goOnAfterFailure(namedStatements(unit));
-  // In the middle of a unit it could not leave the replica any more, whatever follows.
-  const mayBeTrapped = !unit.complete && transaction?.unrepeatable === null;
+  // In the middle of a unit it could not leave the replica any more, whatever follows. One that has a snapshot would lose more by leaving.
+  const keepsSnapshot = state.hasSnapshot && !unit.statements.some(isEndOfTransaction);
+  const mayBeTrapped = !unit.complete && transaction?.unrepeatable === null && !keepsSnapshot;
   const fits = cluster === 'standby' || isRefused || (unit.primaryBecause === null && !mayBeTrapped && fitsReplica(unit));
   if (transactionOn === 'replica') {
     // It was chained to one that was read only, and is not.
@@ -76,7 +77,8 @@ function inTransaction(unit: ClientUnit, state: SessionState, { status, transact
   return because === null ? { kind: 'read', level: null } : { kind: 'primary', because };
 }
 
-function fitsReplica(unit: ClientUnit): boolean {
+/** Whether a replica may run it within a read-only transaction. */
+export function fitsReplica(unit: ClientUnit): boolean {
   return unit.kind !== 'function' && !unit.runsUnknown && unit.texts.every(text => fitsReplicaTransaction(text.unit));
 }
 

@@ -187,6 +187,8 @@ export class SessionState {
     const mayUndo = failed || this.status === 'E' || unit.statements.some(undoes);
     this.#follow(flight, status);
     this.status = status;
+    // What came before the statement that failed has been done.
+    if (failed) this.scopes.ran(unit.statements.slice(0, flight.tags), [], false, true);
     this.scopes.ran(unit.statements, unit.effects, failed, status !== 'I');
     const done = doneBy(flight);
     for (const effect of done) if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
@@ -195,7 +197,7 @@ export class SessionState {
   }
 
   /** Keeps what the open transaction has done, or forgets it when it is over. */
-  #follow({ unit, from, digest, rows }: Flight, status: TransactionStatus): void {
+  #follow({ unit, from, digest, rows, failed }: Flight, status: TransactionStatus): void {
     if (status === 'I') {
       this.transaction = null;
       return;
@@ -215,6 +217,7 @@ export class SessionState {
     }
     this.transaction.on = from;
     this.transaction.note(unit, digest?.value ?? null, rows ?? []);
+    this.transaction.noteSnapshot(unit.statements, failed ? 'failed' : 'done');
   }
 
   /** The transaction that COMMIT or ROLLBACK AND CHAIN has begun, with the modes of the one before; null where these are not known. */

@@ -5,8 +5,10 @@ import { Frontend } from '@understudy/wire';
 import { cannotGoOn } from '../errors.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { type ClientUnit, namedStatements, onlyFetches, usesPortalLater } from '../units/client-unit.ts';
+import type { Flight } from './flight.ts';
 import type { HeadWait } from './head-wait.ts';
 import type { Outcomes } from './outcomes.ts';
+import { fitsReplica } from './route.ts';
 import type { Dispatch, Sender } from './sender.ts';
 import type { SessionParts } from './session-parts.ts';
 
@@ -39,15 +41,27 @@ export class Staying {
   inGroup(unit: ClientUnit): Dispatch {
     const { context, flights } = this.#parts;
     const flight = flights.last;
-    const mayBeStale = flight?.unit === unit && flight.from.role === 'replica' && flight.before === 'I' && !flight.failed;
-    if (!mayBeStale || unit.demand !== 'replica' || !unit.messages.slice(unit.sent).some(({ type }) => type === Frontend.bind))
+    const isOnReplica = flight?.unit === unit && flight.from.role === 'replica' && writesElsewhere(context.watch.topology) === null;
+    if (!isOnReplica || flight.failed || !unit.messages.slice(unit.sent).some(({ type }) => type === Frontend.bind))
       return this.#sender.continueOpen(unit);
     if (unit.needsFor !== unit.messages.length) Object.assign(unit, { needsFor: unit.messages.length, need: null, beganAtMs: 0 });
-    if (this.#isFresh(unit, flight.from)) return this.#sender.continueOpen(unit);
+    if (flight.before !== 'I') return this.#inGroupOfTransaction(unit, flight);
+    if (unit.demand !== 'replica' || this.#isFresh(unit, flight.from)) return this.#sender.continueOpen(unit);
     // A portal cannot be taken along.
     const { freshWaitMs, holdTimeoutMs } = context.options;
-    const waiting = this.#untilCloser(unit, usesPortalLater(unit) ? holdTimeoutMs : freshWaitMs);
+    const waiting = this.#untilCloser(unit, freshWaitMs) ?? (usesPortalLater(unit) ? this.#untilCloser(unit, holdTimeoutMs) : null);
     return waiting ?? this.#sender.split(unit, flight, `${flight.from.member} is behind`);
+  }
+
+  /** In the middle of a group a transaction cannot move. What the replica must not answer costs it its connection, of which the client is told. */
+  #inGroupOfTransaction(unit: ClientUnit, { from, before }: Flight): Dispatch {
+    const { context, state } = this.#parts;
+    const fits = before === 'E' || fitsReplica(unit);
+    const keepsSnapshot = state.hasSnapshot && !unit.statements.some(isEndOfTransaction);
+    if (fits && (keepsSnapshot || this.#isFresh(unit, from))) return this.#sender.continueOpen(unit);
+    const waiting = fits ? this.#untilCloser(unit, context.options.holdTimeoutMs) : null;
+    if (waiting === null) from.destroy(new Error(`${from.member} cannot take the rest of a group`));
+    return 'blocked';
   }
 
   /** The transaction leaves its replica for the primary, where all that it has done is done again. */

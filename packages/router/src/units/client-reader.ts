@@ -275,13 +275,16 @@ export class ClientReader implements FrameHandler {
 
   #flush(chunk: Buffer, start: number, end: number): void {
     const unit = this.#building;
-    if (unit === null) return;
+    // Right behind a cut there is nothing to ask for.
+    if (unit === null || unit.messages.length === 0) return;
     // Within a transaction a Sync ends nothing. Cut there, each part can be seen to by itself: is the replica fresh enough, and may it run this?
     const isForReplica = unit.sent === 0 && (unit === this.#ofReplica || this.#receiver.isForReplica(unit));
     const ends = unit.statements.findIndex(isEndOfTransaction);
-    const isPart = isForReplica && (ends < 0 || (ends === unit.statements.length - 1 && unit.messages.at(-1)?.type === Frontend.execute));
+    // A Sync in the middle of a COPY is not answered.
+    const mayCut = isForReplica && !unit.statements.some(({ reason }) => reason.code === 'copy-in');
+    const isPart = mayCut && (ends < 0 || (ends === unit.statements.length - 1 && unit.messages.at(-1)?.type === Frontend.execute));
     // With more behind it in the same packet the client does not wait for the answers.
-    if (unit.messages.length > 0 && (isPart || (onlyPrepares(unit) && end === chunk.length))) {
+    if (isPart || (onlyPrepares(unit) && end === chunk.length)) {
       unit.endsInFlush = true;
       unit.complete = true;
       this.#building = { ...newUnit('extended', this.#receiver.nowMs()), behind: unit };

@@ -338,7 +338,11 @@ export function namedStatements({ texts }: ClientUnit): readonly Statement[] {
 
 /** True when rows of its portals may be asked for later: they have a name, or not all was asked for. */
 export function usesPortalLater({ messages }: ClientUnit): boolean {
-  return messages.some(({ type, chunk, start, end }) => {
+  let isOnlyBound = false;
+  return messages.some(({ type, chunk, start, end, ofPortal }) => {
+    if (type === Frontend.flush) return isOnlyBound;
+    if (type === Frontend.close) return ofPortal;
+    if (type === Frontend.bind || type === Frontend.execute) isOnlyBound = type === Frontend.bind;
     if (type === Frontend.bind) return frontend.readBindTarget(chunk, start, end).portal !== '';
     if (type !== Frontend.execute) return false;
     const { portal, maxRows } = frontend.readExecute(chunk, start, end);

@@ -186,6 +186,24 @@ describe('a read behind a Flush sees what was written since the one before', () 
   });
 });
 
+test('a transaction that cannot leave its replica gets an error for what is not for replicas, late in a group', async () => {
+  await sql(on.primary, 'CREATE SEQUENCE late');
+  const wire = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  const run = (text: string): Buffer[] => [frontend.parse('', text), frontend.bind('', ''), frontend.execute()];
+  await eventually(async () => {
+    const texts = ['ROLLBACK', 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery()'];
+    wire.send(...texts.map(text => frontend.query(text)));
+    return (await wire.untilReady(3)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
+  }, 'a replica has the transaction');
+  // Behind what is not answered yet, a group is not cut at its Flush.
+  wire.send(...run('SELECT 1'), frontend.SYNC, ...run('SELECT 2'), frontend.FLUSH);
+  await wire.untilReady();
+  await wire.until('C');
+  wire.send(...run('SELECT last_value FROM late'), frontend.SYNC);
+  expect((await wire.untilReady()).map(({ type }) => type)).toEqual(['E', 'Z']);
+  await wire.end();
+});
+
 test('what an open transaction has written does not keep reads from the replicas', async () => {
   const [writer, reader] = [await client(on), await client(on)];
   await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');

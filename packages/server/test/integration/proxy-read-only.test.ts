@@ -1,6 +1,6 @@
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { sql } from './postgres-fixture.ts';
+import { eventually, sql } from './postgres-fixture.ts';
 import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
 
 let on: ProxyBench;
@@ -45,6 +45,25 @@ describe('a read-only transaction', () => {
     expect(await count(writer)).toBe(before + 1);
     expect(await count(reader)).toBe(before);
     await reader.query('COMMIT');
+  });
+
+  test('keeps it for a statement that is too large to be sent at once', async () => {
+    const [writer, reader] = await Promise.all([client(on), client(on)]);
+    await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+    const before = await count(reader);
+    await writer.query('INSERT INTO t VALUES (3)');
+    const { rows } = await reader.query('SELECT count(*)::int AS n FROM t WHERE $1 <> i::text', ['x'.repeat(300_000)]);
+    expect(rows).toEqual([{ n: before }]);
+    await reader.query('COMMIT');
+  });
+
+  test('that must move is not told another time by a view', async () => {
+    await sql(on.primary, 'CREATE VIEW moment AS SELECT now()::text AS at; CREATE SEQUENCE counter');
+    const reader = await client(on);
+    await eventually(async () => (await memberOf(reader, 'BEGIN READ ONLY', 'TABLE moment')) === 'n2', 'a replica answers');
+    for (const statement of ['BEGIN READ ONLY', 'TABLE moment']) await reader.query(statement);
+    await expect(reader.query('TABLE counter')).rejects.toMatchObject({ code: '40001' });
+    await reader.query('ROLLBACK');
   });
 
   test('refuses to write as PostgreSQL does, and goes on only after its end', async () => {
