@@ -293,7 +293,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
-    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function, or `set_config` with a parameter for the name, sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of ''. So it may for the client that has named one in `ALTER ROLE … SET`.",
+    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function, or `set_config` with a parameter for the name, sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of ''. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
     allows: ({ plain, router, step, setup, altered = [] }) =>
       step.includes('current_setting(') &&
