@@ -343,7 +343,10 @@ export class Outcomes implements FlightObserver {
   resetBy(flight: Flight): Resets {
     const { servers, state } = this.#parts;
     const base = servers.hasOwnDefaults ? SettingsSet.EMPTY : state.settings.base;
-    return flight.failed ? resetsOf(committedAtOnce(flight), base) : lastingResets(flight.unit, base);
+    if (flight.failed) return resetsOf(committedAtOnce(flight), base);
+    // They were set again right behind the RESET, and code may have changed them since: what the server reports is right.
+    const isServerRight = flight.unit.inserts !== null && flight.unit.runs.some(text => text.unit.leaves !== 'nothing');
+    return lastingResets(flight.unit, isServerRight ? SettingsSet.EMPTY : base);
   }
 
   flushClient(): void {
