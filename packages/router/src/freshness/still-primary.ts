@@ -15,7 +15,7 @@ const BYSTANDERS = `SET LOCAL lock_timeout = 1;
     OR backend_type = 'walsender' AND datid IS NULL AND usesysid IS NOT NULL
     OR backend_type IN ('client backend', 'walsender') AND (usename = current_user OR usename IN ('${AGENT_ROLE}', '${REPLICATION_ROLE}') AND datname = current_database())`;
 
-/** A census costs about as much as ten questions: it is taken when so many have been asked without one. */
+/** A census costs more than a question: it is taken when so many have been asked without one. */
 const QUESTIONS_PER_CENSUS = 100;
 /** After one that found a stranger. */
 const RETRY_MS = 1000;

@@ -1,5 +1,5 @@
 import { type ConsistencyLevel, EVENTUAL } from '@understudy/core/routing';
-import { describeReason, fitsReplicaTransaction, goOnAfterFailure, isEndOfTransaction } from '@understudy/core/sql';
+import { describeReason, fitsReplicaTransaction, goOnAfterFailure } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { type ClientUnit, isAboutSettings, looksLikeRead, namedStatements } from '../units/client-unit.ts';
 import type { SessionState } from './session-state.ts';
@@ -60,8 +60,7 @@ function inTransaction(unit: ClientUnit, state: SessionState, { status, transact
   // In a failed transaction every server says the same.
   const isRefused = status === 'E' && !goOnAfterFailure(namedStatements(unit));
   // In the middle of a unit it could not leave the replica any more, whatever follows. One that has a snapshot would lose more by leaving.
-  const keepsSnapshot = state.hasSnapshot && !unit.statements.some(isEndOfTransaction);
-  const mayBeTrapped = !unit.complete && transaction?.unrepeatable === null && !keepsSnapshot;
+  const mayBeTrapped = !unit.complete && transaction?.unrepeatable === null && !state.keepsSnapshot(unit);
   const fits = cluster === 'standby' || isRefused || (unit.primaryBecause === null && !mayBeTrapped && fitsReplica(unit));
   if (transactionOn === 'replica') {
     // It was chained to one that was read only, and is not.

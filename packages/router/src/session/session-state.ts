@@ -1,6 +1,7 @@
 import { type ConsistencyLevel, newSessionCausality, ROUTE_IS_PRIMARY, type SessionCausality } from '@understudy/core/routing';
 import {
   type Hints,
+  isEndOfTransaction,
   type Leftover,
   loneControl,
   loneTransactionModes,
@@ -145,6 +146,11 @@ export class SessionState {
     return (transaction.isolation ?? this.settings.current.values.get('default_transaction_isolation')) === 'repeatable read';
   }
 
+  /** All of the unit runs under that snapshot. */
+  keepsSnapshot({ statements }: ClientUnit): boolean {
+    return this.hasSnapshot && !statements.some(isEndOfTransaction);
+  }
+
   /** The open transaction is a read-only one on a replica. */
   get onReplica(): boolean {
     return this.transaction?.on?.role === 'replica';
@@ -173,7 +179,7 @@ export class SessionState {
     if (leaves === 'unknown') this.pins.add('settings that cannot be known');
     // What the session holds may be gone: DDL drops temporary objects, code gives locks back.
     this.pins.inDoubt ||= leaves !== 'nothing' || (this.pins.holds && unit.statements.some(s => s.reason.code === 'ddl' || runsCode(s)));
-    if (status !== 'I' && !unit.statements.some(endsOne)) return false;
+    if (status !== 'I' && !unit.statements.some(isEndOfTransaction)) return false;
     const committed = (this.wrote || this.#unsure) && (status === 'I' || unit.statements.some(commits));
     // What stands behind the COMMIT may have written in the next transaction.
     this.wrote = status !== 'I' && mayWrite(unit);
@@ -210,7 +216,7 @@ export class SessionState {
       next.on = from;
       return;
     }
-    const isNext = this.transaction !== null && unit.statements.some(endsOne);
+    const isNext = this.transaction !== null && unit.statements.some(isEndOfTransaction);
     if (this.transaction === null || isNext) {
       this.transaction = new OpenTransaction(null, hintsOf(unit), isNext ? null : NO_MODES);
       if (isNext) this.transaction.forget('it began with the end of another one');
@@ -223,7 +229,7 @@ export class SessionState {
   /** The transaction that COMMIT or ROLLBACK AND CHAIN has begun, with the modes of the one before; null where these are not known. */
   #chained(unit: ClientUnit): OpenTransaction | null {
     const before = this.transaction;
-    if (before === null || unit.statements.length !== 1 || !unit.statements.every(endsOne)) return null;
+    if (before === null || unit.statements.length !== 1 || !unit.statements.every(isEndOfTransaction)) return null;
     // What BEGIN and SET TRANSACTION have said is taken back with a transaction that has failed.
     if (this.status === 'E')
       return before.inherited === null ? null : new OpenTransaction(before.inherited, before.hints, before.inherited);
@@ -239,7 +245,7 @@ export class SessionState {
     const last = unit.statements.at(-1);
     if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
     const before = unit.statements.at(-2);
-    const isFirst = before === undefined ? this.status === 'I' : endsOne(before) && !chains(before);
+    const isFirst = before === undefined ? this.status === 'I' : isEndOfTransaction(before) && !chains(before);
     return isFirst ? new OpenTransaction(last.control.modes, hintsOf(unit)) : null;
   }
 
@@ -342,10 +348,6 @@ export class SessionState {
 }
 
 const ENDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
-
-function endsOne(statement: Statement): boolean {
-  return statement.kind === 'transaction' && ENDS.has(statement.control.kind);
-}
 
 const chains = (statement: Statement): boolean =>
   statement.kind === 'transaction' &&

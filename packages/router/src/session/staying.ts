@@ -57,8 +57,7 @@ export class Staying {
   #inGroupOfTransaction(unit: ClientUnit, { from, before }: Flight): Dispatch {
     const { context, state } = this.#parts;
     const fits = before === 'E' || fitsReplica(unit);
-    const keepsSnapshot = state.hasSnapshot && !unit.statements.some(isEndOfTransaction);
-    if (fits && (keepsSnapshot || this.#isFresh(unit, from))) return this.#sender.continueOpen(unit);
+    if (fits && (state.keepsSnapshot(unit) || this.#isFresh(unit, from))) return this.#sender.continueOpen(unit);
     const waiting = fits ? this.#untilCloser(unit, context.options.holdTimeoutMs) : null;
     if (waiting === null) from.destroy(new Error(`${from.member} cannot take the rest of a group`));
     return 'blocked';

@@ -277,18 +277,14 @@ export class ClientReader implements FrameHandler {
     const unit = this.#building;
     // Right behind a cut there is nothing to ask for.
     if (unit === null || unit.messages.length === 0) return;
-    // Within a transaction a Sync ends nothing. Cut there, each part can be seen to by itself: is the replica fresh enough, and may it run this?
-    const isForReplica = unit.sent === 0 && (unit === this.#ofReplica || this.#receiver.isForReplica(unit));
-    const ends = unit.statements.findIndex(isEndOfTransaction);
-    // A Sync in the middle of a COPY is not answered.
-    const mayCut = isForReplica && !unit.statements.some(({ reason }) => reason.code === 'copy-in');
-    const isPart = mayCut && (ends < 0 || (ends === unit.statements.length - 1 && unit.messages.at(-1)?.type === Frontend.execute));
+    // Cut there, each part can be seen to by itself: is the replica fresh enough, and may it run this?
+    const isPart = unit.sent === 0 && (unit === this.#ofReplica || this.#receiver.isForReplica(unit)) && isSameWithSync(unit);
     // With more behind it in the same packet the client does not wait for the answers.
     if (isPart || (onlyPrepares(unit) && end === chunk.length)) {
       unit.endsInFlush = true;
       unit.complete = true;
       this.#building = { ...newUnit('extended', this.#receiver.nowMs()), behind: unit };
-      this.#ofReplica = isPart && ends < 0 ? this.#building : null;
+      this.#ofReplica = isPart && !unit.statements.some(isEndOfTransaction) ? this.#building : null;
     }
     this.#receiver.onUnit(withMessage(unit, message(Frontend.flush, chunk, start, end, null)));
   }
@@ -318,6 +314,13 @@ export class ClientReader implements FrameHandler {
     this.#overdue = 0;
     this.#receiver.onUnit(unit);
   }
+}
+
+/** Of a unit in an open transaction: a Sync behind it would end nothing. In the middle of a COPY one is not even answered. */
+function isSameWithSync({ statements, messages }: ClientUnit): boolean {
+  if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
+  const end = statements.findIndex(isEndOfTransaction);
+  return end < 0 || (end === statements.length - 1 && messages.at(-1)?.type === Frontend.execute);
 }
 
 /** What a lone DEALLOCATE names: the server may know it by another name. */
