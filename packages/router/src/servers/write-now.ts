@@ -9,7 +9,7 @@ interface Insides {
 }
 
 /**
- * Hands bytes to the kernel past the socket's stream, whose requests and callbacks cost a tenth of the router's time for a point read. Returns how many it took; the rest is for
+ * Hands bytes to the kernel past the socket's stream, which would make a request and a callback of each write. Returns how many it took; the rest is for
  * `socket.write`, which also meets any error again and tells it. 0 for all but a plain socket with a descriptor and nothing queued.
  */
 export function writeNow(socket: object, bytes: Buffer, start: number, end: number): number {
