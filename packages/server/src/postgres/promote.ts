@@ -2,7 +2,8 @@ import type { Lsn } from '@understudy/core/cluster';
 import { ACTIVITY } from './activity.ts';
 import type { Connection } from './connection.ts';
 import { PostgresError } from './errors.ts';
-import type { RunningServer, ServerSpec } from './replication.ts';
+import type { ServerSpec } from './replication.ts';
+import type { RunningServer } from './running-server.ts';
 import { readTimelineHistory, reserveTimeline } from './timeline-files.ts';
 import { pollUntil } from './wait.ts';
 

@@ -1,11 +1,13 @@
 import type { Account } from './account.ts';
 import { ACTIVITY, SENDERS_NOW } from './activity.ts';
-import type { Connection, Row } from './connection.ts';
+import { whenCommitsWait } from './commits-wait.ts';
+import type { Row } from './connection.ts';
 import type { Credentials } from './credentials.ts';
 import { errnoOf, PostgresError } from './errors.ts';
 import type { MemberPaths } from './layout.ts';
 import { grantStreaming, passfilePath, renewPassword, revokeStreaming } from './passfile.ts';
 import type { Provider } from './provider.ts';
+import type { RunningServer } from './running-server.ts';
 import type { ReplicationSettings, ServerSettings, Upstream } from './settings.ts';
 import { primaryConninfo } from './settings.ts';
 import { changeSettings, loadReplicationSettings, syncSettings, writeSettings } from './settings-files.ts';
@@ -20,14 +22,6 @@ export interface ServerSpec {
   readonly paths: MemberPaths;
   readonly settings: ServerSettings;
   readonly credentials: Credentials;
-}
-
-/** What a change of a running server needs: how to ask it, and how to make it read its files again. */
-export interface RunningServer {
-  /** One use of a connection to it; throws as withConnection does. */
-  ask<T>(deadlineMs: number, use: (connection: Connection) => Promise<T>): Promise<T>;
-  /** SIGHUP to the postmaster. */
-  reload(): void;
 }
 
 const POLL_MS = 5;
@@ -130,9 +124,24 @@ const NAMES_IN_FORCE = `SELECT pg_catalog.current_setting('synchronous_standby_n
 
 /**
  * Sets whose acknowledgement commits wait for. Returns only when the postmaster has the new value and every walsender has read it (on a
- * replica, whose walsenders acknowledge nothing: when the postmaster has it). Throws `settings-not-in-force`.
+ * replica, whose walsenders acknowledge nothing: when the postmaster has it). From no names the way leads through blocked ones, until a commit is
+ * seen to wait: so names that are set are names that commits wait for. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
+  spec: ServerSpec,
+  running: RunningServer,
+  names: SynchronousNames,
+  deadlineMs: number,
+): Promise<void> {
+  const { synchronousNames: before } = await loadReplicationSettings(spec.paths.dataDirectory);
+  if (before.kind === 'none' && names.kind !== 'none') {
+    await changeSynchronousNames(spec, running, { kind: 'blocked' }, deadlineMs);
+    await whenCommitsWait(running, deadlineMs);
+  }
+  await changeSynchronousNames(spec, running, names, deadlineMs);
+}
+
+async function changeSynchronousNames(
   spec: ServerSpec,
   running: RunningServer,
   names: SynchronousNames,
@@ -149,7 +158,7 @@ export async function setSynchronousNames(
 }
 
 /**
- * The same without waiting until they are in force: for a server that is blocked until then. Durable: after a crash of the machine the names that
+ * Sets them without waiting until they are in force: for a server that is blocked until then. Durable: after a crash of the machine the names that
  * were in force last are those that the last acknowledgements rest on.
  */
 export async function requestSynchronousNames(spec: ServerSpec, running: RunningServer, names: SynchronousNames): Promise<void> {

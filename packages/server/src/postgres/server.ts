@@ -27,10 +27,10 @@ import {
   keepStreamingPassword,
   requestSynchronousNames,
   requestUpstream,
-  type RunningServer,
   type ServerSpec,
   setSynchronousNames,
 } from './replication.ts';
+import type { RunningServer } from './running-server.ts';
 import { REPLICATION_ROLE, type ReplicationSettings, type Upstream } from './settings.ts';
 import { loadReplicationSettings, removeOverrides, writeDefaults } from './settings-files.ts';
 import { skipNumbers } from './sequences.ts';

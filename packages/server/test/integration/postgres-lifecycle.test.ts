@@ -180,6 +180,21 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await client.end();
   });
 
+  test('commits are not said to wait while a busy checkpointer still lets them through', async () => {
+    const [checkpointer] = await sql(member, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'");
+    // It has read that nobody is waited for.
+    await sql(member, 'CHECKPOINT');
+    signalAll([Number(checkpointer!['pid'])], 'SIGSTOP');
+    try {
+      const quorum = { kind: 'quorum', acks: 1, names: ['n2_t1'] } as const;
+      await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject({ code: 'settings-not-in-force' });
+      expect(await member.server.observe(20_000)).not.toMatchObject({ synchronousNames: 'ANY 1 (n2_t1)' });
+    } finally {
+      signalAll([Number(checkpointer!['pid'])], 'SIGCONT');
+      await member.server.setSynchronousNames({ kind: 'none' }, 5000);
+    }
+  });
+
   test('ALTER SYSTEM does not override what failover rests on', async () => {
     await sql(member, "ALTER SYSTEM SET synchronous_standby_names = 'x'");
     await sql(member, "ALTER SYSTEM SET work_mem = '5MB'");
