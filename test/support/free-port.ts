@@ -1,7 +1,10 @@
 import { createServer, type Server } from 'node:net';
 
-/** Below the ports that Linux gives to outgoing connections (32768 and up): one of those could be taken before the server starts that is meant to have it. */
-const FIRST = 10_000;
+/**
+ * Below the ports that Linux gives to outgoing connections (32768 and up): one of those could be taken before the server starts that is meant to have it.
+ * Above 10080, the last of the ports to which `fetch` and browsers refuse to connect (Fetch Standard, "Port blocking").
+ */
+const FIRST = 10_088;
 const END = 32_000;
 /** A cluster's members take the ports that follow their first one. */
 const STRIDE = 8;
