@@ -11,7 +11,7 @@ import { DirectWriter } from '../support/direct-writer.ts';
 import { installLocked } from '../support/install.ts';
 import { expectDone, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
-import { isPossible, newReader, PATIENT } from './reader.ts';
+import { isPossible, newReader, PATIENT } from '../machines/reader.ts';
 
 const [OLDER, NEWER] = ['../older-postgres', '../..'].map(path => fileURLToPath(new URL(path, import.meta.url))) as [string, string];
 /** What all machines have mounted. */
