@@ -120,7 +120,7 @@ export const MAY_DIFFER: readonly Exception[] = [
     allows: null,
   },
   {
-    what: 'A cancel request while a transaction is replayed, or while settings are applied',
+    what: 'A cancel request while a transaction is replayed, while settings are applied, or while the rest of a pipeline waits for a late replica',
     how: 'It has no effect. Send it again.',
     why: "The client's statement is not running yet.",
     allows: null,

@@ -92,7 +92,7 @@ export class Dispatcher {
       default:
     }
     const learning = this.#learn(unit, on);
-    if (learning !== null) return this.#wait.during(learning);
+    if (learning !== null) return this.#wait.until(unit, learning);
     switch (route.kind) {
       case 'transaction-replica':
         return this.#staying.inTransaction(unit, on as ServerConnection);
@@ -100,7 +100,7 @@ export class Dispatcher {
         return flights.size > 0 ? 'blocked' : this.#staying.move(unit, on as ServerConnection, route.because);
       case 'primary': {
         const holding = this.#holdReads(unit);
-        return holding === null ? this.#toPrimary(unit, route.because) : this.#wait.during(holding);
+        return holding === null ? this.#toPrimary(unit, route.because) : this.#wait.until(unit, holding);
       }
       case 'read':
         if (unit.isUnproven && !isStandby) return this.#toPrimary(unit, 'the definitions of the database have just changed');
@@ -312,7 +312,7 @@ export class Dispatcher {
         ? unit.arrivedAtMs + freshness.clocksBehindMs - performance.now()
         : 0;
     if (untilDueMs > context.options.freshWaitMs) return this.#toPrimary(unit, 'asks for the time, and the clocks of replicas are behind');
-    if (untilDueMs > 0) return this.#wait.during(new Promise(resolve => void setTimeout(resolve, untilDueMs)));
+    if (untilDueMs > 0) return this.#wait.until(unit, new Promise(resolve => void setTimeout(resolve, untilDueMs)));
     if (last !== undefined) {
       const follows =
         last.from.role === 'replica' &&
@@ -348,7 +348,7 @@ export class Dispatcher {
         return this.#toReplica(unit, choice.replica.server, describeRoute(choice.reason));
       case 'wait-probe':
       case 'wait-replay':
-        return this.#wait.during(this.#parts.context.freshness.until(choice));
+        return this.#wait.until(unit, this.#parts.context.freshness.until(choice));
       case 'hold':
         return this.#wait.during(this.#wait.forTopology(unit));
       case 'error':

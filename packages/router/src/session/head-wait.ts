@@ -43,6 +43,17 @@ export class HeadWait {
     return 'blocked';
   }
 
+  /** The head waits for something that goes on without it, such as a replica's replay. A cancel fails it at once, unless the cancel is meant for what a server has of this client. */
+  until(unit: ClientUnit, over: Promise<void>): 'blocked' {
+    if (this.#parts.flights.size > 0) return this.during(over);
+    let giveUp = (): void => undefined;
+    const overOrGivenUp = new Promise<void>((resolve, reject) => {
+      giveUp = resolve;
+      over.then(resolve, reject);
+    });
+    return this.during(this.cancellable(unit, overOrGivenUp, giveUp));
+  }
+
   /** Fails the unit, if it still is the head. */
   fail(unit: ClientUnit, failure: RouterFailure): void {
     const { queue, own } = this.#parts;

@@ -103,6 +103,6 @@ export class Staying {
     const now = performance.now();
     if (unit.beganAtMs === 0) unit.beganAtMs = now;
     if (unit.need === null || now - unit.beganAtMs >= limitMs) return null;
-    return this.#wait.during(this.#parts.context.freshness.untilCloser(unit.need));
+    return this.#wait.until(unit, this.#parts.context.freshness.untilCloser(unit.need));
   }
 }

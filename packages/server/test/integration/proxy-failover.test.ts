@@ -216,7 +216,7 @@ describe('a primary is lost', () => {
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
 
-  test('work waits no longer than the hold timeout, and a cancel ends the wait', async () => {
+  test('work waits no longer than the hold timeout', async () => {
     const short = await openHeldProxy();
     const c = await client(short);
     await on.primary.server.fence();

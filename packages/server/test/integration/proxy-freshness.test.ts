@@ -3,10 +3,10 @@ import { join } from 'node:path';
 import { backend, frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
-import { WireClient } from '../support/wire-client.ts';
+import { shape, WireClient } from '../support/wire-client.ts';
 import { direct } from './beside-plain.ts';
 import { CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { client, lastRoute, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
 let on: ProxyBench;
 let n2: Member;
@@ -62,6 +62,28 @@ describe('a replica that replays late', () => {
     await bounded.query('SET understudy.max_lag_ms = 60000');
     for (const c of [writer, strong, session, eventual, bounded])
       await eventually(async () => (await count(c)).join() === '3,n2', 'all read on the replica again');
+  });
+
+  test.each([
+    { where: 'by itself', before: 'SELECT 1', status: 'I' },
+    { where: 'in a transaction', before: 'BEGIN READ ONLY', status: 'E' },
+  ])('a read that waits for it can be cancelled: $where', async ({ before, status }) => {
+    const patient = await secondProxy(on, { freshWaitMs: 600_000 });
+    const c = await WireClient.login(patient.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
+    const read = frontend.query('SELECT count(*) FROM t');
+    c.send(read, frontend.query(before), read);
+    await c.untilReady(3);
+    await delayReplay('1h');
+    try {
+      await sql(on.primary, 'UPDATE t SET i = i');
+      c.send(read);
+      // One that comes before its statement has no effect.
+      await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
+      expect((await c.untilReady()).map(shape)).toEqual([expect.stringContaining('57014'), expect.stringContaining(status)]);
+    } finally {
+      await delayReplay('0');
+      await c.end();
+    }
   });
 
   test('a token carries what one session did to another', async () => {

@@ -1,6 +1,5 @@
 import { once } from 'node:events';
-import { connect } from 'node:net';
-import { backend, cancelRequest, frontend, readErrorFields } from '@understudy/wire';
+import { backend, frontend, readErrorFields } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
 import { shape, WireClient } from '../support/wire-client.ts';
@@ -564,21 +563,12 @@ describe('clients that share few server connections see nothing of each other', 
   });
 
   describe('cancel', () => {
-    async function cancel(c: WireClient): Promise<void> {
-      if (c.key === null) throw new Error('no key');
-      const socket = connect(on.port, '127.0.0.1');
-      socket.on('error', () => undefined);
-      socket.write(cancelRequest(c.key));
-      socket.resume();
-      await once(socket, 'close');
-    }
-
     test('trap 21: a late cancel never hits the statement of another client', async () => {
       const [victims, cancellers] = [await Promise.all([wire(), wire(), wire()]), await Promise.all([wire(), wire()])];
       for (let round = 0; round < 20; round++) {
         const late = cancellers.map(async c => {
           c.send(query('SELECT 1'));
-          const cancelled = cancel(c);
+          const cancelled = c.cancel();
           const codes = (await c.untilReady()).filter(m => m.type === 'E').map(m => readErrorFields(m.frame).code);
           expect(codes.filter(code => code !== '57014')).toEqual([]);
           await cancelled;
@@ -600,8 +590,8 @@ describe('clients that share few server connections see nothing of each other', 
           ).some(rows => rows.length > 0),
         'it sleeps',
       );
-      const wrong = { key: { processId: target.key?.processId ?? 0, secret: Buffer.alloc(4, 9) } } as WireClient;
-      await Promise.all(Array.from({ length: 100 }, (_, i) => cancel(i % 2 === 0 ? wrong : target)));
+      const wrong = { processId: target.key?.processId ?? 0, secret: Buffer.alloc(4, 9) };
+      await Promise.all(Array.from({ length: 100 }, (_, i) => target.cancel(i % 2 === 0 ? wrong : target.key)));
       expect((await target.untilReady()).filter(m => m.type === 'E').map(m => readErrorFields(m.frame).code)).toEqual(['57014']);
       expect(await told(bystander, query('SELECT 8'))).toEqual(['8']);
       expect(await told(target, query('SELECT 9'))).toEqual(['9']);

@@ -4,6 +4,7 @@ import {
   Backend,
   backend,
   type BackendKey,
+  cancelRequest,
   type FrameHandler,
   FrameScanner,
   frontend,
@@ -134,6 +135,14 @@ export class WireClient implements FrameHandler {
   /** Types of what is there already. */
   get pending(): string {
     return this.#received.map(m => m.type).join('');
+  }
+
+  /** Sends a cancel request for this client, and resolves when that has been dealt with. */
+  async cancel(key: BackendKey | null = this.key): Promise<void> {
+    if (key === null) throw new Error('no key');
+    const { socket } = await WireClient.raw(this.socket.remotePort!);
+    socket.write(cancelRequest(key));
+    await once(socket, 'close');
   }
 
   async end(): Promise<void> {
