@@ -134,7 +134,8 @@ export async function setSynchronousNames(
   deadlineMs: number,
 ): Promise<void> {
   const { synchronousNames: before } = await loadReplicationSettings(spec.paths.dataDirectory);
-  if (before.kind === 'none' && names.kind !== 'none') {
+  // Blocked names may be what an attempt has left that saw no commit wait.
+  if (before.kind === 'none' ? names.kind !== 'none' : before.kind === 'blocked' && names.kind === 'quorum') {
     await changeSynchronousNames(spec, running, { kind: 'blocked' }, deadlineMs);
     await whenCommitsWait(running, deadlineMs);
   }

@@ -188,6 +188,8 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     try {
       const quorum = { kind: 'quorum', acks: 1, names: ['n2_t1'] } as const;
       await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject({ code: 'settings-not-in-force' });
+      // The agent tries again, and finds the names that its first attempt has left.
+      await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject({ code: 'settings-not-in-force' });
       expect(await member.server.observe(20_000)).not.toMatchObject({ synchronousNames: 'ANY 1 (n2_t1)' });
     } finally {
       signalAll([Number(checkpointer!['pid'])], 'SIGCONT');
