@@ -216,7 +216,8 @@ export class SessionState {
       next.on = from;
       return;
     }
-    const isNext = this.transaction !== null && unit.statements.some(isEndOfTransaction);
+    // Also where none was open before the unit: what that has committed must not be done again.
+    const isNext = unit.statements.some(isEndOfTransaction);
     if (this.transaction === null || isNext) {
       this.transaction = new OpenTransaction(null, hintsOf(unit), isNext ? null : NO_MODES);
       if (isNext) this.transaction.forget('it began with the end of another one');

@@ -388,6 +388,15 @@ describe('an open transaction whose primary is lost', () => {
     expect(await rows()).not.toContain(7);
   });
 
+  test('does not commit once more what the text that began it has committed', async () => {
+    const c = await client(on);
+    await answersOf(c, ["begin; insert into post (title) values ('once'); commit; begin; insert into t values (7)"]);
+    await replicasCaughtUp(on);
+    await lose();
+    await answersOf(c, ['select 1', 'rollback']);
+    expect(await sql(n2, 'SELECT title FROM post')).toEqual([{ title: 'once' }]);
+  });
+
   test('is rolled back where it did what cannot be taken back', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', "select pg_logical_emit_message(false, 'a', 'b') is null", 'insert into t values (7)']);
