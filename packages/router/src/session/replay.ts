@@ -56,8 +56,19 @@ export async function replay(
   }
   if (done.length === 0) return { kind: 'same' };
   const again = done.map(each => numbered.get(each) ?? each.unit);
-  const outcome = await redo(again, done, on, sending);
-  return outcome.kind === 'differs' ? { kind: 'differs', at: transaction.done.indexOf(done[outcome.at] as DoneUnit) } : outcome;
+  // Where the first begins the transaction, it may fail before it has: each of the others would then commit by itself.
+  const alone = transaction.modes === null ? 1 : 0;
+  for (const [from, to] of [
+    [0, alone],
+    [alone, done.length],
+  ] as const) {
+    if (from === to) continue;
+    const outcome = await redo(again.slice(from, to), done.slice(from, to), on, sending);
+    if (outcome.kind === 'differs') return { kind: 'differs', at: transaction.done.indexOf(done[from + outcome.at] as DoneUnit) };
+    if (outcome.kind === 'lost') return outcome;
+    if (on.lost) return { kind: 'lost', why: new Error('the connection was lost') };
+  }
+  return { kind: 'same' };
 }
 
 /** It may change what the transaction is: a BEGIN within it does, too. */

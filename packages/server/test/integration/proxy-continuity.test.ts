@@ -397,6 +397,16 @@ describe('an open transaction whose primary is lost', () => {
     expect(await sql(n2, 'SELECT title FROM post')).toEqual([{ title: 'once' }]);
   });
 
+  test('commits nothing where the text that began it fails ahead of its BEGIN at the next one', async () => {
+    const c = await client(on);
+    await answersOf(c, ['insert into t values (100); begin', 'insert into t values (7)']);
+    await lose();
+    expect(await answersOf(c, ['commit'])).toEqual([expect.stringMatching(/^40001 /)]);
+    const busy = "SELECT FROM pg_stat_activity WHERE usename = 'postgres' AND query LIKE 'insert%'";
+    await eventually(async () => (await sql(n2, busy)).length === 0, 'its connection has ended');
+    expect(await rows()).not.toContain(7);
+  });
+
   test('is rolled back where it did what cannot be taken back', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', "select pg_logical_emit_message(false, 'a', 'b') is null", 'insert into t values (7)']);
