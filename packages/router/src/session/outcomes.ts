@@ -286,7 +286,7 @@ export class Outcomes implements FlightObserver {
       context.freshness.failed(from.member, 'started');
       noteLoss(unit, from.member, performance.now());
       unit.lostCommit = lostCommit;
-      unit.mayHaveOnlyRead = lostCommit === null && mayCommit(unit, 'I', false);
+      unit.mayHaveOnlyRead = lostCommit === null && mayCommitAlone(unit);
     }
     queue.putBack([...again, ...sought.map(({ unit }) => unit)]);
   }
@@ -393,8 +393,11 @@ function whatToSeek(lost: readonly Flight[]): readonly Sought[] | null {
     else if (isAlone && isUnknownRead(unit)) sought.push({ unit, lostCommit: null });
     else return null;
   }
-  return sought.some(({ unit, lostCommit }) => lostCommit !== null || mayCommit(unit, 'I', false)) ? sought : null;
+  return sought.some(({ unit, lostCommit }) => lostCommit !== null || mayCommitAlone(unit)) ? sought : null;
 }
+
+/** A read that ran while definitions were in doubt may have been made to write just before. */
+const mayCommitAlone = (unit: ClientUnit): boolean => mayCommit(unit, 'I', false) || (unit.isUnproven && looksLikeRead(unit));
 
 /** It counts as a write only because its names are new. */
 const isUnknownRead = (unit: ClientUnit): boolean => looksLikeRead(unit) && unknownNames(unit).length > 0 && unit.attempts < MAX_ATTEMPTS;

@@ -625,6 +625,24 @@ describe('a commit that was on its way', () => {
     expect(await sql(on.primary, 'SELECT i FROM t')).toEqual([{ i: 7 }]);
   });
 
+  test('of a read that has just been made to write is not made twice', async () => {
+    await waitForNoReplica();
+    await sql(on.primary, 'CREATE VIEW seen AS SELECT 1 AS i');
+    await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO post DEFAULT VALUES RETURNING 1'");
+    await replicasCaughtUp(on);
+    const c = await client(on);
+    await eventually(async () => {
+      await c.query('table seen');
+      return !(await lastRoute(c)).startsWith(on.primary.id);
+    }, 'it is known to read');
+    await withholdDefinitions();
+    await c.query('CREATE OR REPLACE VIEW seen AS SELECT adds() AS i');
+    const { told } = await hang('replicated', () => answersOf(c, ['table seen']));
+    await failOverTo(on, n2, n3);
+    await told;
+    expect(await sql(n2, 'SELECT count(*)::int AS n FROM post')).toEqual([{ n: 1 }]);
+  });
+
   test('with continuity commits: only what has become of it is told', async () => {
     const c = await client(on);
     await answersOf(c, ["set understudy.continuity = 'commits'", 'begin', 'insert into t values (7)']);
