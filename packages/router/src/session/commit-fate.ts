@@ -53,6 +53,9 @@ async function askPrimary(
   return how === 'ask' ? await statusOf(commit.id, connection) : await statusHere(commit, connection, topology);
 }
 
+/** The connection may have the settings of another client, who waits for nobody. */
+const WAIT_FOR_REPLICAS = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
+
 /** The primary is the same: the server was started again, or only the connection is gone. Null: it is not known yet. */
 async function statusHere(commit: UnansweredCommit, connection: ServerConnection, { restart }: Topology): Promise<CommitFate | null> {
   learnPeer(connection);
@@ -62,8 +65,7 @@ async function statusHere(commit: UnansweredCommit, connection: ServerConnection
   if (look.kind === 'wait') return null;
   const fate = await statusOf(commit.id, connection);
   // It may still wait for replicas. What is committed behind it is acknowledged only when it is.
-  if (fate?.kind === 'committed' && connection.life?.startedAtMs === commit.life?.startedAtMs)
-    await connection.ask("SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', '')");
+  if (fate?.kind === 'committed' && connection.life?.startedAtMs === commit.life?.startedAtMs) await connection.ask(WAIT_FOR_REPLICAS);
   return fate;
 }
 

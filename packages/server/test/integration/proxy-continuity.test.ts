@@ -625,6 +625,27 @@ describe('a commit that was on its way', () => {
     expect(await sql(on.primary, 'SELECT i FROM t')).toEqual([{ i: 7 }]);
   });
 
+  test('waits for replicas though it is asked for on the connection of a client who does not', async () => {
+    await on.proxy.reload(optionsWith({ ...OPTIONS, poolSize: 1 }));
+    const [c, hasty] = [await client(on), await client(on)];
+    await answersOf(c, ['begin', 'insert into t values (7)']);
+    const { told } = await hang('lost', () => answersOf(c, ['commit']));
+    // It is the first to get the connection that replaces the lost one.
+    const set = hasty.query('set synchronous_commit = off');
+    const [waiting] = await sql(on.primary, "SELECT pid, client_port AS port FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
+    const handles = (process as unknown as { _getActiveHandles(): unknown[] })._getActiveHandles();
+    (handles.find(each => each instanceof Socket && each.localPort === waiting?.['port']) as Socket).destroy();
+    await sql(on.primary, `SELECT pg_terminate_backend(${Number(waiting?.['pid'])}, 20000)`);
+    await set;
+    let isTold = false;
+    void told.then(() => (isTold = true));
+    const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    await eventually(async () => isTold || (await sql(on.primary, waits)).length, 'it waits again');
+    expect(isTold).toBe(false);
+    await on.primary.server.setSynchronousNames({ kind: 'none' }, 60_000);
+    expect(await told).toEqual(['COMMIT [] I']);
+  });
+
   test('of a read that has just been made to write is not made twice', async () => {
     await waitForNoReplica();
     await sql(on.primary, 'CREATE VIEW seen AS SELECT 1 AS i');
