@@ -8,7 +8,7 @@ type Parts = Pick<SessionParts, 'classifier' | 'evidence' | 'context'>;
 
 /** Whether one of these, which were done, may have left anything in its session. */
 export const haveLeftSomething = (units: readonly ClientUnit[], parts: Parts): Promise<boolean> =>
-  isAny(units, unit => leftovers(unit) !== 'nothing', parts);
+  isAny(units, unit => leftovers(unit) === 'state' || leftovers(unit) === 'unknown', parts);
 
 /** Whether a unit that was lost with its server may have written there. */
 export const mayHaveWritten = (lost: ClientUnit, parts: Parts): Promise<boolean> =>

@@ -52,6 +52,8 @@ export class OpenTransaction {
   isAsked = false;
   /** New rows have the numbers that another server had drawn: the one that it is open on cannot tell them as drawn. */
   hasGivenNumbers = false;
+  /** Once its commit was lost: those of its units that may have left something in the session. */
+  suspects: readonly ClientUnit[] = [];
 
   constructor(modes: TransactionModes | null, hints: Hints, inherited: TransactionModes | null = NO_MODES) {
     this.#modes = modes;

@@ -281,6 +281,7 @@ export class Outcomes implements FlightObserver {
   #seek(from: ServerConnection, sought: readonly Sought[], again: readonly ClientUnit[]): void {
     const { context, state, queue } = this.#parts;
     state.connectionLost(from, true);
+    if (state.transaction !== null) state.transaction.suspects = [...this.#suspects];
     if (state.transaction !== null) state.transaction.on = null;
     for (const { unit, lostCommit } of sought) {
       context.freshness.failed(from.member, 'started');

@@ -10,7 +10,7 @@ import type { LostCommit } from '../units/pending-commit.ts';
 import { fateOf, ROLLED_BACK } from './commit-fate.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
-import { mayHaveWritten } from './hindsight.ts';
+import { haveLeftSomething, mayHaveWritten } from './hindsight.ts';
 import { tagOnly } from './local-answer.ts';
 import type { DoneUnit, OpenTransaction } from './open-transaction.ts';
 import { mayDoAgain, replay } from './replay.ts';
@@ -44,6 +44,7 @@ export class Recovery {
   async findOut(unit: ClientUnit, commit: LostCommit): Promise<void> {
     const { context, state, client, own, queue } = this.#parts;
     const fate = commit.isUndone ? ROLLED_BACK : await fateOf(commit, this.#parts, this.#heldUntilMs(unit));
+    const hasLeft = fate.kind === 'committed' && (await haveLeftSomething([...(state.transaction?.suspects ?? []), unit], this.#parts));
     if (queue.head !== unit) return;
     unit.lostCommit = null;
     context.stats.countRetry(`commit-${fate.kind}`);
@@ -51,7 +52,7 @@ export class Recovery {
     if (obstacle === null) return;
     if (fate.kind === 'committed') {
       context.freshness.noteCommit(state.causality);
-      state.committedElsewhere(unit);
+      state.committedElsewhere(unit, hasLeft);
       if (commit.answer === null) own.give(unit, [tagOnly('COMMIT')]);
       else for (const part of [...commit.answer, backend.READY.I]) client.add(part);
     } else {

@@ -292,9 +292,14 @@ export class SessionState {
     this.settings.forgetTouched();
   }
 
-  /** Its last unit has committed, though the server was lost before it said so. */
-  committedElsewhere({ statements, effects }: ClientUnit): void {
-    if (this.settings.hasTouched) this.settingsLost();
+  /** Its last unit has committed, though the server was lost before it said so. `hasLeft`: code of the transaction may have left something in the session there. */
+  committedElsewhere({ statements, effects }: ClientUnit, hasLeft: boolean): void {
+    for (const effect of effects) {
+      if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
+      this.pins.note(effect);
+    }
+    this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
+    if (hasLeft || this.settings.hasTouched) this.settingsLost();
     this.scopes.ran(statements, effects, false, false);
     this.status = 'I';
     this.transaction = null;

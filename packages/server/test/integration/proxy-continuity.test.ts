@@ -468,6 +468,22 @@ describe('a commit that was on its way', () => {
     expect([isThere, ...(await told)]).toEqual([false, expect.stringMatching(/^(08007|57P01) /)]);
   });
 
+  test.each([
+    ["!insert into t values (7) returning set_config('geqo', 'off', false)"],
+    ['!insert into t values (7) returning pg_advisory_lock(1)'],
+    ['!insert into t values (sets())'],
+    ['begin', 'insert into t values (sets())', 'commit'],
+  ])('is followed by the news that what it left in the session is lost (%#)', async (...texts) => {
+    await sql(on.primary, "CREATE FUNCTION sets() RETURNS int LANGUAGE plpgsql AS 'BEGIN SET geqo = off; RETURN 7; END'");
+    await replicasCaughtUp(on);
+    const c = await client(on);
+    await definitionsKnown(c);
+    const { told } = await hang('replicated', () => answersOf(c, texts));
+    await lose();
+    expect((await told).at(-1)).toMatch(/^(INSERT|COMMIT) /);
+    expect(await answersOf(c, ['show geqo'])).toEqual([expect.stringMatching(/^57P01 /)]);
+  });
+
   test('is not taken for the transaction that has its number since the server came back by itself', async () => {
     await waitForNoReplica();
     for (const setting of ['restart_after_crash = on', "wal_writer_delay = '10s'"]) await sql(on.primary, `ALTER SYSTEM SET ${setting}`);
