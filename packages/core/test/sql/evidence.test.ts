@@ -133,6 +133,8 @@ describe('what a statement leads to', () => {
     ['insert into item values (1)', 'state'],
     ['with i as (delete from item returning *) select * from i', 'state'],
     ['copy item from stdin', 'state'],
+    ['insert into elsewhere values (1)', 'state'],
+    ['select * from elsewhere', 'nothing'],
     ['copy log from stdin', 'nothing'],
     ['insert into shelf values (1)', 'state'],
     ['select reprice(1)', 'state'],

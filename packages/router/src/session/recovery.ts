@@ -7,7 +7,7 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { textOf } from '../telling/statement-watch.ts';
 import { type ClientUnit, namedStatements, unknownNames } from '../units/client-unit.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
-import { fateOf, ROLLED_BACK } from './commit-fate.ts';
+import { type CommitFate, fateOf, ROLLED_BACK } from './commit-fate.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
 import { haveLeftSomething, mayHaveWritten } from './hindsight.ts';
@@ -43,7 +43,7 @@ export class Recovery {
   /** The primary was lost before it confirmed a commit: the next one knows. */
   async findOut(unit: ClientUnit, commit: LostCommit): Promise<void> {
     const { context, state, client, own, queue } = this.#parts;
-    const fate = commit.isUndone ? ROLLED_BACK : await fateOf(commit, this.#parts, this.#heldUntilMs(unit));
+    const fate = commit.isUndone ? ROLLED_BACK : await this.#fateOf(unit, commit);
     const hasLeft = fate.kind === 'committed' && (await haveLeftSomething([...(state.transaction?.suspects ?? []), unit], this.#parts));
     if (queue.head !== unit) return;
     unit.lostCommit = null;
@@ -60,6 +60,17 @@ export class Recovery {
       own.tell(unit, fate.kind === 'unknown' ? outcomeUnknown(fate.why) : rolledBack(obstacle), 'I');
     }
     queue.served(unit);
+  }
+
+  /** What writes only beyond the database, as to a foreign table, has no ID by which it could be asked for. */
+  async #fateOf(unit: ClientUnit, commit: LostCommit): Promise<CommitFate> {
+    const { transaction } = this.#parts.state;
+    const untilMs = this.#heldUntilMs(unit);
+    const why =
+      commit.id === null
+        ? (transaction?.unrepeatable ?? (await this.#whyUnrepeatable([...(transaction?.done ?? []), { unit }], untilMs)))
+        : null;
+    return why === null ? await fateOf(commit, this.#parts, untilMs) : { kind: 'unknown', why };
   }
 
   /** The next primary's catalogue tells whether what looked like a read was one. */

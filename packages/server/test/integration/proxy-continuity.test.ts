@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
-import type pg from 'pg';
+import pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { answersOf } from './beside-plain.ts';
 import { failOverTo, replicasCaughtUp, sleepOn, whenAsleep } from './failing-over.ts';
@@ -466,6 +466,22 @@ describe('a commit that was on its way', () => {
     await lose();
     const isThere = (await rows()).includes(7);
     expect([isThere, ...(await told)]).toEqual([false, expect.stringMatching(/^(08007|57P01) /)]);
+  });
+
+  test('which writes only to a foreign table is not told to be there when it is lost', async () => {
+    await sql(
+      on.primary,
+      `CREATE EXTENSION postgres_fdw;
+       CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '${on.primary.spec.settings.port}', dbname 'postgres');
+       CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password ${pg.escapeLiteral(CREDENTIALS.superuser)});
+       CREATE FOREIGN TABLE far (i int) SERVER far OPTIONS (table_name 't')`,
+    );
+    const c = await client(on);
+    await replicasCaughtUp(on);
+    await answersOf(c, ['begin', 'insert into far values (7)']);
+    const { told } = await hang('lost', () => answersOf(c, ['commit']));
+    await lose();
+    expect([await told, (await rows()).includes(7)]).toEqual([[expect.stringMatching(/^08007 /)], false]);
   });
 
   test.each([

@@ -233,7 +233,11 @@ class Names {
       const owner = schema === 'pg_catalog' ? relationOwner(schema, name) : null;
       if (owner !== null) yield [`r${schema}.${name}`, { harm: `tells of the ${owner}`, leaves: 'nothing' }];
     }
-    for (const [full, kind] of this.#kinds) yield [`r${full}`, { harm: HARM_OF_KIND[kind], leaves: 'nothing' }];
+    for (const [full, kind] of this.#kinds) {
+      yield [`r${full}`, { harm: HARM_OF_KIND[kind], leaves: 'nothing' }];
+      // What is written there is committed by another server, whatever becomes of this one's transaction: it must not be done again.
+      if (kind === 'foreign') yield [`w${full}`, { harm: HARM_OF_KIND[kind], leaves: 'state' }];
+    }
   }
 
   /** What the words of a source may mean. One that changes anything may write to every relation that it names. */
