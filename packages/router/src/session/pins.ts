@@ -44,6 +44,8 @@ export class Pins {
   readonly #pins = new Set<Pin>();
   /** Channels that the session listens on; they can be listened to again on a new primary. */
   #channels: ReadonlySet<string> = NO_CHANNELS;
+  /** Those that the last audit has found. */
+  #auditedChannels: ReadonlySet<string> = NO_CHANNELS;
   /** The backend must be asked before it can be shared again. */
   inDoubt = false;
 
@@ -91,7 +93,13 @@ export class Pins {
     for (const pin of this.#pins) if (!NOT_AUDITED.has(pin)) this.#pins.delete(pin);
     for (const pin of findings.pins) this.#pins.add(pin);
     this.#channels = findings.channels.length === 0 ? NO_CHANNELS : new Set(findings.channels);
+    this.#auditedChannels = this.#channels;
     this.inDoubt = false;
+  }
+
+  /** The open transaction was lost before it committed: no UNLISTEN of it has taken effect. */
+  keepChannels(): void {
+    this.#channels = new Set([...this.#auditedChannels, ...this.#channels]);
   }
 
   /** Nobody else can be given the backend, whatever is done to clean it. */
@@ -131,6 +139,7 @@ export class Pins {
   drop(): void {
     this.#pins.clear();
     this.#channels = NO_CHANNELS;
+    this.#auditedChannels = NO_CHANNELS;
     this.inDoubt = false;
   }
 

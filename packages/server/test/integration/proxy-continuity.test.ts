@@ -407,6 +407,14 @@ describe('an open transaction whose primary is lost', () => {
     expect(await rows()).not.toContain(7);
   });
 
+  test('leaves its client listening when its UNLISTEN is rolled back', async () => {
+    const c = await client(on);
+    await definitionsKnown(c);
+    await answersOf(c, ['listen news', 'begin', 'unlisten news']);
+    await lose();
+    expect(await answersOf(c, ['rollback', 'select pg_listening_channels()'])).toEqual(['ROLLBACK [] I', 'SELECT [["news"]] I']);
+  });
+
   test('is rolled back where it did what cannot be taken back', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', "select pg_logical_emit_message(false, 'a', 'b') is null", 'insert into t values (7)']);
