@@ -119,8 +119,10 @@ export class Recovery {
 
   /** The transaction goes on at this server if all that its client was told is the same there. */
   async doAgain(unit: ClientUnit, transaction: OpenTransaction, on: ServerConnection): Promise<void> {
-    const { sending, servers, state, evidence } = this.#parts;
-    const again = unit.attempts > 0 ? [...transaction.done, { unit }] : transaction.done;
+    const { sending, servers, state, evidence, queue } = this.#parts;
+    // The lost server may have come to all that it was sent of the transaction.
+    const sent = [...queue].filter(each => each.attempts > 0 && (each === unit || each.inTransaction));
+    const again = [...transaction.done, ...sent.map(each => ({ unit: each }))];
     const obstacle = transaction.hasBeenOnPrimary ? await this.#whyUnrepeatable(again, this.#heldUntilMs(unit)) : null;
     if (obstacle !== null) {
       this.#parts.context.stats.countRetry('given-up');

@@ -22,6 +22,10 @@ export class UnitQueue {
     return this.#units.last();
   }
 
+  [Symbol.iterator](): Iterator<ClientUnit> {
+    return this.#units[Symbol.iterator]();
+  }
+
   /** A new unit, or more of the last one. */
   put(unit: ClientUnit): void {
     if (this.#units.last() !== unit) this.#units.push(unit);

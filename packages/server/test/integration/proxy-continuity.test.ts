@@ -407,6 +407,17 @@ describe('an open transaction whose primary is lost', () => {
     expect(await rows()).not.toContain(7);
   });
 
+  test('is rolled back where what cannot be taken back had been sent behind the statement under way', async () => {
+    const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+    c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
+    await c.untilReady(2);
+    c.send(frontend.query(`select from ${sleepOn(on.primary)}`), frontend.query("select pg_logical_emit_message(false, 'a', 'b')"));
+    await whenAsleep([on.primary]);
+    // The old one lives, and may still come to it.
+    await failOverTo(on, n2, n3);
+    expect(types(await c.untilReady(2))).toBe('EZEZ');
+  });
+
   test('leaves its client listening when its UNLISTEN is rolled back', async () => {
     const c = await client(on);
     await definitionsKnown(c);
