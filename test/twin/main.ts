@@ -82,6 +82,7 @@ async function runSeeds(twin: Twin): Promise<void> {
     );
   }
   say(`it took ${twin.times()}`);
+  for (const [what, times] of [...twin.allowed].sort(([, a], [, b]) => b - a)) say(`allowed ${times} times: ${what}`);
   for (const [kind, seeds] of [...found].sort(([, a], [, b]) => b.length - a.length))
     process.stdout.write(`${String(seeds.length).padStart(6)}  ${kind}  (seeds ${seeds.slice(0, 5).join(', ')})\n`);
 }

@@ -32,6 +32,8 @@ const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/;
 
 /** Runs a scenario on a plain server and through a router, step by step, until an answer differs. */
 export class TwinRun {
+  /** For each answer that differed as it may, the entry of the list that says so. */
+  readonly allowed: string[] = [];
   readonly #servers: TwinServers;
   readonly #other: Door;
   readonly #names: Names;
@@ -164,7 +166,10 @@ export class TwinRun {
     const snapshot = 'session' in step ? this.#sessions.get(step.session)?.snapshot : undefined;
     const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
     const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup, hasNewSnapshot, altered: this.#altered });
-    if (exception !== null && !this.#isExact) return failures(told.plain) === failures(told.router) ? 'goes on' : null;
+    if (exception !== null && !this.#isExact) {
+      this.allowed.push(exception.what);
+      return failures(told.plain) === failures(told.router) ? 'goes on' : null;
+    }
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }
 

@@ -10,6 +10,8 @@ export class Twin {
   /** Beyond those of any earlier process on the same servers. */
   #next = (Math.trunc(Date.now() / 100) % 1e8) * 100;
   statements = 0;
+  /** How often each entry of the list of what may differ was needed: one that is needed often may hide a fault. */
+  readonly allowed: Map<string, number> = new Map();
   /** False: a definition of the last scenarios has sent all reads to the primary, where little can go wrong. */
   usesReplicas = false;
   #isUsed = false;
@@ -40,7 +42,9 @@ export class Twin {
         found.push({ at: 0, step: 'setup', plain: ['refused', refusal], router: [], route: '' });
         continue;
       }
-      const { statements, difference } = await new TwinRun(this.#servers, other, names).run(scenario);
+      const run = new TwinRun(this.#servers, other, names);
+      const { statements, difference } = await run.run(scenario);
+      for (const what of run.allowed) this.allowed.set(what, (this.allowed.get(what) ?? 0) + 1);
       this.statements += statements;
       found.push(difference);
     }
