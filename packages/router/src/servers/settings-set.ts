@@ -75,6 +75,9 @@ export function resolvesNames(name: string): boolean {
 /** These decide what may be set at all, so they are taken back first and made last; the session's user changes its role. */
 const IDENTITY = ['session_authorization', 'role'] as const;
 
+/** A value may name only a part, and leaves the rest as it is: `ISO`, which JDBC logs in with, keeps the order of day and month. */
+const IN_PARTS: ReadonlySet<string> = new Set(['datestyle']);
+
 export const literal = (text: string): string => {
   // Escapes instead of characters: the backend may read this in any encoding.
   const ascii = text
@@ -94,7 +97,10 @@ export function settingsPatch(applied: SettingsSet, wanted: SettingsSet): string
   const resets: string[] = [];
   const calls: string[] = [];
   for (const name of IDENTITY) if (applied.values.has(name)) resets.push(reset(name));
-  for (const name of applied.values.keys()) if (!wanted.values.has(name) && !isIdentity(name)) resets.push(reset(name));
+  for (const [name, value] of applied.values) {
+    const isLeft = IN_PARTS.has(name) ? wanted.values.get(name) !== value : !wanted.values.has(name);
+    if (isLeft && !isIdentity(name)) resets.push(reset(name));
+  }
   for (const [name, value] of wanted.values) {
     if (!isIdentity(name) && applied.values.get(name) !== value) calls.push(setConfig(name, value));
   }
