@@ -1,4 +1,4 @@
-import { SettingsSet } from './settings-set.ts';
+import { asHex, fromHex, SettingsSet } from './settings-set.ts';
 import type { ServerConnection } from './server-connection.ts';
 import { notePeer, PEER_COLUMNS } from './transaction-id.ts';
 
@@ -38,7 +38,7 @@ export class LoginDefaults {
     // If the connection is lost with its first commit, it must be known whether all has come that the server had said.
     notePeer(connection, peer);
     if (this.#first !== null && (version === this.#first.version || version === this.#judged)) return;
-    const values = JSON.parse((await connection.ask(ASK_VALUES))[0]?.[0] ?? '{}') as Values;
+    const values = JSON.parse(fromHex((await connection.ask(`SELECT ${asHex(ASK_VALUES)}`))[0]?.[0]) ?? '{}') as Values;
     this.#first ??= { version, values };
     this.#judged = version;
     this.#restored = SettingsSet.of(differences(this.#first.values, values));

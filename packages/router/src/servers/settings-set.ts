@@ -87,7 +87,14 @@ export const literal = (text: string): string => {
   return ascii.includes('\\') ? `E${quoted}` : quoted;
 };
 
-const setConfig = (name: string, value: string): string => `pg_catalog.set_config(${literal(name)}, ${literal(value)}, false)`;
+/** A server answers in the client's encoding, which may lack characters, too. This expression comes the same in all; {@link fromHex} reads it. */
+export const asHex = (expression: string): string =>
+  `pg_catalog.encode(pg_catalog.convert_to((${expression})::pg_catalog.text, 'UTF8'), 'hex')`;
+
+export const fromHex = (hex: string | null | undefined): string | null => (hex == null ? null : Buffer.from(hex, 'hex').toString());
+
+/** The value is not told back: the client's encoding may lack its characters. */
+const setConfig = (name: string, value: string): string => `pg_catalog.set_config(${literal(name)}, ${literal(value)}, false) IS NULL`;
 const reset = (name: string): string =>
   name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET "${name.replaceAll('"', '""')}"`;
 

@@ -1,5 +1,5 @@
 import type { Findings, Pin } from './pins.ts';
-import { literal } from '../servers/settings-set.ts';
+import { asHex, fromHex, literal } from '../servers/settings-set.ts';
 
 /**
  * Asks a backend what its session holds that another client must not meet. One row: temporary objects, advisory locks, cursors with hold, statements
@@ -13,13 +13,13 @@ export const audit = (user: string, customNames: readonly string[]): string => `
   EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()),
   EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable),
   pg_catalog.bool_or(from_sql),
-  pg_catalog.to_json(ARRAY(SELECT pg_catalog.pg_listening_channels())),
-  (SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), CASE WHEN source OPERATOR(pg_catalog.=) 'session' THEN pg_catalog.current_setting(name) END)
-    FROM pg_catalog.pg_show_all_settings() WHERE source OPERATOR(pg_catalog.=) 'session' OR name OPERATOR(pg_catalog.~~) '%.%'),
-  pg_catalog.current_setting('role'),
-  NULLIF(pg_catalog.current_setting('session_authorization'), ${literal(user)}),
-  (SELECT pg_catalog.json_object_agg(asked, pg_catalog.current_setting(asked, true))
-    FROM pg_catalog.unnest(ARRAY[${customNames.map(literal).join(', ')}]::pg_catalog.text[]) AS asked),
+  ${asHex('pg_catalog.to_json(ARRAY(SELECT pg_catalog.pg_listening_channels()))')},
+  ${asHex(`SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), CASE WHEN source OPERATOR(pg_catalog.=) 'session' THEN pg_catalog.current_setting(name) END)
+    FROM pg_catalog.pg_show_all_settings() WHERE source OPERATOR(pg_catalog.=) 'session' OR name OPERATOR(pg_catalog.~~) '%.%'`)},
+  ${asHex("pg_catalog.current_setting('role')")},
+  ${asHex(`NULLIF(pg_catalog.current_setting('session_authorization'), ${literal(user)})`)},
+  ${asHex(`SELECT pg_catalog.json_object_agg(asked, pg_catalog.current_setting(asked, true))
+    FROM pg_catalog.unnest(ARRAY[${customNames.map(literal).join(', ')}]::pg_catalog.text[]) AS asked`)},
   pg_catalog.bool_or(NOT from_sql)
   FROM pg_catalog.pg_prepared_statement()`;
 
@@ -32,7 +32,8 @@ const PG_NAMESPACE = "'2615'";
 /** The backend's answer. Null when it is none: then nothing is known. */
 export function readAudit(row: readonly (string | null)[] | undefined): Findings | null {
   if (row === undefined || row.length !== 10) return null;
-  const [temporary, locks, cursors, prepared, channels, settings, role, user, custom, hasStatements] = row;
+  const [temporary, locks, cursors, prepared] = row;
+  const [channels, settings, role, user, custom] = row.slice(4, -1).map(fromHex);
   const pins: Pin[] = [];
   if (temporary === 't') pins.push('temporary objects');
   if (locks === 't') pins.push('advisory locks');
@@ -47,7 +48,7 @@ export function readAudit(row: readonly (string | null)[] | undefined): Findings
     channels: JSON.parse(channels ?? '[]') as string[],
     settings: own,
     custom: mapOf(valuesOf(custom), name => !(name in listed)),
-    hasStatements: hasStatements === 't',
+    hasStatements: row.at(-1) === 't',
   };
 }
 

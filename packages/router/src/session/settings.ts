@@ -1,5 +1,5 @@
 import type { SessionEffect } from '@understudy/core/sql';
-import { literal, SettingsSet } from '../servers/settings-set.ts';
+import { asHex, fromHex, literal, SettingsSet } from '../servers/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
 const CHARACTERISTICS = ['default_transaction_isolation', 'default_transaction_read_only', 'default_transaction_deferrable'];
@@ -145,12 +145,12 @@ export class SessionSettings {
 
 /** The question for the values of settings, which are taken to be the session's own; an unknown name is no error. */
 export function askSettings(names: readonly string[]): string {
-  return `SELECT ${names.map(name => `${valueOf(name)}, true`).join(', ')}`;
+  return `SELECT ${names.map(name => `${asHex(valueOf(name))}, true`).join(', ')}`;
 }
 
 /** The same, with whether each was set in the session and not reset. */
 function askSettingsAndSources(names: readonly string[], user: string): string {
-  return `SELECT ${names.map(name => `${valueOf(name)}, ${isOwn(name, user)}`).join(', ')}`;
+  return `SELECT ${names.map(name => `${asHex(valueOf(name))}, ${isOwn(name, user)}`).join(', ')}`;
 }
 
 const valueOf = (name: string): string => `pg_catalog.current_setting(${literal(name)}, true)`;
@@ -173,7 +173,7 @@ const isListedAsOwn = (name: string): string => `EXISTS (${listed(name)} AND s.s
 
 export function readSettings(names: readonly string[], row: readonly (string | null)[] | undefined): LearnedSetting[] {
   return names.map((name, i) => {
-    const value = row?.[2 * i] ?? null;
+    const value = fromHex(row?.[2 * i]);
     return { name, value, own: value !== null && row?.[2 * i + 1] === 't' };
   });
 }

@@ -136,14 +136,14 @@ describe('SessionSettings', () => {
     expect(patch({}, {})).toBeNull();
     expect(patch({ a: '1', b: '2' }, { b: '2', a: '1' })).toBeNull();
     expect(patch({ 'a"b': '1' }, { c: "it's \\ é" })).toBe(
-      `RESET "a""b"; SELECT pg_catalog.set_config('c', E'it''s \\\\ \\U000000e9', false)`,
+      `RESET "a""b"; SELECT pg_catalog.set_config('c', E'it''s \\\\ \\U000000e9', false) IS NULL`,
     );
   });
 
   it('a role is taken back first and made last: it may not be allowed to set the rest', () => {
     const patch = settingsPatch(settingsWith({ role: 'low', a: '1' }), settingsWith({ role: 'low', log_statement: 'all' }));
     expect(patch).toBe(
-      `RESET "role"; RESET "a"; SELECT pg_catalog.set_config('log_statement', 'all', false), pg_catalog.set_config('role', 'low', false)`,
+      `RESET "role"; RESET "a"; SELECT pg_catalog.set_config('log_statement', 'all', false) IS NULL, pg_catalog.set_config('role', 'low', false) IS NULL`,
     );
   });
 
