@@ -2,19 +2,29 @@ import { asHex, fromHex, SettingsSet } from './settings-set.ts';
 import type { ServerConnection } from './server-connection.ts';
 import { notePeer, PEER_COLUMNS } from './transaction-id.ts';
 
-/** Changes with what ALTER ROLE … SET and ALTER DATABASE … SET give to whoever logs in like this. */
-const ASK_VERSION = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${PEER_COLUMNS}
-  FROM pg_catalog.pg_db_role_setting AS s
+/** What ALTER ROLE … SET and ALTER DATABASE … SET give to whoever logs in like this. */
+const GIVEN = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
+/** Changes with that. */
+const ASK_VERSION = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${PEER_COLUMNS}
+  FROM (${GIVEN}) AS s`;
 /**
- * Settings that any client can SET, as this login has found them, and whether ALTER ROLE or ALTER DATABASE has given them: others follow the configuration. Those of a transaction, the role
- * and the like have no default of their own.
+ * Settings that any client can SET, as this login has found them, and whether ALTER ROLE or ALTER DATABASE has given them: others follow the configuration. Those of a transaction
+ * and the like have no default of their own. The role and settings of an application's own are not in pg_settings; of the latter, what stands later counts more.
+ * Those of an extension that is not loaded yet are left out: they may be a superuser's.
  */
-const ASK_VALUES = `SELECT pg_catalog.json_object_agg(pg_catalog.lower(s.name),
-    pg_catalog.json_build_array(s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[])))
-  FROM pg_catalog.pg_settings AS s
-  WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'`;
+const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given) ORDER BY of_role, of_database) FROM (
+  SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false
+    FROM pg_catalog.pg_settings AS s
+    WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
+  UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false FROM pg_catalog.current_setting('role') AS r
+  UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
+    FROM (${GIVEN}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1)) AS n
+    WHERE n OPERATOR(pg_catalog.~~) '%.%' AND n OPERATOR(pg_catalog.!~~) 'understudy.%'
+      AND NOT EXISTS (SELECT FROM pg_catalog.pg_settings AS listed WHERE pg_catalog.lower(listed.name) OPERATOR(pg_catalog.=) n)
+      AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))
+  ) AS found (name, value, is_given, of_role, of_database)`;
 
 type Values = Readonly<Record<string, readonly [value: string | null, isGiven: boolean]>>;
 
@@ -49,7 +59,8 @@ export class LoginDefaults {
 export function differences(first: Values, now: Values): ReadonlyMap<string, string> {
   const found = new Map<string, string>();
   for (const [name, [value, wasGiven]] of Object.entries(first)) {
-    const [other, isGiven] = now[name] ?? [value, false];
+    // A setting of an application's own is gone with its default.
+    const [other, isGiven] = now[name] ?? [name.includes('.') ? null : value, false];
     if (value !== null && other !== value && (wasGiven || isGiven)) found.set(name, value);
   }
   return found;
