@@ -28,30 +28,41 @@ const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_buil
 
 type Values = Readonly<Record<string, readonly [value: string | null, isGiven: boolean]>>;
 
+interface Found {
+  readonly version: string | null;
+  readonly values: Values;
+}
+
 /**
  * The defaults that a login found, for clients who stay connected while ALTER ROLE or ALTER DATABASE … SET changes them: on a server of their own they would keep them,
  * and a connection that is opened for them later has others.
  */
 export class LoginDefaults {
-  #first: { readonly version: string | null; readonly values: Values } | null = null;
+  #first: Found | null = null;
   #restored: SettingsSet = SettingsSet.EMPTY;
-  #judged: string | null = null;
+  #judged: Found | null = null;
 
   /** What connections that were opened since a change must be given to be as before it. */
   get restored(): SettingsSet {
     return this.#restored;
   }
 
-  /** Looks at a connection that was just opened. Throws what the server refuses, or what has become of the connection. */
+  /** Looks at a connection that was just opened, and notes on it what its login was given. Throws what the server refuses, or what has become of the connection. */
   async compare(connection: ServerConnection): Promise<void> {
     const [[version = null, ...peer] = []] = await connection.ask(ASK_VERSION);
     // If the connection is lost with its first commit, it must be known whether all has come that the server had said.
     notePeer(connection, peer);
-    if (this.#first !== null && (version === this.#first.version || version === this.#judged)) return;
+    const known = [this.#first, this.#judged].find(found => found?.version === version);
+    const { values } = known ?? (await this.#judge(connection, version));
+    for (const [name, [, isGiven]] of Object.entries(values)) if (isGiven) connection.givenAtLogin.add(name);
+  }
+
+  async #judge(connection: ServerConnection, version: string | null): Promise<Found> {
     const values = JSON.parse(fromHex((await connection.ask(`SELECT ${asHex(ASK_VALUES)}`))[0]?.[0]) ?? '{}') as Values;
-    this.#first ??= { version, values };
-    this.#judged = version;
+    this.#judged = { version, values };
+    this.#first ??= this.#judged;
     this.#restored = SettingsSet.of(differences(this.#first.values, values));
+    return this.#judged;
   }
 }
 

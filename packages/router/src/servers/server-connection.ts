@@ -104,6 +104,8 @@ export class ServerConnection implements FrameHandler {
   applied: SettingsSet = SettingsSet.EMPTY;
   /** Settings of applications' own that the server knows by name here, since somebody has set them. */
   readonly settingNames: Set<string> = new Set();
+  /** Settings whose default here is that of the login, its role or its database. */
+  readonly givenAtLogin: Set<string>;
   readonly out: ByteSink;
   readonly socket: Socket;
   /** Settings that the server reports, as they are now. */
@@ -168,6 +170,7 @@ export class ServerConnection implements FrameHandler {
     this.#tls = request.tls;
     this.#timeoutMs = request.timeoutMs;
     this.#identity = JSON.stringify([...request.parameters]);
+    this.givenAtLogin = new Set(request.parameters.keys());
     this.socket = socket;
     this.out = new ByteSink(socket);
     this.ending = new Ending(request.address.socket === undefined || request.connect ? null : 'same-machine');

@@ -28,7 +28,7 @@ import type { HeadWait } from './head-wait.ts';
 import { haveLeftSomething } from './hindsight.ts';
 import { judgeLoss } from './loss.ts';
 import { noteRefusal } from './refused.ts';
-import { lastingResets, type Resets, resetsOf } from './resets.ts';
+import { lapsedBy, lastingResets, type Resets, resetsOf } from './resets.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { namedBy } from './setting-names.ts';
 import { auditSession, auditSettings, learnSettings } from './session-servers.ts';
@@ -88,6 +88,8 @@ export class Outcomes implements FlightObserver {
     }
     const leaves = leftovers(unit);
     from.tainted ||= leaves !== 'nothing';
+    if (leaves !== 'nothing' || unit.effects.length > 0)
+      state.settings.mayHaveLapsed(lapsedBy(flight, this.#parts.evidence.facts.evidence?.resets, state.settings.base));
     if (from.role === 'replica') this.#finishedOnReplica(flight, status, tookMs, leaves);
     else this.#finishedOnPrimary(flight, status, tookMs, leaves);
   }

@@ -2,7 +2,8 @@ import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { literal, type SettingsSet } from '../servers/settings-set.ts';
 import { type ClientUnit, commits, leftovers, statusAfter } from '../units/client-unit.ts';
-import { undoes } from './done.ts';
+import { doneBy, undoes } from './done.ts';
+import type { Flight } from './flight.ts';
 import type { SessionSettings } from './settings.ts';
 
 /*
@@ -80,6 +81,16 @@ export function codeMayReset(
   if (status === 'I' && statusAfter(unit, status) === 'I' && unit.texts.every(text => text.unit.leaves === 'nothing')) return false;
   for (const name of values.keys()) if (!OF_EVERY_CLIENT.has(name) && (resetsAny || byCode?.has(name))) return true;
   return false;
+}
+
+/** Those of `base` that an answered unit may have left at the server's default. `byCode`: as above. */
+export function lapsedBy(flight: Flight, byCode: ReadonlySet<string> | undefined, base: SettingsSet): readonly string[] {
+  const { unit } = flight;
+  const leaves = leftovers(unit);
+  const resets = unit.inserts === null ? resetsOf(doneBy(flight), base) : NONE;
+  const resetsAny = leaves === 'unknown' || unit.statements.some(isBlock) || byCode?.has('all') === true;
+  const mayBeByCode = (name: string): boolean => leaves !== 'nothing' && (resetsAny || byCode?.has(name) === true);
+  return [...base.values.keys()].filter(name => resets.get(name) === 'session' || mayBeByCode(name));
 }
 
 /** Whether the unit resets what the session's role may not be allowed to set again. */

@@ -212,7 +212,7 @@ export async function learnSettings(connection: ServerConnection, { settings }: 
   const question = settings.takeQuestion();
   if (question === null) return;
   const [row] = await connection.ask(question.sql);
-  connection.applied = settings.learn(readSettings(question.names, row), connection.applied);
+  connection.applied = settings.learn(readSettings(question.names, row), connection.applied, connection.givenAtLogin);
 }
 
 /** Learns from the connection all that the session holds there. `named`: settings of an application's own that code of the database sets. */
@@ -241,7 +241,7 @@ export async function auditSettings(
   // What was not known there before is the session's own.
   for (const name of findings.custom.keys()) if (!connection.settingNames.has(name)) settingNames.add(name);
   for (const name of findings.custom.keys()) connection.settingNames.add(name);
-  connection.applied = settings.learnAll(findings.settings, findings.custom);
+  connection.applied = settings.learnAll(findings.settings, findings.custom, connection.givenAtLogin);
   if (findings.pins.includes('temporary objects')) connection.prepared.hasTemporary = true;
   // Code can drop them all, but none of them by its name.
   if (!findings.hasStatements) connection.prepared.forgetAll();

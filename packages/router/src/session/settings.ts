@@ -25,6 +25,8 @@ export class SessionSettings {
   #touched: Set<string> | null = null;
   /** Something may have been reset, so the values alone do not tell whether they are the session's own. */
   #reset = false;
+  /** Those of the base that the backend may have taken back to its own default. */
+  #lapsed: Set<string> | null = null;
 
   /** `user`: who logged in. */
   constructor(base: SettingsSet, user: string) {
@@ -72,6 +74,20 @@ export class SessionSettings {
     if (this.#touched !== null) this.#reset = true;
   }
 
+  /** These were reset, or may have been, and nobody has set them again as the client came with them. */
+  mayHaveLapsed(names: Iterable<string>): void {
+    for (const name of names) (this.#lapsed ??= new Set()).add(name);
+  }
+
+  /**
+   * No role, and an empty setting of an application's own, are what a RESET leaves, too, and the server does not tell which it was. True: the session has made it so,
+   * against a default. `given`: those for which the backend has one.
+   */
+  #isCleared(name: string, value: string | null, given: ReadonlySet<string>): boolean {
+    if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
+    return given.has(name) || (this.#base.values.has(name) && this.#lapsed?.has(name) !== true);
+  }
+
   /** Takes an effect into account. False: it changes a setting whose name cannot be known. */
   note(effect: SessionEffect): boolean {
     switch (effect.kind) {
@@ -115,12 +131,12 @@ export class SessionSettings {
   }
 
   /** The backend has told. Returns what the backend itself has now, which differs where a RESET went past the client's start. */
-  learn(learned: readonly LearnedSetting[], applied: SettingsSet): SettingsSet {
+  learn(learned: readonly LearnedSetting[], applied: SettingsSet, given: ReadonlySet<string>): SettingsSet {
     const { base } = this;
-    this.#current = this.#current.with(
-      learned.map(({ name, value, own }) => [name, own ? value : (base.values.get(name) ?? null)] as const),
-    );
-    return applied.with(learned.map(({ name, value, own }) => [name, own ? value : null] as const));
+    const changes = learned.map(({ name, value, own }) => [name, own || this.#isCleared(name, value, given) ? value : null] as const);
+    this.#lapsed = null;
+    this.#current = this.#current.with(changes.map(([name, value]) => [name, value ?? base.values.get(name) ?? null] as const));
+    return applied.with(changes);
   }
 
   /** Settings of an application's own that the session has, or may have since it touched them. The server lists them nowhere. */
@@ -132,12 +148,13 @@ export class SessionSettings {
    * All settings of the backend's session are known: `own`, by name, and the values of {@link customNames}. Returns what the backend has. A setting of an
    * application's own is empty once it was reset: whether it is the session's then, only the session knows.
    */
-  learnAll(own: ReadonlyMap<string, string>, custom: ReadonlyMap<string, string>): SettingsSet {
-    const before = this.#current.values;
-    const kept = [...custom].filter(([name, value]) => value !== '' || before.get(name) === '');
+  learnAll(own: ReadonlyMap<string, string>, custom: ReadonlyMap<string, string>, given: ReadonlySet<string>): SettingsSet {
+    const stays = (name: string, value: string): boolean =>
+      this.#isCleared(name, value, given) || (!this.#base.values.has(name) && this.#current.values.get(name) === value);
+    const kept = [...custom].filter(([name, value]) => value !== '' || stays(name, value));
     const all = new Map([...own, ...kept]);
-    // The audit does not tell SET ROLE NONE from no role at all, which a login may have another default for.
-    if (!own.has('role') && before.get('role') === 'none') all.set('role', 'none');
+    if (!own.has('role') && stays('role', 'none')) all.set('role', 'none');
+    this.#lapsed = null;
     this.#current = SettingsSet.of(new Map([...this.base.values, ...all]));
     return SettingsSet.of(all);
   }

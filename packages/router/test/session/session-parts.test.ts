@@ -107,6 +107,7 @@ describe('SessionSettings', () => {
         { name: 'app.x', value: 'z', own: true },
       ],
       backend,
+      new Set(),
     );
     expect(settings.current).toBe(settingsWith({ work_mem: '9MB', 'app.x': 'z' }));
     expect(after).toBe(settingsWith({ 'app.x': 'z' }));
@@ -120,11 +121,13 @@ describe('SessionSettings', () => {
         { name: 'app.emptied', value: '', own: true },
       ],
       SettingsSet.EMPTY,
+      new Set(),
     );
+    settings.mayHaveLapsed(['app.start']);
     for (const effect of unitOf("set app.new = 'z'").effects) settings.note(effect);
     expect([...settings.customNames].sort()).toEqual(['app.emptied', 'app.new', 'app.set', 'app.start']);
     const values = { 'app.set': 'y', 'app.emptied': '', 'app.new': 'z', 'app.start': '' };
-    const after = settings.learnAll(new Map([['work_mem', '1MB']]), new Map(Object.entries(values)));
+    const after = settings.learnAll(new Map([['work_mem', '1MB']]), new Map(Object.entries(values)), new Set());
     const own = { 'app.set': 'y', 'app.emptied': '', 'app.new': 'z', work_mem: '1MB' };
     expect(after).toBe(settingsWith(own));
     expect(settings.current).toBe(settingsWith({ ...own, 'app.start': 'x' }));
