@@ -104,7 +104,9 @@ export class SessionSettings {
       case 'set-config':
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
-        this.#touch([effect.name]);
+        // With NULL for a value it is a reset, which only pg_settings tells.
+        if (this.#base.values.has(effect.name) && !isCustom(effect.name)) this.#noteReset([effect.name]);
+        else this.#touch([effect.name]);
         return true;
       case 'set-characteristics':
         // It names only some of them: the others are not the session's own.
