@@ -12,7 +12,7 @@ import type { PoolUser } from '../servers/pool-users.ts';
 import type { Pools } from '../servers/pools.ts';
 import type { SendContext } from '../units/send-unit.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
-import { applySettings } from '../servers/server-settings.ts';
+import { applySettings, resetSettings } from '../servers/server-settings.ts';
 import type { SettingsSet } from '../servers/settings-set.ts';
 
 /** Lanes to one server for clients of the same user, database and settings. */
@@ -72,6 +72,12 @@ async function withoutOtherNames(connection: ServerConnection, { values }: Setti
   if ([...connection.settingNames].every(name => values.has(name))) return connection;
   pool.release(connection);
   return await pool.acquire('new').connection;
+}
+
+/** Nor what code has set there that no audit has shown. */
+async function takeOver(connection: ServerConnection, settings: SettingsSet): Promise<void> {
+  if (connection.tainted) await resetSettings(connection);
+  await applySettings(connection, settings);
 }
 
 /** Settings that time the statement itself: waiting in a lane would not count. */
@@ -220,7 +226,7 @@ export class Lanes {
       .then(async (taken): Promise<OpeningOutcome> => {
         const connection = await withoutOtherNames(taken, settings, pool);
         connection.owner = connection.pool;
-        await applySettings(connection, settings).catch((error: unknown) => {
+        await takeOver(connection, settings).catch((error: unknown) => {
           connection.destroy(error as Error);
           throw error;
         });

@@ -5,7 +5,7 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, sql } from './postgres-fixture.ts';
-import { client, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { client, ManualTopology, openProxyBench, openTopology, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
 const ROWS = 400;
 /** The text of each row, of a size between nothing and some kilobytes, so that a reply of another row can never look right. */
@@ -168,6 +168,20 @@ describe('reads of many clients in lanes', () => {
     const c = await client(on, { options: '-c statement_timeout=60000' });
     for (let i = 0; i < 10; i++) await c.query(READ, [1]);
     expect(laneReads()).toBe(before);
+  });
+
+  test("a lane does not keep what another client's code has set unseen", async () => {
+    const alone = await secondProxy({ ...on, topology: new ManualTopology(openTopology(1, on.primary, [])) }, {});
+    const [a, b] = [await client(alone), await client(alone)];
+    const read = async (): Promise<unknown> => (await b.query("SELECT coalesce(current_setting('app.who', true), '') AS who")).rows[0]?.who;
+    await a.query('CREATE FUNCTION run(command text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE command; END $$');
+    for (let round = 0; alone.proxy.stats().laneReads < 5; round++) {
+      // Other settings take another lane, on the connection that was given back last.
+      await b.query(`SET application_name = 'round ${round}'`);
+      await a.query('SELECT run($1)', ["SET app.who = 'a'"]);
+      expect(await read()).toBe('');
+    }
+    await a.query('DROP FUNCTION run');
   });
 
   test('without lanes everything is the same', async () => {
