@@ -194,8 +194,8 @@ export class SessionState {
     this.#follow(flight, status);
     this.status = status;
     // What came before the statement that failed has been done.
-    if (failed) this.scopes.ran(unit.statements.slice(0, flight.tags), [], false, true);
-    this.scopes.ran(unit.statements, unit.effects, failed, status !== 'I');
+    if (failed) this.scopes.ran(unit.statements.slice(0, flight.tags), false, true);
+    this.scopes.ran(unit.statements, failed, status !== 'I');
     const done = doneBy(flight);
     for (const effect of done) if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
     if (mayUndo) this.settings.mayBeUndone();
@@ -273,7 +273,7 @@ export class SessionState {
       this.transaction = null;
       this.status = 'I';
     }
-    this.scopes.ran(unit.statements, unit.effects, false, this.status !== 'I');
+    this.scopes.ran(unit.statements, false, this.status !== 'I');
     if (modes !== null) return 'SET';
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
   }
@@ -300,7 +300,7 @@ export class SessionState {
     }
     this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
     if (hasLeft || this.settings.hasTouched) this.settingsLost();
-    this.scopes.ran(statements, effects, false, false);
+    this.scopes.ran(statements, false, false);
     this.status = 'I';
     this.transaction = null;
     this.wrote = false;
@@ -319,7 +319,7 @@ export class SessionState {
     // As after any failure, what BEGIN has said is taken back.
     if (this.transaction !== null) this.#lostModes = this.transaction.inherited ?? NO_MODES;
     this.transaction = null;
-    this.scopes.ran([], [], true, status !== 'I');
+    this.scopes.ran([], true, status !== 'I');
     if (status !== 'I') return;
     this.wrote = false;
     this.#unsure = false;
@@ -345,7 +345,7 @@ export class SessionState {
       if (unit.statements.some(chains)) {
         this.transaction = new OpenTransaction(modes, hintsOf(unit), modes);
         this.status = 'T';
-        this.scopes.ran(unit.statements, unit.effects, false, true);
+        this.scopes.ran(unit.statements, false, true);
       }
       return { failure: null, status: this.status };
     }

@@ -49,15 +49,16 @@ export class WishScopes {
   }
 
   /** Statements have run that may end a transaction or move within it. `failed`: one of them did; `open`: a transaction block is open now. */
-  ran(statements: readonly Statement[], effects: readonly SessionEffect[], failed: boolean, open: boolean): void {
+  ran(statements: readonly Statement[], failed: boolean, open: boolean): void {
     if (failed) this.#failed = true;
     else {
-      for (const statement of statements) if (statement.kind === 'transaction') this.#control(statement.control);
-      if (effects.some(effect => effect.kind === 'reset-all' || (effect.kind === 'discard' && effect.target === 'all')))
-        this.#resetAll(open);
+      for (const statement of statements) {
+        if (statement.kind === 'transaction') this.#control(statement.control);
+        else if (statement.kind === 'session') this.#reset(statement.effect);
+      }
     }
-    // However it ended, if not by a COMMIT that was seen above it was rolled back.
-    if (!open) this.#end('rollback');
+    // What no COMMIT or ROLLBACK above has ended was an implicit transaction, or has failed.
+    if (!open) this.#end(this.#failed ? 'rollback' : 'commit');
   }
 
   #control(control: Extract<Statement, { readonly kind: 'transaction' }>['control']): void {
@@ -98,8 +99,9 @@ export class WishScopes {
     this.#savepoints = [];
   }
 
-  #resetAll(open: boolean): void {
-    if (open) this.#open = { session: this.#defaults, current: this.#defaults };
-    else this.#session = this.#defaults;
+  #reset(effect: SessionEffect): void {
+    if (effect.kind === 'reset-all') this.#open = { session: this.#defaults, current: this.#defaults };
+    // It commits by itself.
+    else if (effect.kind === 'discard' && effect.target === 'all') this.#session = this.#defaults;
   }
 }

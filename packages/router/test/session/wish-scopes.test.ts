@@ -23,7 +23,7 @@ function levels(...texts: readonly string[]): readonly string[] {
         if (control.kind === 'begin') open = true;
         if (control.kind === 'commit' || control.kind === 'rollback') open = control.chain;
       }
-      scopes.ran(unit.statements, unit.effects, failed, open);
+      scopes.ran(unit.statements, failed, open);
     }
     return scopes.current.consistency;
   });
