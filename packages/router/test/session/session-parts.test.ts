@@ -244,7 +244,7 @@ describe('SessionState', () => {
     const state = new SessionState(WISHES, new SessionSettings(SettingsSet.EMPTY, 'ann'));
     const read = unitOf('select 1');
     expect(state.whyPrimary(read)).toBeNull();
-    state.settings.learn([{ name: 'default_transaction_isolation', value: 'serializable', own: true }], SettingsSet.EMPTY);
+    state.settings.learn([{ name: 'default_transaction_isolation', value: 'serializable', own: true }], SettingsSet.EMPTY, new Set());
     expect(state.whyPrimary(read)).toContain('serializable');
   });
 });
