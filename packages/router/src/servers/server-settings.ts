@@ -1,8 +1,11 @@
+import { StatementRefused } from './refusals.ts';
 import type { ServerConnection } from './server-connection.ts';
 import { SettingsSet, settingsPatch } from './settings-set.ts';
 
 /** Functions keep the plans of their statements, with the values that constants had when these were made: '01/02/2020' is another day under another DateStyle. */
 const FORGET_PLANS = 'DISCARD PLANS';
+
+const INSUFFICIENT_PRIVILEGE = '42501';
 
 /** Has code that ran for another client planned anew for the next one. */
 export async function forgetPlans(connection: ServerConnection): Promise<void> {
@@ -22,7 +25,14 @@ export async function applySettings(connection: ServerConnection, wanted: Settin
   if (patch === null) return connection.hasOldPlans ? forgetPlans(connection) : undefined;
   for (const name of wanted.values.keys()) if (name.includes('.')) connection.settingNames.add(name);
   const areReadOtherwise = connection.hasOldPlans || connection.applied.parseScope !== wanted.parseScope;
-  await connection.ask(areReadOtherwise ? `${patch}; ${FORGET_PLANS}` : patch);
+  const tell = (sql: string | null): Promise<unknown> => connection.ask(areReadOtherwise ? `${sql}; ${FORGET_PLANS}` : `${sql}`);
+  try {
+    await tell(patch);
+  } catch (error) {
+    if (!(error instanceof StatementRefused) || error.fields.code !== INSUFFICIENT_PRIVILEGE || !wanted.values.has('role')) throw error;
+    // The session's role may be allowed what its user is not.
+    await tell(settingsPatch(connection.applied, wanted, 'role'));
+  }
   connection.hasOldPlans = false;
   connection.applied = wanted;
 }

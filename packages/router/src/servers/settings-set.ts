@@ -98,8 +98,8 @@ const setConfig = (name: string, value: string): string => `pg_catalog.set_confi
 const reset = (name: string): string =>
   name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET "${name.replaceAll('"', '""')}"`;
 
-/** What a backend must be told so that its settings become those of a client; null when they are. */
-export function settingsPatch(applied: SettingsSet, wanted: SettingsSet): string | null {
+/** What a backend must be told so that its settings become those of a client; null when they are. `by`: with whose rights they are set. */
+export function settingsPatch(applied: SettingsSet, wanted: SettingsSet, by: 'user' | 'role' = 'user'): string | null {
   if (applied.equals(wanted)) return null;
   const resets: string[] = [];
   const calls: string[] = [];
@@ -111,10 +111,11 @@ export function settingsPatch(applied: SettingsSet, wanted: SettingsSet): string
   for (const [name, value] of wanted.values) {
     if (!isIdentity(name) && applied.values.get(name) !== value) calls.push(setConfig(name, value));
   }
-  for (const name of IDENTITY) {
+  const identity = IDENTITY.flatMap(name => {
     const value = wanted.values.get(name);
-    if (value !== undefined) calls.push(setConfig(name, value));
-  }
+    return value === undefined ? [] : [setConfig(name, value)];
+  });
+  calls.splice(by === 'role' ? 0 : calls.length, 0, ...identity);
   return [...resets, ...(calls.length === 0 ? [] : [`SELECT ${calls.join(', ')}`])].join('; ');
 }
 
