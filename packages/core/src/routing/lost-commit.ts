@@ -44,11 +44,15 @@ const WAIT: CommitLook = { kind: 'wait' };
 export function lookFor(commit: UnansweredCommit, topology: Topology, boundaries: XidBoundaries): CommitLook {
   if (topology.primary.kind !== 'open') return WAIT;
   if (isSameHistory(commit, topology)) return ASK_AGAIN;
+  const afterRestart = boundaries.judgeByRestarts(commit.id, commit.timeline, commit.life?.startedAtMs ?? null);
+  if (afterRestart === 'gone') return ROLLED_BACK;
   switch (boundaries.judge(commit.id, commit.timeline, topology)) {
     case 'gone':
       return ROLLED_BACK;
     case 'ask':
-      return ASK;
+      return afterRestart === 'ask'
+        ? ASK
+        : { kind: 'unknown', why: 'its server was started again, and nobody knows what it had kept by then' };
     case 'unknown':
       return { kind: 'unknown', why: 'nobody knows how far the next primary was when it was promoted' };
   }

@@ -1,6 +1,7 @@
+import type { Restart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 
-/** Failovers that are remembered: a commit is asked for soon after it was lost, or never. */
+/** Failovers, and restarts, that are remembered: a commit is asked for soon after it was lost, or never. */
 const MAX_TIMELINES = 100;
 
 /** `gone`: it is rolled back, whatever has the ID now; `ask`: pg_xact_status() of the present primary tells the truth. */
@@ -12,10 +13,16 @@ export type XidVerdict = 'gone' | 'ask' | 'unknown';
  */
 export class XidBoundaries {
   readonly #byTimeline = new Map<number, string>();
+  readonly #restarts: (Restart & { readonly timeline: number })[] = [];
 
   /** Takes in what a topology says of its own primary. */
-  note({ primary, xidBoundary }: Topology): void {
-    if (primary.kind === 'absent' || xidBoundary === undefined) return;
+  note({ primary, xidBoundary, restart }: Topology): void {
+    if (primary.kind === 'absent') return;
+    if (restart !== undefined && this.#restarts.at(-1)?.before !== restart.before) {
+      if (this.#restarts.length >= MAX_TIMELINES) this.#restarts.shift();
+      this.#restarts.push({ ...restart, timeline: primary.server.timeline });
+    }
+    if (xidBoundary === undefined) return;
     if (this.#byTimeline.size >= MAX_TIMELINES) this.#byTimeline.delete(this.#byTimeline.keys().next().value as number);
     this.#byTimeline.set(primary.server.timeline, xidBoundary);
   }
@@ -25,6 +32,14 @@ export class XidBoundaries {
     const boundary = this.#after(timeline, topology);
     if (boundary === null) return 'unknown';
     return BigInt(id) >= BigInt(boundary) ? 'gone' : 'ask';
+  }
+
+  /** The same by the restarts of its own primary, which gave IDs out again before the next one saw them. `lifeMs`: when the life began that it was sent to; null: not known. */
+  judgeByRestarts(id: string, timeline: number, lifeMs: number | null): XidVerdict {
+    const first = this.#restarts.find(each => each.timeline === timeline && (lifeMs === null || each.before >= lifeMs));
+    if (first === undefined) return 'ask';
+    if (first.before !== lifeMs) return 'unknown';
+    return BigInt(id) >= BigInt(first.xidBoundary) ? 'gone' : 'ask';
   }
 
   /** The boundary where the present history left this timeline; null: it is not known. */
