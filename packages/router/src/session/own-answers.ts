@@ -1,6 +1,6 @@
 import { backend, type TransactionStatus } from '@understudy/wire';
 import type { ClientStream } from './client-stream.ts';
-import { type ClientUnit, newUnit, passOver } from '../units/client-unit.ts';
+import { type ClientUnit, endsTransaction, newUnit, passOver } from '../units/client-unit.ts';
 import { RouterFailure } from '../errors.ts';
 import { answerLocally, isReady, type LocalResult, tagOnly } from './local-answer.ts';
 import { runRouterUnit } from './router-answers.ts';
@@ -59,9 +59,13 @@ export class OwnAnswers {
     unit.sent = unit.messages.length;
   }
 
-  /** The unit fails, and with it the transaction that is open. */
+  /** The unit fails, and with it the transaction that is open. As on a server, a COMMIT that fails ends it, and a ROLLBACK does not fail. */
   fail(unit: ClientUnit, failure: RouterFailure): void {
+    const { status } = this.#state;
+    const end = status !== 'I' && unit.complete && unit.sent === 0 ? endsTransaction(unit) : null;
     this.#state.refused();
+    if (end === 'rollback' || (end === 'commit' && status === 'E')) return void this.answer(unit);
+    if (end === 'commit') this.#state.lossTold('I');
     this.tell(unit, failure, this.#state.status);
   }
 

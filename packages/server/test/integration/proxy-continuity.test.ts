@@ -388,6 +388,17 @@ describe('an open transaction whose primary is lost', () => {
     expect(await rows()).not.toContain(7);
   });
 
+  test.each([
+    ['commit', /^40001 .* I$/],
+    ['!commit', /^40001 .* I$/],
+    ['rollback', /^ROLLBACK \[\] I$/],
+  ])('is over after its %s, though it cannot go on', async (end, told) => {
+    const c = await client(on);
+    await answersOf(c, ['begin', 'insert into t values (100)']);
+    await lose();
+    expect(await answersOf(c, [end, 'select 2'])).toEqual([expect.stringMatching(told), 'SELECT [[2]] I']);
+  });
+
   test('does not commit once more what the text that began it has committed', async () => {
     const c = await client(on);
     await answersOf(c, ["begin; insert into post (title) values ('once'); commit; begin; insert into t values (7)"]);
