@@ -62,15 +62,15 @@ export class Recovery {
     queue.served(unit);
   }
 
-  /** What writes only beyond the database, as to a foreign table, has no ID by which it could be asked for. */
+  /** What is written beyond the database, as to a foreign table, has no ID by which it could be asked for, and is committed ahead of the rest. */
   async #fateOf(unit: ClientUnit, commit: LostCommit): Promise<CommitFate> {
-    const { transaction } = this.#parts.state;
+    const { state, evidence } = this.#parts;
+    const { transaction } = state;
     const untilMs = this.#heldUntilMs(unit);
-    const why =
-      commit.id === null
-        ? (transaction?.unrepeatable ?? (await this.#whyUnrepeatable([...(transaction?.done ?? []), { unit }], untilMs)))
-        : null;
-    return why === null ? await fateOf(commit, this.#parts, untilMs) : { kind: 'unknown', why };
+    const fate = await fateOf(commit, this.#parts, untilMs);
+    if (commit.id !== null && fate.kind !== 'rolled-back') return fate;
+    const why = transaction?.unrepeatable ?? (await this.#whyUnrepeatable([...(transaction?.done ?? []), { unit }], untilMs));
+    return why === null || (commit.id !== null && evidence.facts.evidence?.hasForeignTables === false) ? fate : { kind: 'unknown', why };
   }
 
   /** The next primary's catalogue tells whether what looked like a read was one. */

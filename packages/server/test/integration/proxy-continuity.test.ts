@@ -498,14 +498,30 @@ describe('a commit that was on its way', () => {
     expect([isThere, ...(await told)]).toEqual([false, expect.stringMatching(/^(08007|57P01) /)]);
   });
 
-  test('which writes only to a foreign table is not told to be there when it is lost', async () => {
-    await sql(
+  /** `far` leads to `t` of the first primary, where its commits wait for replicas or not. */
+  const makeForeignTable = (synchronousCommit: 'on' | 'off'): Promise<unknown> =>
+    sql(
       on.primary,
       `CREATE EXTENSION postgres_fdw;
-       CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '${on.primary.spec.settings.port}', dbname 'postgres');
+       CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '${on.primary.spec.settings.port}', dbname 'postgres',
+         options '-c synchronous_commit=${synchronousCommit}');
        CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password ${pg.escapeLiteral(CREDENTIALS.superuser)});
        CREATE FOREIGN TABLE far (i int) SERVER far OPTIONS (table_name 't')`,
     );
+
+  test('which another server has committed its part of is not told to be rolled back', async () => {
+    await makeForeignTable('off');
+    const c = await client(on);
+    await replicasCaughtUp(on);
+    await answersOf(c, ['begin', 'insert into far values (7)', 'insert into post default values']);
+    const { told } = await hang('lost', () => answersOf(c, ['commit']));
+    expect(await sql(on.primary, 'TABLE t')).toEqual([{ i: 7 }]);
+    await lose();
+    expect(await told).toEqual([expect.stringMatching(/^08007 /)]);
+  });
+
+  test('which writes only to a foreign table is not told to be there when it is lost', async () => {
+    await makeForeignTable('on');
     const c = await client(on);
     await replicasCaughtUp(on);
     await answersOf(c, ['begin', 'insert into far values (7)']);

@@ -47,6 +47,8 @@ export class DatabaseEvidence implements DatabaseFacts {
   readonly namesRows: boolean;
   /** What any change of a definition may leave in the session. */
   readonly leftByDefining: Leftover;
+  /** A commit may have other servers commit, ahead of this one. */
+  readonly hasForeignTables: boolean;
   readonly #names: Names;
   readonly #closure: Closure;
   /** What leads to harm beyond its own, as an unlogged table may by its policy. */
@@ -87,6 +89,7 @@ export class DatabaseEvidence implements DatabaseFacts {
     }
     this.settings = settings;
     this.resets = new Set(sources.flatMap(({ resets }) => [...resets]));
+    this.hasForeignTables = catalog.relations.some(([, kind]) => kind === 'foreign');
     this.#names = names;
     this.#closure = closure(things, edges, id => names.labelOf(id));
     this.#leadingOn = new Set(
