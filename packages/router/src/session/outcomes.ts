@@ -251,7 +251,10 @@ export class Outcomes implements FlightObserver {
     const obstacle = this.#obstacle(from, lost, isUndone) ?? (hadSettings ? 'settings of the session were lost with the server' : null);
     const isPlain = obstacle === null || from.role === 'replica' || lost.every(flight => wasGivenUp(flight, why));
     const sought = isPlain ? null : whatToSeek(lost);
-    if (sought === null && state.transaction?.on === from) state.pins.keepChannels();
+    if (sought === null && state.transaction?.on === from) {
+      if (!isUndone && lost.some(({ unit }) => unit.statements.some(commits))) state.pins.transactionEnded('unknown');
+      state.pins.keepChannels();
+    }
     if (obstacle === null) this.#takeBack(lost, again);
     else if (sought !== null) this.#seek(from, sought, again);
     else {

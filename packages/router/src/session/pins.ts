@@ -44,8 +44,8 @@ export class Pins {
   readonly #pins = new Set<Pin>();
   /** Channels that the session listens on; they can be listened to again on a new primary. */
   #channels: ReadonlySet<string> = NO_CHANNELS;
-  /** Those that the last audit has found. */
-  #auditedChannels: ReadonlySet<string> = NO_CHANNELS;
+  /** Those that it may have listened on when the open transaction began. */
+  #channelsBefore: ReadonlySet<string> = NO_CHANNELS;
   /** The backend must be asked before it can be shared again. */
   inDoubt = false;
 
@@ -93,13 +93,21 @@ export class Pins {
     for (const pin of this.#pins) if (!NOT_AUDITED.has(pin)) this.#pins.delete(pin);
     for (const pin of findings.pins) this.#pins.add(pin);
     this.#channels = findings.channels.length === 0 ? NO_CHANNELS : new Set(findings.channels);
-    this.#auditedChannels = this.#channels;
+    this.#channelsBefore = this.#channels;
     this.inDoubt = false;
   }
 
-  /** The open transaction was lost before it committed: no UNLISTEN of it has taken effect. */
-  keepChannels(): void {
-    this.#channels = new Set([...this.#auditedChannels, ...this.#channels]);
+  /** A transaction is over, and may have committed: until an audit, it is safer to hear too much. */
+  transactionEnded(outcome: 'committed' | 'unknown'): void {
+    if (this.#channels === this.#channelsBefore) return;
+    this.#channelsBefore = outcome === 'committed' ? this.#channels : new Set([...this.#channelsBefore, ...this.#channels]);
+  }
+
+  /** The open transaction was lost before it committed: no LISTEN or UNLISTEN of it has taken effect. True: it had one. */
+  keepChannels(): boolean {
+    const hadOne = this.#channels !== this.#channelsBefore;
+    this.#channels = this.#channelsBefore;
+    return hadOne;
   }
 
   /** Nobody else can be given the backend, whatever is done to clean it. */
@@ -139,7 +147,7 @@ export class Pins {
   drop(): void {
     this.#pins.clear();
     this.#channels = NO_CHANNELS;
-    this.#auditedChannels = NO_CHANNELS;
+    this.#channelsBefore = NO_CHANNELS;
     this.inDoubt = false;
   }
 

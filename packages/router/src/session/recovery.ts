@@ -48,6 +48,8 @@ export class Recovery {
     if (queue.head !== unit) return;
     unit.lostCommit = null;
     context.stats.countRetry(`commit-${fate.kind}`);
+    if (fate.kind === 'unknown') state.pins.transactionEnded('unknown');
+    if (fate.kind !== 'committed' && state.pins.keepChannels()) this.#leavePrimary();
     const obstacle = fate.kind === 'rolled-back' ? await this.#whyNotAgain(unit) : '';
     if (obstacle === null) return;
     if (fate.kind === 'committed') {
@@ -60,6 +62,16 @@ export class Recovery {
       own.tell(unit, fate.kind === 'unknown' ? outcomeUnknown(fate.why) : rolledBack(obstacle), 'I');
     }
     queue.served(unit);
+  }
+
+  /** The connection on which a commit was asked for listens as if that had been made. */
+  #leavePrimary(): void {
+    const { servers } = this.#parts;
+    const { primary } = servers;
+    if (primary === null) return;
+    servers.forget(primary);
+    primary.owner = null;
+    primary.destroy(new Error('it listens on other channels than its session'));
   }
 
   /** What is written beyond the database, as to a foreign table, has no ID by which it could be asked for, and is committed ahead of the rest. */
@@ -142,6 +154,8 @@ export class Recovery {
       case 'same':
         if (on.lost) return;
         transaction.on = on;
+        for (const effect of transaction.done.flatMap(done => done.unit.effects))
+          if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.note(effect);
         on.sequencesOf = transaction.hasGivenNumbers ? null : servers;
         this.#parts.context.stats.countRetry('carried-over');
         return;

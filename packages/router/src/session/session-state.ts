@@ -180,6 +180,7 @@ export class SessionState {
     // What the session holds may be gone: DDL drops temporary objects, code gives locks back.
     this.pins.inDoubt ||= leaves !== 'nothing' || (this.pins.holds && unit.statements.some(s => s.reason.code === 'ddl' || runsCode(s)));
     if (status !== 'I' && !unit.statements.some(isEndOfTransaction)) return false;
+    this.pins.transactionEnded('unknown');
     const committed = (this.wrote || this.#unsure) && (status === 'I' || unit.statements.some(commits));
     // What stands behind the COMMIT may have written in the next transaction.
     this.wrote = status !== 'I' && mayWrite(unit);
@@ -298,6 +299,7 @@ export class SessionState {
       if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
       this.pins.note(effect);
     }
+    this.pins.transactionEnded('committed');
     this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
     if (hasLeft || this.settings.hasTouched) this.settingsLost();
     this.scopes.ran(statements, false, false);

@@ -437,6 +437,17 @@ describe('an open transaction whose primary is lost', () => {
     expect(await answersOf(c, ['rollback', 'select pg_listening_channels()'])).toEqual(['ROLLBACK [] I', 'SELECT [["news"]] I']);
   });
 
+  test.each([
+    ['rollback', '[]'],
+    ['commit', '[["news"]]'],
+  ])('has its LISTEN take effect only by a commit (%s)', async (end, channels) => {
+    const c = await client(on);
+    await definitionsKnown(c);
+    await answersOf(c, ['begin', 'listen news']);
+    await lose();
+    expect((await answersOf(c, [end, 'select pg_listening_channels()']))[1]).toBe(`SELECT ${channels} I`);
+  });
+
   test('is rolled back where it did what cannot be taken back', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', "select pg_logical_emit_message(false, 'a', 'b') is null", 'insert into t values (7)']);
@@ -484,6 +495,16 @@ describe('a commit that was on its way', () => {
     const { told } = await hang('replicated', () => answersOf(c, ['commit']));
     await lose();
     expect(await told).toEqual(['COMMIT [] I']);
+    expect(await answersOf(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
+  });
+
+  test('leaves its client listening as before when it turns out to be rolled back', async () => {
+    const c = await client(on);
+    await definitionsKnown(c);
+    await answersOf(c, ['listen news', 'begin', 'unlisten news', 'listen other', 'insert into t values (100)']);
+    const { told } = await hang('lost', () => answersOf(c, ['commit']));
+    await lose();
+    expect(await told).toEqual([expect.stringMatching(/^40001 /)]);
     expect(await answersOf(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
   });
 
