@@ -1,5 +1,5 @@
 import type { TransactionStatus } from '@understudy/wire';
-import { type ClientUnit, mayCommit, statusAfter } from '../units/client-unit.ts';
+import { type ClientUnit, mayCommit, mayReachBeyond, statusAfter } from '../units/client-unit.ts';
 import { outcomeUnknown, type RouterFailure, readInterrupted, rolledBack } from '../errors.ts';
 
 /** A unit that was sent to a server which is now gone. */
@@ -33,7 +33,7 @@ export function judgeLoss(
   role: 'primary' | 'replica' = 'primary',
   why: string = 'a statement was under way',
 ): LossVerdict[] {
-  if (status === 'I' && lost.every(l => leavesNothing(l.unit))) {
+  if (status === 'I' && lost.every(l => leavesNothing(l.unit, role))) {
     return lost.map(l => (l.answered ? { kind: 'failed', failure: readInterrupted(), status: 'I' } : { kind: 'again' }));
   }
   // A read-only transaction that has shown nothing yet begins anew elsewhere.
@@ -55,8 +55,9 @@ export function judgeLoss(
 }
 
 /** Outside a transaction: reads, what is only prepared, settings. The session has them wherever they ran. */
-function leavesNothing(unit: ClientUnit): boolean {
-  return isRead(unit) || (unit.complete && statusAfter(unit, 'I') === 'I' && !mayCommit(unit, 'I', false));
+function leavesNothing(unit: ClientUnit, role: 'primary' | 'replica'): boolean {
+  if (role === 'replica' && isRead(unit)) return true;
+  return unit.complete && statusAfter(unit, 'I') === 'I' && !mayCommit(unit, 'I', false) && !mayReachBeyond(unit);
 }
 
 function isRead(unit: ClientUnit): boolean {

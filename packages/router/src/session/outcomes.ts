@@ -15,6 +15,7 @@ import {
   looksLikeRead,
   mayCommit,
   mayCommitMidway,
+  mayReachBeyond,
   mayWrite,
   noteLoss,
   runsCode,
@@ -395,7 +396,8 @@ function whatToSeek(lost: readonly Flight[]): readonly Sought[] | null {
     isUndone ||= hasNotCommitted(flight);
     const isAlone = before === 'I' && after === 'I';
     if (answered || split || !unit.complete || (!isAlone && (sought.length > 0 || commit === null))) return null;
-    if (isAlone && !mayCommit(unit, 'I', false) && unit.attempts < MAX_ATTEMPTS) sought.push({ unit, lostCommit: null });
+    if (isAlone && !mayCommit(unit, 'I', false) && !mayReachBeyond(unit) && unit.attempts < MAX_ATTEMPTS)
+      sought.push({ unit, lostCommit: null });
     else if (isUndone || (commit?.id !== undefined && !flight.failed)) sought.push({ unit, lostCommit: lostCommitOf(flight, isUndone) });
     else if (isAlone && isUnknownRead(unit)) sought.push({ unit, lostCommit: null });
     else return null;

@@ -307,7 +307,9 @@ export function isAboutSettings({ complete, texts }: ClientUnit): boolean {
 
 /** True when the unit, once a server has it, may commit something: then its loss leaves the outcome unknown. */
 export function mayCommit(unit: ClientUnit, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
-  if (groupMayCommit(unit, statusBefore, wroteBefore)) return true;
+  // A comment that asks for a replica keeps nothing from writing on the primary.
+  const isHinted = unit.texts.some(text => text.unit.reason.code === 'hint-replica');
+  if (groupMayCommit(isHinted ? { statements: unit.statements, demand: 'primary' } : unit, statusBefore, wroteBefore)) return true;
   return (unit.kind === 'function' || unit.runsUnknown) && statusAfter(unit, statusBefore) === 'I';
 }
 
@@ -353,6 +355,11 @@ export function usesPortalLater({ messages }: ClientUnit): boolean {
 /** True when the unit can be run once more after all that it did was rolled back. */
 export function isRepeatable(unit: ClientUnit): boolean {
   return unit.kind !== 'function' && !unit.runsUnknown && !unit.lacksData && unit.texts.every(text => repeats(text.unit));
+}
+
+/** True when the unit may have written what no rollback takes back. */
+export function mayReachBeyond(unit: ClientUnit): boolean {
+  return mayWrite(unit) && !isRepeatable(unit);
 }
 
 /** True for COMMIT, whatever begins with it. */

@@ -31,6 +31,11 @@ describe('units in flight on a lost server', () => {
     expect(judge([lost('begin'), lost('insert into t values (1)'), lost('commit')])).toEqual(['08007 E', '08007 E', '08007 I']);
   });
 
+  it('what a ROLLBACK does not take back is not run again', () => {
+    expect(judge([lost("begin; select pg_logical_emit_message(false, 'a', 'b'); rollback")])).toEqual(['57P01 I']);
+    expect(judge([lost("begin; select pg_notify('a', 'b'); rollback")])).toEqual(['again']);
+  });
+
   it('a ROLLBACK is what it says', () => {
     expect(judge([lost('rollback')], 'T', true)).toEqual(['57P01 I']);
   });

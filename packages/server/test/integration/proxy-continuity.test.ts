@@ -763,6 +763,17 @@ describe('a commit that was on its way', () => {
     expect(await sql(n2, 'SELECT count(*)::int AS n FROM post')).toEqual([{ n: 1 }]);
   });
 
+  test('of a read that writes though its comment asks for a replica is not made twice', async () => {
+    await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO post DEFAULT VALUES RETURNING 1'");
+    await replicasCaughtUp(on);
+    const c = await client(on);
+    await definitionsKnown(c);
+    await c.query("set understudy.route = 'primary'");
+    const { told } = await hang('replicated', () => answersOf(c, ['!/* understudy:replica */ select adds()']));
+    await failOverTo(on, n2, n3);
+    expect([await told, await sql(n2, 'SELECT count(*)::int AS n FROM post')]).toEqual([[expect.stringMatching(/^08007 /)], [{ n: 1 }]]);
+  });
+
   test('with continuity commits: only what has become of it is told', async () => {
     const c = await client(on);
     await answersOf(c, ["set understudy.continuity = 'commits'", 'begin', 'insert into t values (7)']);
