@@ -280,6 +280,10 @@ export class Outcomes implements FlightObserver {
     if (lost.some(({ unit, answered, split }) => !unit.complete || answered || split)) return 'a part of an answer had been sent';
     if (lost.some(({ unit }) => unit.attempts >= MAX_ATTEMPTS)) return 'its statement was lost with several servers';
     if (from.role === 'replica') return null;
+    // What was sent behind its end is run again without a replay, which would look at it.
+    const end = lost.findIndex(({ after }) => after === 'I');
+    if (!isUndone && end >= 0 && lost.slice(end + 1).some(({ unit }) => mayReachBeyond(unit)))
+      return 'what was sent behind it may have done what reaches beyond the database';
     if (wishes.continuity !== 'on') return `understudy.continuity is ${wishes.continuity}`;
     return pins.holdsState ? `the session held ${pins.list} there` : null;
   }

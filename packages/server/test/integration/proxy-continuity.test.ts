@@ -429,6 +429,17 @@ describe('an open transaction whose primary is lost', () => {
     expect(types(await c.untilReady(2))).toBe('EZEZ');
   });
 
+  test('does not go on where what cannot be taken back had been sent behind its end', async () => {
+    const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+    c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
+    await c.untilReady(2);
+    const texts = [`select from ${sleepOn(on.primary)}`, 'rollback', "begin; select pg_logical_emit_message(false, 'a', 'b'); rollback"];
+    c.send(...texts.map(text => frontend.query(text)));
+    await whenAsleep([on.primary]);
+    await failOverTo(on, n2, n3);
+    expect(types(await c.untilReady(3))).toBe('EZEZEZ');
+  });
+
   test('leaves its client listening when its UNLISTEN is rolled back', async () => {
     const c = await client(on);
     await definitionsKnown(c);
