@@ -103,7 +103,7 @@ export class Pins {
     this.#channelsBefore = outcome === 'committed' ? this.#channels : new Set([...this.#channelsBefore, ...this.#channels]);
   }
 
-  /** The open transaction was lost before it committed: no LISTEN or UNLISTEN of it has taken effect. True: it had one. */
+  /** Takes back each LISTEN and UNLISTEN that no end of a transaction has covered, as when the open one is lost. True: there was one. */
   keepChannels(): boolean {
     const hadOne = this.#channels !== this.#channelsBefore;
     this.#channels = this.#channelsBefore;

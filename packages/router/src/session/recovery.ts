@@ -55,6 +55,7 @@ export class Recovery {
     if (fate.kind === 'committed') {
       context.freshness.noteCommit(state.causality);
       state.committedElsewhere(unit, hasLeft);
+      if (state.pins.keepChannels()) this.#leavePrimary();
       if (commit.answer === null) own.give(unit, [tagOnly('COMMIT')]);
       else for (const part of [...commit.answer, backend.READY.I]) client.add(part);
     } else {
@@ -64,7 +65,7 @@ export class Recovery {
     queue.served(unit);
   }
 
-  /** The connection on which a commit was asked for listens as if that had been made. */
+  /** The connection on which a commit was asked for listens as if all of its transaction had taken effect. */
   #leavePrimary(): void {
     const { servers } = this.#parts;
     const { primary } = servers;

@@ -299,7 +299,11 @@ export class SessionState {
       if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
       this.pins.note(effect);
     }
-    this.pins.transactionEnded('committed');
+    // A savepoint may have taken an UNLISTEN back.
+    const { transaction } = this;
+    const isWhole =
+      transaction === null || (transaction.unrepeatable === null && !transaction.done.some(({ unit }) => unit.statements.some(undoes)));
+    this.pins.transactionEnded(isWhole ? 'committed' : 'unknown');
     this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
     if (hasLeft || this.settings.hasTouched) this.settingsLost();
     this.scopes.ran(statements, false, false);

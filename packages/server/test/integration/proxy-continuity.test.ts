@@ -499,10 +499,10 @@ describe('a commit that was on its way', () => {
     expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
   });
 
-  test('leaves its client listening', async () => {
+  test.each([[[]], [['savepoint a', 'unlisten news', 'rollback to a']]])('leaves its client listening (%#)', async undone => {
     const c = await client(on);
     await definitionsKnown(c);
-    await answersOf(c, ['listen news', 'begin', 'insert into t values (7)']);
+    await answersOf(c, ['listen news', 'begin', ...undone, 'insert into t values (7)']);
     const { told } = await hang('replicated', () => answersOf(c, ['commit']));
     await lose();
     expect(await told).toEqual(['COMMIT [] I']);
