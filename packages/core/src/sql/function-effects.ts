@@ -1,6 +1,6 @@
 import { builtinRole } from './builtins.ts';
 import type { FoundCall } from './inspect.ts';
-import { booleanSetting } from './settings.ts';
+import { booleanSetting, settingName } from './settings.ts';
 import type { SessionEffect, SettingScope } from './statement.ts';
 
 /** What calling one of PostgreSQL's own functions leaves in the session; null for nothing. */
@@ -8,7 +8,7 @@ export function functionEffect(call: FoundCall): SessionEffect | null {
   if (call.schema !== null && call.schema !== 'pg_catalog') return null;
   switch (call.name) {
     case 'set_config':
-      return { kind: 'set-config', name: call.constants[0]?.toLowerCase() ?? null, scope: configScope(call) };
+      return configEffect(call);
     case 'pg_advisory_lock':
     case 'pg_advisory_lock_shared':
     case 'pg_try_advisory_lock':
@@ -44,6 +44,11 @@ export function functionEffect(call: FoundCall): SessionEffect | null {
       // It runs a text, which may ask for them.
       return builtinRole(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
   }
+}
+
+function configEffect(call: FoundCall): SessionEffect {
+  const [name = null] = call.constants;
+  return { kind: 'set-config', name: name === null ? null : settingName(name), scope: configScope(call) };
 }
 
 function configScope(call: FoundCall): SettingScope {

@@ -52,9 +52,21 @@ export function booleanSetting(value: string): boolean | null {
   return null;
 }
 
+/** As map_old_guc_names in guc.c. */
+const OLD_NAMES: ReadonlyMap<string, string> = new Map([
+  ['sort_mem', 'work_mem'],
+  ['vacuum_mem', 'maintenance_work_mem'],
+]);
+
+/** One name for all ways to spell a setting. A server folds only the letters of ASCII (guc_name_compare). */
+export function settingName(written: string): string {
+  const name = written.replaceAll(/[A-Z]+/g, letters => letters.toLowerCase());
+  return OLD_NAMES.get(name) ?? name;
+}
+
 /** SET and RESET in all their forms. */
 export function classifySet(statement: ParseNode): Statement {
-  const name = textField(statement, 'name').toLowerCase();
+  const name = settingName(textField(statement, 'name'));
   const scope = statement['is_local'] === true ? 'transaction' : 'session';
   const kind = textField(statement, 'kind');
   if (name.startsWith(ROUTER_PREFIX)) {

@@ -20,7 +20,7 @@ const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_buil
     WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
   UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false FROM pg_catalog.current_setting('role') AS r
   UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
-    FROM (${GIVEN}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1)) AS n
+    FROM (${GIVEN}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1) COLLATE pg_catalog."C") AS n
     WHERE n OPERATOR(pg_catalog.~~) '%.%' AND n OPERATOR(pg_catalog.!~~) 'understudy.%'
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_settings AS listed WHERE pg_catalog.lower(listed.name) OPERATOR(pg_catalog.=) n)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))

@@ -1,3 +1,4 @@
+import { settingName } from '@understudy/core/sql';
 import { SettingsSet } from '../servers/settings-set.ts';
 
 /** What a client's startup message asks of the servers. */
@@ -26,7 +27,7 @@ export function startupSettings(parameters: ReadonlyMap<string, string>): Startu
   const settings = new Map<string, string>();
   const fixed = new Map<string, string>();
   const take = (name: string, value: string): void => {
-    const key = name.toLowerCase();
+    const key = settingName(name);
     if (key.startsWith('_pq_.') || key.startsWith('understudy.')) return;
     if (ONLY_AT_START.has(key)) fixed.set(key, value);
     else settings.set(key, value);

@@ -2,7 +2,7 @@ import { builtinRole, relationOwner } from '../builtins.ts';
 import { type Leftover, worse } from '../leftover.ts';
 import { isOfServer } from '../server-settings.ts';
 import { isSeenByParser } from '../parser-settings.ts';
-import { booleanSetting } from '../settings.ts';
+import { booleanSetting, settingName } from '../settings.ts';
 import { TELLING_TIME, tellsTime } from '../time.ts';
 import { type Token, tokensOf } from './tokens.ts';
 
@@ -222,9 +222,9 @@ class Reading implements SourceFacts {
   #setConfig(at: number): void {
     const name = this.#tokens[at + 2];
     const isConstant = name?.kind === 'text' && this.#is(at + 3, ',');
-    if (isConstant && this.#is(at + 4, 'null')) this.resets.add(name.text.toLowerCase());
+    if (isConstant && this.#is(at + 4, 'null')) this.resets.add(settingName(name.text));
     if (this.#lastArgument(at + 1)) {
-      this.#setForNow(isConstant ? name.text.toLowerCase() : null);
+      this.#setForNow(isConstant ? settingName(name.text) : null);
       return this.#leaveForNow();
     }
     if (isConstant) this.#set(name.text);
@@ -239,7 +239,7 @@ class Reading implements SourceFacts {
 
   #set(name: string): void {
     this.#leave('state', `sets ${name}`);
-    if (name.includes('.')) this.settings.add(name.toLowerCase());
+    if (name.includes('.')) this.settings.add(settingName(name));
   }
 
   #leaveForNow(): void {
@@ -317,7 +317,7 @@ class Reading implements SourceFacts {
     const parts = [this.#tokens[at]?.text ?? ''];
     let end = at + 1;
     for (; this.#is(end, '.'); end += 2) parts.push(this.#tokens[end + 1]?.text ?? '');
-    return { name: parts.join('.').toLowerCase(), end };
+    return { name: settingName(parts.join('.')), end };
   }
 
   #declaresCursor(from: number): boolean {
