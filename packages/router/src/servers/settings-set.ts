@@ -87,6 +87,16 @@ export const literal = (text: string): string => {
   return ascii.includes('\\') ? `E${quoted}` : quoted;
 };
 
+/** A name in quotes, in escapes for the same reason. */
+export function identifier(name: string): string {
+  const quoted = `"${name.replaceAll('"', '""')}"`;
+  const ascii = quoted.replaceAll(/[^\x20-\x5b\x5d-\x7e]/gu, c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`);
+  return ascii === quoted ? quoted : `U&${ascii}`;
+}
+
+/** Part by part: the whole may be longer than an identifier. */
+export const settingIdentifier = (name: string): string => name.split('.').map(identifier).join('.');
+
 /** A server answers in the client's encoding, which may lack characters, too. This expression comes the same in all; {@link fromHex} reads it. */
 export const asHex = (expression: string): string =>
   `pg_catalog.encode(pg_catalog.convert_to((${expression})::pg_catalog.text, 'UTF8'), 'hex')`;
@@ -96,7 +106,7 @@ export const fromHex = (hex: string | null | undefined): string | null => (hex =
 /** The value is not told back: the client's encoding may lack its characters. */
 const setConfig = (name: string, value: string): string => `pg_catalog.set_config(${literal(name)}, ${literal(value)}, false) IS NULL`;
 const reset = (name: string): string =>
-  name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET "${name.replaceAll('"', '""')}"`;
+  name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${settingIdentifier(name)}`;
 
 /** What a backend must be told so that its settings become those of a client; null when they are. `by`: with whose rights they are set. */
 export function settingsPatch(applied: SettingsSet, wanted: SettingsSet, by: 'user' | 'role' = 'user'): string | null {

@@ -1,6 +1,7 @@
 import { RouterFailure } from '../errors.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
+import { identifier } from '../servers/settings-set.ts';
 import type { HeadWait } from './head-wait.ts';
 import type { SessionParts } from './session-parts.ts';
 import { RECONNECT_MS } from './session-start.ts';
@@ -32,7 +33,7 @@ export function keepListening(
 /** Listens on another connection to what the session listened to. Rejects, and gives the connection up, when that fails. */
 export async function listenAgain(connection: ServerConnection, channels: ReadonlySet<string>): Promise<void> {
   try {
-    for (const channel of channels) await connection.ask(`LISTEN "${channel.replaceAll('"', '""')}"`);
+    for (const channel of channels) await connection.ask(`LISTEN ${identifier(channel)}`);
   } catch (error) {
     connection.destroy(error as Error);
     throw error;

@@ -1,6 +1,6 @@
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { literal, type SettingsSet } from '../servers/settings-set.ts';
+import { literal, settingIdentifier, type SettingsSet } from '../servers/settings-set.ts';
 import { type ClientUnit, commits, leftovers, statusAfter } from '../units/client-unit.ts';
 import { doneBy, undoes } from './done.ts';
 import type { Flight } from './flight.ts';
@@ -134,7 +134,7 @@ const LISTS: ReadonlySet<string> = new Set(['search_path', 'temp_tablespaces']);
 /** Not set_config(): a query would take the snapshot of the client's transaction before its time. */
 function setStatement(name: string, value: string, scope: 'session' | 'transaction'): string {
   const elements = LISTS.has(name) ? value.match(/"(?:[^"]|"")*"|[^\s,]+/g)?.map(unquoted) : null;
-  return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}"${name.replaceAll('"', '""')}" TO ${(elements ?? [value]).map(literal).join(', ')}`;
+  return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}${settingIdentifier(name)} TO ${(elements ?? [value]).map(literal).join(', ')}`;
 }
 
 /** As SplitIdentifierString in varlena.c. */
