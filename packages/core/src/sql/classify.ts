@@ -84,8 +84,10 @@ function classifyOther(type: string, fields: ParseNode, knowledge: Knowledge): C
     case 'do-block': {
       const source = blockSource(fields);
       // The database's definitions do not name what a block sets.
-      const sets = [...readSource(source, 'plpgsql').settings];
-      const effects = sets.map((name): SessionEffect => ({ kind: 'set-config', name, scope: 'session' }));
+      const { settings, resets } = readSource(source, 'plpgsql');
+      const effects = [...settings].map(
+        (name): SessionEffect => ({ kind: 'set-config', name, scope: 'session', ...(resets.has(name) && { resets: true }) }),
+      );
       return { ...one, effects, leaves: facts.source(source).leaves };
     }
     case 'ddl':

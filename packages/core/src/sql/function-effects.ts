@@ -48,7 +48,8 @@ export function functionEffect(call: FoundCall): SessionEffect | null {
 
 function configEffect(call: FoundCall): SessionEffect {
   const [name = null] = call.constants;
-  return { kind: 'set-config', name: name === null ? null : settingName(name), scope: configScope(call) };
+  const effect = { kind: 'set-config', name: name === null ? null : settingName(name), scope: configScope(call) } as const;
+  return call.nulls?.[1] === true ? { ...effect, resets: true } : effect;
 }
 
 function configScope(call: FoundCall): SettingScope {

@@ -2,12 +2,14 @@ import { relationOwner } from './builtins.ts';
 import type { ParseNode } from './parser.ts';
 import type { Reason, ReasonCode } from './reasons.ts';
 import type { FunctionCall } from './statement.ts';
-import { constantText, isRecord, listField, recordField, stringNode, textField } from './tree.ts';
+import { constantText, isNull, isRecord, listField, recordField, stringNode, textField } from './tree.ts';
 
 /** A call as found, with what its routing may depend on. */
 export interface FoundCall extends FunctionCall {
   /** Constant arguments as text, in order; null where an argument is no constant or is named. */
   readonly constants: readonly (string | null)[];
+  /** Which of them are NULL. */
+  readonly nulls?: readonly boolean[];
 }
 
 /** What is found anywhere below a statement, subqueries and WITH queries included. */
@@ -171,5 +173,6 @@ function functionCall(node: ParseNode): FoundCall {
     schema: path.length > 1 ? (path[path.length - 2] as string) : null,
     name: path[path.length - 1] ?? '',
     constants: listField(node, 'args').map(constantText),
+    nulls: listField(node, 'args').map(isNull),
   };
 }

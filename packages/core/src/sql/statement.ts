@@ -42,8 +42,8 @@ export type SessionEffect =
   | { readonly kind: 'set'; readonly name: string; readonly value: string | null; readonly scope: SettingScope }
   | { readonly kind: 'reset'; readonly name: string }
   | { readonly kind: 'reset-all' }
-  /** set_config(): the name when it is a constant; the value is never told, since the fingerprint folds it. */
-  | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope }
+  /** set_config(): the name when it is a constant; the value is never told, since the fingerprint folds it. `resets`: it goes, or may go, back to the default. */
+  | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope; readonly resets?: true }
   /** SET TRANSACTION, or SET transaction_read_only and the like: for the current transaction only. */
   | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
   | { readonly kind: 'import-snapshot' }

@@ -47,3 +47,9 @@ export function constantText(node: unknown): string | null {
   const integer = recordField(constant, 'ival');
   return integer ? String(integer['ival'] ?? 0) : null;
 }
+
+/** Whether the node is the constant NULL, of whatever type. */
+export function isNull(node: unknown): boolean {
+  if (!isRecord(node)) return false;
+  return recordField(node, 'A_Const')?.['isnull'] === true || isNull(recordField(node, 'TypeCast')?.['arg']);
+}

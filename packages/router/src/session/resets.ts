@@ -87,10 +87,15 @@ export function codeMayReset(
 export function lapsedBy(flight: Flight, byCode: ReadonlySet<string> | undefined, base: SettingsSet): readonly string[] {
   const { unit } = flight;
   const leaves = leftovers(unit);
-  const resets = unit.inserts === null ? resetsOf(doneBy(flight), base) : NONE;
-  const resetsAny = leaves === 'unknown' || unit.statements.some(isBlock) || byCode?.has('all') === true;
+  const done = doneBy(flight);
+  const resets = unit.inserts === null ? resetsOf(done, base) : NONE;
+  const resetsAny = leaves === 'unknown' || byCode?.has('all') === true;
+  // The effects of a block name only settings of an application's own.
+  const mayBeByText = (name: string): boolean =>
+    (IDENTITY.has(name) && leaves !== 'nothing' && unit.statements.some(isBlock)) ||
+    done.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
   const mayBeByCode = (name: string): boolean => leaves !== 'nothing' && (resetsAny || byCode?.has(name) === true);
-  return [...base.values.keys()].filter(name => resets.get(name) === 'session' || mayBeByCode(name));
+  return [...base.values.keys()].filter(name => resets.get(name) === 'session' || mayBeByText(name) || mayBeByCode(name));
 }
 
 /** Whether the unit resets what the session's role may not be allowed to set again. */

@@ -105,7 +105,7 @@ export class SessionSettings {
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
         // With NULL for a value it is a reset, which only pg_settings tells.
-        if (this.#base.values.has(effect.name) && !isCustom(effect.name)) this.#noteReset([effect.name]);
+        if (this.#base.values.has(effect.name) && (effect.resets || !isCustom(effect.name))) this.#noteReset([effect.name]);
         else this.#touch([effect.name]);
         return true;
       case 'set-characteristics':
