@@ -9,6 +9,8 @@ export interface LoginFacts {
   readonly role: string;
   /** A login event trigger (PostgreSQL 17) may make of each login another session. */
   readonly hasLoginTrigger: boolean;
+  /** ALTER ROLE … SET or ALTER DATABASE … SET gives a DateStyle. */
+  readonly hasDateStyle: boolean;
   /** When the server last read its configuration, as text: what it reports of its settings may have changed with it. */
   readonly configurationLoaded: string;
   /** Connections that the server keeps for such roles when all others are in use. */
@@ -22,13 +24,14 @@ export const UNKNOWN_LOGIN: LoginFacts = {
   signature: '',
   role: '',
   hasLoginTrigger: false,
+  hasDateStyle: false,
   configurationLoaded: '',
   reservedPlaces: 0,
   wishes: [],
 };
 
 /** Number of columns in {@link LOGIN_FACTS}. */
-const COLUMNS = 6;
+const COLUMNS = 7;
 
 /**
  * Columns that {@link readLoginFacts} reads, where `r` is the row of pg_roles and `d` that of pg_database (or nothing). Any role may ask for them. What running
@@ -42,6 +45,9 @@ export const LOGIN_FACTS = `
       WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]))), 0),
   r.oid,
   COALESCE((pg_catalog.to_json(d) OPERATOR(pg_catalog.->>) 'dathasloginevt')::pg_catalog.bool, false),
+  EXISTS (SELECT FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
+    WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
+      AND pg_catalog.starts_with(c, 'DateStyle=')),
   pg_catalog.pg_conf_load_time(),
   CASE WHEN r.rolsuper THEN pg_catalog.current_setting('superuser_reserved_connections')::pg_catalog.int4 ELSE 0 END
     OPERATOR(pg_catalog.+)
@@ -56,11 +62,12 @@ export const LOGIN_FACTS = `
 /** Reads the last columns of a row. */
 export function readLoginFacts(row: readonly (string | null)[] | undefined): LoginFacts {
   if (row === undefined || row.length < COLUMNS) return UNKNOWN_LOGIN;
-  const [signature, role, trigger, loaded, reserved, wishes] = row.slice(-COLUMNS);
+  const [signature, role, trigger, dateStyle, loaded, reserved, wishes] = row.slice(-COLUMNS);
   return {
     signature: signature ?? '',
     role: role ?? '',
     hasLoginTrigger: trigger === 't',
+    hasDateStyle: dateStyle === 't',
     configurationLoaded: loaded ?? '',
     reservedPlaces: Number(reserved ?? 0),
     wishes: wishes == null ? [] : (JSON.parse(wishes) as string[]),

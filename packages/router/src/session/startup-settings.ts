@@ -1,4 +1,5 @@
 import { settingName } from '@understudy/core/sql';
+import type { LoginFacts } from '../servers/login-facts.ts';
 import { SettingsSet } from '../servers/settings-set.ts';
 
 /** What a client's startup message asks of the servers. */
@@ -40,9 +41,14 @@ export function startupSettings(parameters: ReadonlyMap<string, string>): Startu
   return { settings: SettingsSet.of(settings), fixed };
 }
 
-/** The same, where a login itself may look at them: nothing is left to be set afterwards. */
-export function allAtStart({ settings, fixed }: StartupSettings): StartupSettings {
-  return { settings: SettingsSet.EMPTY, fixed: new Map([...settings.values, ...fixed]) };
+/** The same, but what would come out otherwise if it were set after this login is given at the start. */
+export function forLogin({ settings, fixed }: StartupSettings, { hasLoginTrigger, hasDateStyle }: LoginFacts): StartupSettings {
+  // A trigger may look at all of them.
+  if (hasLoginTrigger) return { settings: SettingsSet.EMPTY, fixed: new Map([...settings.values, ...fixed]) };
+  // What a style such as `ISO` leaves open a login takes from the configuration, and SET from the default of the role or database.
+  const style = settings.values.get('datestyle');
+  if (!hasDateStyle || style === undefined) return { settings, fixed };
+  return { settings: settings.with([['datestyle', null]]), fixed: new Map([...fixed, ['datestyle', style]]) };
 }
 
 /**

@@ -16,7 +16,7 @@ import { refusalOf } from '@understudy/router/session/session-start';
 import { SharedCommits } from '@understudy/router/freshness/shared-commits';
 import type { SessionContext } from '@understudy/router/session/session-context';
 import { sqlParser } from '@understudy/router/statements/sql-parser';
-import { allAtStart, startupSettings } from '@understudy/router/session/startup-settings';
+import { forLogin, startupSettings } from '@understudy/router/session/startup-settings';
 import { Router } from '@understudy/router/router';
 import { StatementWatch } from '@understudy/router/telling/statement-watch';
 import { StatsCounter } from '@understudy/router/telling/stats';
@@ -234,8 +234,7 @@ export class ProxyServer {
     const running = this.#running;
     if (running === null) throw shuttingDown();
     const key = this.#clients.newKey(minor);
-    const startup = startupSettings(parameters);
-    const { settings, fixed } = login.hasLoginTrigger ? allAtStart(startup) : startup;
+    const { settings, fixed } = forLogin(startupSettings(parameters), login);
     const session = running.router.session({
       socket,
       user: running.router.users.of(identity, parameters.get('database') ?? identity.user, fixed, login),
