@@ -14,19 +14,19 @@ const ASK_VERSION = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s OR
  * and the like have no default of their own. The role and settings of an application's own are not in pg_settings; of the latter, what stands later counts more.
  * Those of an extension that is not loaded yet are left out: they may be a superuser's.
  */
-const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given) ORDER BY of_role, of_database) FROM (
-  SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false
+const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
+  SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false, false
     FROM pg_catalog.pg_settings AS s
     WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
-  UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false FROM pg_catalog.current_setting('role') AS r
-  UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
+  UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false, false FROM pg_catalog.current_setting('role') AS r
+  UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, true, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
     FROM (${GIVEN}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1) COLLATE pg_catalog."C") AS n
     WHERE n OPERATOR(pg_catalog.~~) '%.%' AND n OPERATOR(pg_catalog.!~~) 'understudy.%'
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_settings AS listed WHERE pg_catalog.lower(listed.name) OPERATOR(pg_catalog.=) n)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))
-  ) AS found (name, value, is_given, of_role, of_database)`;
+  ) AS found (name, value, is_given, is_custom, of_role, of_database)`;
 
-type Values = Readonly<Record<string, readonly [value: string | null, isGiven: boolean]>>;
+type Values = Readonly<Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean]>>;
 
 interface Found {
   readonly version: string | null;
@@ -74,5 +74,7 @@ export function differences(first: Values, now: Values): ReadonlyMap<string, str
     const [other, isGiven] = now[name] ?? [name.includes('.') ? null : value, false];
     if (value !== null && other !== value && (wasGiven || isGiven)) found.set(name, value);
   }
+  // One that has come since cannot be made unknown again.
+  for (const [name, [, , isCustom]] of Object.entries(now)) if (isCustom && !(name in first)) found.set(name, '');
   return found;
 }
