@@ -88,13 +88,14 @@ export function backendKeyData(key: BackendKey): Buffer {
   return new MessageWriter().int32(key.processId).raw(key.secret).frame(Backend.backendKeyData);
 }
 
+/** The value is in the client's encoding, and is kept as latin1 text: one character a byte, so that it comes out as it went in. */
 export function readParameterStatus(frame: Buffer, start = 0, end: number = frame.length): { name: string; value: string } {
   const r = new MessageReader(frame, start + HEADER_BYTES, end);
-  return { name: r.cstring(), value: r.cstring() };
+  return { name: r.cstring(), value: r.cstring('latin1') };
 }
 
 export function parameterStatus(name: string, value: string): Buffer {
-  return new MessageWriter().cstring(name).cstring(value).frame(Backend.parameterStatus);
+  return new MessageWriter().cstring(name).cstring(Buffer.from(value, 'latin1')).frame(Backend.parameterStatus);
 }
 
 /** Status byte of a ReadyForQuery. */

@@ -31,9 +31,10 @@ export function loginByPg(base: pg.ClientConfig, sockets: Set<Socket>, wish: Log
     const name = parameters.get('application_name');
     const client = new pg.Client({ ...base, ...(name ? { application_name: name } : {}), host, port, connectionTimeoutMillis: timeoutMs });
     const { connection } = client as unknown as Inside;
+    // One character a byte, as the router reads them itself.
     const told = new Map<string, string>();
     connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) =>
-      told.set(parameterName as string, parameterValue as string),
+      told.set(parameterName as string, Buffer.from(parameterValue as string).toString('latin1')),
     );
     // How the connection ends is the router's business.
     client.on('error', () => undefined);
