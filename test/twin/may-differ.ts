@@ -180,6 +180,18 @@ export const MAY_DIFFER: readonly Exception[] = [
     allows: null,
   },
   {
+    what: '`set_config` with a computed value or a parameter that is NULL',
+    how: "A custom setting from the client's startup parameters becomes '', and a role from them becomes `none`. A server goes back to the startup value. Write `NULL` in the text, or use `RESET`.",
+    why: 'The server does not tell such a reset from an empty value, and the router reads only the text.',
+    allows: null,
+  },
+  {
+    what: 'Characters beyond ASCII when `client_encoding` is not UTF-8',
+    how: "A custom setting with such characters in its name may be lost when the client moves to another connection. A reported value that has them, such as the user's name at login, may arrive in the server's encoding. A statement that was prepared before `client_encoding` changed may be read in the new encoding.",
+    why: 'The router does not convert between encodings, and sets the encoding on a connection that is already logged in.',
+    allows: null,
+  },
+  {
     what: 'A single `INSERT`, `UPDATE` or `DELETE` as plain text',
     how: '`pg_cursors` shows one extra row.',
     why: 'The router sends the statement in parts to learn its transaction ID. After a failover, it can then tell whether the statement committed.',
@@ -293,7 +305,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
-    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function, or `set_config` with a parameter for the name, sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of ''. So it may after `ALTER ROLE … SET` has named one.",
+    how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function, or `set_config` with a parameter for the name, sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
     allows: ({ plain, router, step, setup, altered = [] }) =>
       step.includes('current_setting(') &&
