@@ -344,6 +344,7 @@ class Reading implements SourceFacts {
     this.leaves = worse(this.leaves, inner.leaves);
     for (const name of inner.calls) this.calls.add(name);
     for (const name of inner.settings) this.settings.add(name);
+    for (const name of inner.resets) this.resets.add(name);
   }
 
   /** Whether a statement that is put together may call what only its parts name: `%s`, `%I(`, or anything but a quoted name behind `||`. */
