@@ -43,8 +43,8 @@ export class SessionSettings {
   restore(defaults: SettingsSet): void {
     if (defaults === this.#restored) return;
     this.#restored = defaults;
-    this.#base = SettingsSet.of(new Map([...defaults.values, ...this.#base.values]));
-    this.#current = SettingsSet.of(new Map([...defaults.values, ...this.#current.values]));
+    this.#base = over(defaults, this.#base);
+    this.#current = over(defaults, this.#current);
   }
 
   get current(): SettingsSet {
@@ -160,6 +160,18 @@ export class SessionSettings {
     this.#current = SettingsSet.of(new Map([...this.base.values, ...all]));
     return SettingsSet.of(all);
   }
+}
+
+/** The halves of a DateStyle, as check_datestyle in variable.c reads them. German brings its own order. */
+const DATE_HALVES = [/\b(?:iso|sql|postgres|german|default)/i, /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i] as const;
+
+/** `own`, and `defaults` for what it leaves open. */
+function over(defaults: SettingsSet, own: SettingsSet): SettingsSet {
+  const values = new Map([...defaults.values, ...own.values]);
+  const style = own.values.get('datestyle');
+  const halves = defaults.values.get('datestyle')?.split(', ');
+  if (style && halves) values.set('datestyle', [style, ...halves.filter((_, i) => DATE_HALVES[i]?.test(style) === false)].join(', '));
+  return SettingsSet.of(values);
 }
 
 /** The question for the values of settings, which are taken to be the session's own; an unknown name is no error. */
