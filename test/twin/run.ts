@@ -85,6 +85,7 @@ export class TwinRun {
         this.#servers.release();
         return null;
       case 'cut':
+        await this.#whenSettled();
         await this.#servers.endServerConnections('idle');
         return null;
       case 'past':
@@ -100,6 +101,12 @@ export class TwinRun {
       default:
         return step satisfies never;
     }
+  }
+
+  /** Behind an answer the router may still ask what the statement has left on its connection, and what comes next waits for that. */
+  async #whenSettled(): Promise<void> {
+    for (const { router, inTransaction } of this.#sessions.values())
+      if (inTransaction === false && !router.closed) await router.say([frontend.SYNC], 1);
   }
 
   async #connect({ session, user, settings }: Step & { kind: 'connect' }): Promise<Answers> {
