@@ -1,6 +1,6 @@
 import type { MemberId, ReplicaServer, Rule, Sight } from '../cluster/index.ts';
 import { lagBytes, maxLsn, parseStreamName } from '../cluster/index.ts';
-import { beganLately, isLive, liveCandidates, mayLead, maySync, reportOf } from './facts.ts';
+import { absenceMs, beganLately, isLive, liveCandidates, mayLead, maySync, reportOf } from './facts.ts';
 import type { View } from './view.ts';
 
 /** Who is further behind than this would let commits wait for longer than a primary that goes on alone. */
@@ -34,6 +34,8 @@ function hasLostPrimary(view: View, rule: Rule, id: MemberId, nowMs: number): bo
   const replica = replicaOf(view, id, nowMs);
   const sight = publishedSight(view, id);
   if (replica === null || sight === null || parseStreamName(replica.followsAs ?? '')?.term !== rule.term) return false;
+  // One that does not hear the store would not answer an election, which could then only choose the same primary again.
+  if (absenceMs(view, id) > view.config.leaseMs) return false;
   return sight.silentMs >= view.config.streamVetoMs && sight.lost.includes(rule.primary);
 }
 

@@ -14,7 +14,15 @@ export function hasVanished(view: View, rule: Rule, nowMs: number): boolean {
   if (absenceMs(view, rule.primary) < lookoutTimes(view.config).overdueMs) return false;
   const last = reportOf(view, rule.primary);
   if (leadingServer(last, rule) === null || last?.operation !== null) return false;
-  return rule.cohort.every(id => isLive(view, id, nowMs) && findsNothing(view, id, rule.primary));
+  if (!rule.cohort.every(id => isLive(view, id, nowMs) && findsNothing(view, id, rule.primary))) return false;
+  return !Object.keys(view.members).some(id => isLive(view, id, nowMs) && mayHear(view, id, rule.primary));
+}
+
+/** A replica outside the cohort, too, may be the one that still has a way to the primary. */
+function mayHear(view: View, id: MemberId, primary: MemberId): boolean {
+  const report = reportOf(view, id);
+  if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
+  return !report.sight?.lost.includes(primary) && !report.sight?.refused?.includes(primary);
 }
 
 function findsNothing(view: View, id: MemberId, primary: MemberId): boolean {
