@@ -32,6 +32,7 @@ export function topologyOf(state: ClusterState, reports: ReadonlyMap<MemberId, M
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.restart ? { restart: report.restart } : {}),
+    ...(leader?.kind === 'primary' && typeof report?.startedAtMs === 'number' ? { startedAtMs: report.startedAtMs } : {}),
     primary: primaryState(state, rule, reports, drain),
     replicas: Object.keys(state.members).flatMap(id => replicaOf(state, rule, id, reports) ?? []),
     history: leader?.kind === 'primary' && leader.timeline === rule.timeline ? leader.history : [],

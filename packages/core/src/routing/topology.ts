@@ -58,6 +58,8 @@ export interface Topology {
   readonly xidBoundary?: string;
   /** The primary was started again in this term; see MemberReport. */
   readonly restart?: Restart;
+  /** When this life of the primary's postmaster began; see MemberReport. It tells of a restart, too, whose boundary nobody knows. */
+  readonly startedAtMs?: number;
   /** Fork points of the primary's timeline: where each older timeline ended. Newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];
 }

@@ -13,18 +13,19 @@ export type XidVerdict = 'gone' | 'ask' | 'unknown';
  */
 export class XidBoundaries {
   readonly #byTimeline = new Map<number, string>();
+  /** When the last life began that each timeline's primary was seen in. */
+  readonly #lastLifeMs = new Map<number, number>();
   readonly #restarts: (Restart & { readonly timeline: number })[] = [];
 
   /** Takes in what a topology says of its own primary. */
-  note({ primary, xidBoundary, restart }: Topology): void {
+  note({ primary, xidBoundary, restart, startedAtMs }: Topology): void {
     if (primary.kind === 'absent') return;
+    if (startedAtMs !== undefined) remember(this.#lastLifeMs, primary.server.timeline, startedAtMs);
     if (restart !== undefined && this.#restarts.at(-1)?.before !== restart.before) {
       if (this.#restarts.length >= MAX_TIMELINES) this.#restarts.shift();
       this.#restarts.push({ ...restart, timeline: primary.server.timeline });
     }
-    if (xidBoundary === undefined) return;
-    if (this.#byTimeline.size >= MAX_TIMELINES) this.#byTimeline.delete(this.#byTimeline.keys().next().value as number);
-    this.#byTimeline.set(primary.server.timeline, xidBoundary);
+    if (xidBoundary !== undefined) remember(this.#byTimeline, primary.server.timeline, xidBoundary);
   }
 
   /** What has become of a transaction of an earlier primary, as far as its ID (xid8, in decimal) says it. */
@@ -37,7 +38,8 @@ export class XidBoundaries {
   /** The same by the restarts of its own primary, which gave IDs out again before the next one saw them. `lifeMs`: when the life began that it was sent to; null: not known. */
   judgeByRestarts(id: string, timeline: number, lifeMs: number | null): XidVerdict {
     const first = this.#restarts.find(each => each.timeline === timeline && (lifeMs === null || each.before >= lifeMs));
-    if (first === undefined) return 'ask';
+    // An agent that was lost together with its server tells of no restart.
+    if (first === undefined) return lifeMs === null || (this.#lastLifeMs.get(timeline) ?? lifeMs) === lifeMs ? 'ask' : 'unknown';
     if (first.before !== lifeMs) return 'unknown';
     return BigInt(id) >= BigInt(first.xidBoundary) ? 'gone' : 'ask';
   }
@@ -49,4 +51,9 @@ export class XidBoundaries {
     const at = timelines.indexOf(timeline);
     return at < 0 ? null : (this.#byTimeline.get(timelines[at + 1] ?? -1) ?? null);
   }
+}
+
+function remember<T>(byTimeline: Map<number, T>, timeline: number, value: T): void {
+  byTimeline.set(timeline, value);
+  if (byTimeline.size > MAX_TIMELINES) byTimeline.delete(byTimeline.keys().next().value as number);
 }

@@ -36,3 +36,13 @@ test('a restart of the primary between a commit and a failover counts first', ()
   // Of the life after the restart, and of one whose end nobody saw.
   expect([look('600', 30), look('599', 10)]).toEqual(['ask', 'unknown']);
 });
+
+test('after a restart whose boundary nobody knows, the next primary is not believed that a commit is there', () => {
+  const boundaries = new XidBoundaries();
+  boundaries.note({ ...topologyOf([1]), startedAtMs: 30 });
+  const next = topologyOf([1, 2], '700');
+  boundaries.note(next);
+  const look = (id: string, startedAtMs: number) =>
+    lookFor({ id, term: 1, timeline: 1, life: { startedAtMs, countingSinceMs: 0 } }, next, boundaries).kind;
+  expect([look('600', 20), look('700', 20), look('600', 30)]).toEqual(['unknown', 'rolled-back', 'ask']);
+});

@@ -47,8 +47,8 @@ export class LifeNotes {
     this.#xidBoundary = String(boundaryWhen === 'before-promotion' ? this.#postgres.xidAtPromotion : nextXid(this.#postgres.wal));
   }
 
-  get report(): Pick<MemberReport, 'xidBoundary' | 'restart'> {
-    const { leads } = this.#postgres;
-    return { xidBoundary: leads ? this.#xidBoundary : null, restart: leads ? this.#restart : null };
+  get report(): Pick<MemberReport, 'startedAtMs' | 'xidBoundary' | 'restart'> {
+    const { leads, startedAtMs } = this.#postgres;
+    return { startedAtMs, xidBoundary: leads ? this.#xidBoundary : null, restart: leads ? this.#restart : null };
   }
 }

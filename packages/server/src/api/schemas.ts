@@ -171,6 +171,8 @@ export const topologySchema: z.ZodType<types.TopologyAnswer> = z.strictObject({
   topology: z.strictObject({
     term: count,
     isFull: z.literal(true).optional(),
+    isFormerLost: z.literal(true).optional(),
+    startedAtMs: count.optional(),
     xidBoundary: z.string().optional(),
     restart: z.strictObject({ before: count, xidBoundary: z.string() }).optional(),
     primary: z.discriminatedUnion('kind', [
