@@ -313,6 +313,21 @@ export const MAY_DIFFER: readonly Exception[] = [
       plain.map(emptyForNull).join() === router.map(emptyForNull).join(),
   },
   {
+    what: 'The statement after a write with `RETURNING` that was executed with a row limit',
+    how: 'It may see the rows that were written, where a server hides them from a statement that was prepared earlier.',
+    why: 'On a server any Parse makes them visible (findings/rows-behind-a-row-limit.sh), and the router may have to prepare the statement again.',
+    allows: ({ plain, router, step }) => {
+      const upToLimit = plain.indexOf('s') + 1;
+      const rest = (lines: readonly string[]): string => withoutRows(lines.map(line => line.replace(/^(C [A-Z]+)[ \d]+$/, '$1 ')));
+      const isSameBefore = upToLimit > 0 && plain.slice(0, upToLimit).join() === router.slice(0, upToLimit).join();
+      return (
+        isSameBefore &&
+        / returning [^|]*\|(?: [BD] [^|]*\|)* E \S+ [1-9]\d* \|(?: [CD] [^|]*\|)* B /.test(step) &&
+        rest(plain) === rest(router)
+      );
+    },
+  },
+  {
     what: 'Read-only transactions on replicas',
     how: 'Session locks that a function takes in one end with the transaction.',
     why: 'The connection to the replica is not kept for the client.',

@@ -56,6 +56,17 @@ describe('the comparison', () => {
     expect(exceptionFor({ step: '', setup: '', plain: refused, router: answered })?.what).toBe('Locks and reads');
     expect(exceptionFor({ step: '', setup: '', plain: answered, router: refused })).toBeNull();
   });
+
+  it('allows other rows behind a row limit only where that has stopped a write', () => {
+    const seen = {
+      setup: '',
+      plain: ['2', 'D "6"', 's', '2', 'C UPDATE 0', 'Z I'],
+      router: ['2', 'D "6"', 's', '2', 'D "6"', 'C UPDATE 1', 'Z I'],
+    };
+    const behind = (sql: string) =>
+      exceptionFor({ ...seen, step: `a P '' ${sql} | D S '' | B '' '' [] | E '' 1 | B '' s2 [] | E '' 0 | S` });
+    expect([behind('update t set n = 6 returning n') !== null, behind('select n from t') !== null]).toEqual([true, false]);
+  });
 });
 
 describe('the shrinker', () => {
