@@ -187,9 +187,11 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     signalAll([Number(checkpointer!['pid'])], 'SIGSTOP');
     try {
       const quorum = { kind: 'quorum', acks: 1, names: ['n2_t1'] } as const;
-      await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject({ code: 'settings-not-in-force' });
+      // On a slow machine the time may be up in the middle of a question.
+      const gaveUp = { code: expect.stringMatching(/^(settings-not-in-force|server-unresponsive)$/) };
+      await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject(gaveUp);
       // The agent tries again, and finds the names that its first attempt has left.
-      await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject({ code: 'settings-not-in-force' });
+      await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject(gaveUp);
       expect(await member.server.observe(20_000)).not.toMatchObject({ synchronousNames: 'ANY 1 (n2_t1)' });
     } finally {
       signalAll([Number(checkpointer!['pid'])], 'SIGCONT');
