@@ -186,6 +186,12 @@ export const MAY_DIFFER: readonly Exception[] = [
     allows: null,
   },
   {
+    what: 'Characters beyond ASCII in a setting, in a `SQL_ASCII` database',
+    how: 'When the client moves to another connection, its statement fails with `conversion between UTF8 and SQL_ASCII is not supported`.',
+    why: 'The router sets values again as Unicode escapes, which such a database cannot read.',
+    allows: null,
+  },
+  {
     what: 'Characters beyond ASCII when `client_encoding` is not UTF-8',
     how: "A custom setting with such characters in its name may be lost when the client moves to another connection. A reported value that has them, such as the user's name at login, may arrive in the server's encoding. A statement that was prepared before `client_encoding` changed may be read in the new encoding.",
     why: 'The router does not convert between encodings, and sets the encoding on a connection that is already logged in.',
