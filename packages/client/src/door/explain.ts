@@ -30,7 +30,8 @@ export async function explain(shared: ClientRouter, text: string): Promise<Expla
   }
   const level = route.level ?? levelOf(unit.texts[0]?.unit.hints.consistency ?? consistency, maxLagMs);
   const [need, causality, beganAtMs] = [freshness.needNow(), newSessionCausality(), performance.now()];
-  const choose = (): Choice => freshness.choose({ wish: 'auto', level, waitedMs: performance.now() - beganAtMs }, need, causality);
+  const choose = (): Choice =>
+    freshness.choose({ wish: 'auto', level, joins: null, waitedMs: performance.now() - beganAtMs }, need, causality);
   let choice = choose();
   while (choice.kind === 'wait-probe' || choice.kind === 'wait-replay') {
     await freshness.until(choice);

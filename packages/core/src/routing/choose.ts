@@ -1,3 +1,4 @@
+import type { MemberId } from '../cluster/member.ts';
 import type { SessionCausality } from './causality.ts';
 import type { Floor } from './floors.ts';
 import type { ConsistencyLevel } from './levels.ts';
@@ -17,6 +18,8 @@ export interface RouteRequest {
   readonly level: ConsistencyLevel;
   /** How long this statement has waited for freshness already; 0 on the first call. */
   readonly waitedMs: number;
+  /** This replica is taken without a draw if it may serve the read: one wake-up of it serves others, too. */
+  readonly joins?: MemberId | null;
 }
 
 export type Choice =
@@ -37,7 +40,7 @@ export function choose(view: RouterView, request: RouteRequest, session: Session
   const needed = requirement(request.level, session, view, nowMs);
   if (needed.kind === 'impossible') return { kind: 'error', reason: 'standby-level' };
   if (needed.kind === 'pending') return whenPending(view, request, needed.mark, nowMs);
-  const replica = pickReplica(view, request.level, needed.floor, needed.onlyReplica, nowMs, random);
+  const replica = pickReplica(view, request.level, needed.floor, needed.onlyReplica, nowMs, random, request.joins);
   if (replica === null) return withoutReplica(view, request, needed.floor, nowMs);
   if (replica === view.primary) return toPrimary(view, 'shared-read');
   return { kind: 'replica', replica, reason: 'fresh-replica' };

@@ -33,7 +33,8 @@ interface Search {
 /**
  * The candidate for a read: of two drawn at random among those that may serve it, the one with the shorter expected wait. Null when none may.
  * Weights decide how often a candidate is drawn and how much load it can bear. With zones, both are drawn from the router's own one, and a third
- * from elsewhere, whose wait counts `zonePenalty` times: it takes over what the own zone cannot bear.
+ * from elsewhere, whose wait counts `zonePenalty` times: it takes over what the own zone cannot bear. Nothing is drawn where the read may go with
+ * others to `joins`: the first of those was drawn.
  */
 export function pickReplica(
   view: RouterView,
@@ -42,11 +43,16 @@ export function pickReplica(
   only: MemberId | null,
   nowMs: number,
   random: () => number,
+  joins: MemberId | null = null,
 ): ReplicaState | null {
   const search: Search = { view, level, floor, nowMs, random, slowStartLot: random() };
-  if (only === null) return pickAny(search) ?? pickAny({ ...search, slowStartLot: 0 });
-  const same = view.byId.get(only);
-  return same && maySend({ ...search, slowStartLot: 0 }, same) ? same : null;
+  if (only === null) return named(search, joins) ?? pickAny(search) ?? pickAny({ ...search, slowStartLot: 0 });
+  return named({ ...search, slowStartLot: 0 }, only);
+}
+
+function named(search: Search, id: MemberId | null): ReplicaState | null {
+  const replica = id === null ? undefined : search.view.byId.get(id);
+  return replica !== undefined && maySend(search, replica) ? replica : null;
 }
 
 /** Any candidate that would do but for its freshness, and may become fresh enough. */

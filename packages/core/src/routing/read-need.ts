@@ -1,3 +1,4 @@
+import type { MemberId } from '../cluster/member.ts';
 import type { Floor } from './floors.ts';
 import type { ConsistencyLevel } from './levels.ts';
 
@@ -14,4 +15,6 @@ export interface ReadRequest {
   readonly wish: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
   readonly waitedMs: number;
+  /** A server to which other quick reads are about to be written, in a packet that has room for this one; null: none. */
+  readonly joins: MemberId | null;
 }

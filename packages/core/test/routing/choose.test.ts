@@ -60,6 +60,13 @@ describe('a read', () => {
       expect(route(view)).toMatchObject({ kind: 'replica', replica: { server: { id: 'n3' } }, reason: 'fresh-replica' });
   });
 
+  it('goes with other quick reads to their replica, but only where that one may serve it', () => {
+    const view = viewOf([replicaAt('n2', 49n, NOW), replicaAt('n3', 50n, NOW), replicaAt('n4', 50n, NOW)], { causality: at(50n) });
+    const chosen = (joins: string): unknown => (route(view, { joins }) as Extract<Choice, { kind: 'replica' }>).replica.server.id;
+    expect(['n3', 'n4'].map(chosen)).toEqual(['n3', 'n4']);
+    for (const unfit of ['n2', 'n1', 'gone']) expect(['n3', 'n4']).toContain(chosen(unfit));
+  });
+
   it('goes to the primary when asked to', () => {
     expect(route(viewOf([replicaAt('n2', 50n, NOW)]), { wish: 'primary' })).toMatchObject({ kind: 'primary', reason: 'asked-for-primary' });
   });

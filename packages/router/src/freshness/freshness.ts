@@ -261,13 +261,18 @@ export class Freshness implements ProbeHost, PollHost {
     return { server: choice.replica.server, position: choice.replica.position, need };
   }
 
-  /** A foreseen read is on its way: while its replica works, it is found out what it had to see. */
+  /**
+   * A foreseen read is on its way: while its replica works, it is found out what it had to see. Where that takes no question and other reads are under way,
+   * it is left until an answer has come: then one proof serves more reads.
+   */
   confirm({ need }: Foreseen): void {
-    this.#primary?.want(need.mark);
+    const canWait = this.#primary?.isStill === true && this.#view.candidates.some(isAtWork);
+    if (!canWait) this.#primary?.want(need.mark);
   }
 
   /** Whether the foreseen server had all that the read had to see; `unknown` until the primary has answered. */
   judge({ position, need }: Foreseen): 'right' | 'wrong' | 'unknown' {
+    if (this.isPending(need) && this.#primary?.isStill === true) this.#primary.prove();
     if (this.isPending(need)) return 'unknown';
     need.floor ??= this.#causality.floor;
     if (satisfies(position, need.floor, this.#view.topology)) return 'right';
@@ -476,7 +481,9 @@ export class Freshness implements ProbeHost, PollHost {
   }
 }
 
-const asRead = ({ wish, level, waitedMs }: ReadRequest) => ({ demand: 'replica', wish, level, waitedMs }) as const;
+const isAtWork = ({ inFlight }: ReplicaState): boolean => inFlight > 0;
+
+const asRead = ({ wish, level, waitedMs, joins }: ReadRequest) => ({ demand: 'replica', wish, level, waitedMs, joins }) as const;
 
 function policyOf(options: RouterOptions): ReadPolicy {
   const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;

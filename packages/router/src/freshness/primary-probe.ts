@@ -37,6 +37,7 @@ export class PrimaryProbe {
   #again = false;
   /** A question goes out at the end of this turn of the event loop. */
   #isDue = false;
+  #isStill = false;
   #identified = false;
   #ended = false;
 
@@ -80,12 +81,24 @@ export class PrimaryProbe {
 
   readonly #askDue = (): void => {
     this.#isDue = false;
+    if (!this.prove()) void this.ask('floor');
+  };
+
+  /** The last floor needed no question, so that the next one is likely to be had at once, too. */
+  get isStill(): boolean {
+    return this.#isStill;
+  }
+
+  /** Tells the floor of this moment without a question. False: that cannot be done. */
+  prove(): boolean {
     // Questions are answered in the order of their numbers.
     const position = this.#asking === null ? this.#still.position() : null;
-    if (position === null) return void this.ask('floor');
+    this.#isStill = position !== null;
+    if (position === null) return false;
     this.#host.floors.proven += 1;
     this.#host.onFloor(probeSent(this.#host.probes), position);
-  };
+    return true;
+  }
 
   end(): void {
     this.#ended = true;

@@ -51,6 +51,8 @@ const GOOD_SOJOURN_MS = 50;
 const FIRST_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
 const SERVICE_WEIGHT = 1 / 16;
+/** Reads of one turn of the event loop stay together as long as their server is through with them within this. More are better served by several side by side. */
+const PACKET_MS = 1;
 /** Once the first read has kept the others waiting for so long, they go elsewhere. */
 const STALL_MS = 100;
 
@@ -88,6 +90,11 @@ export class Lane implements ServerConnectionOwner {
     // Somebody waits for a connection of his own: the lane runs empty and is given to him.
     if (this.connection.pool?.lanesMustYield) return false;
     return this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS;
+  }
+
+  /** So many reads are quick enough to be worth one wake-up of the server rather than two. */
+  get packetReads(): number {
+    return PACKET_MS / this.#serviceMs;
   }
 
   /** Puts a read behind the others. The bytes are written by the caller's flush. */

@@ -1,4 +1,5 @@
 import { performance } from 'node:perf_hooks';
+import type { MemberId } from '@understudy/core/cluster';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
 import type { CachedStatement } from '@understudy/core/sql';
 import { Frontend } from '@understudy/wire';
@@ -52,6 +53,12 @@ export interface LaneRequest {
 interface LastGroup extends Pick<LaneRequest, 'role' | 'term' | 'user' | 'settings'> {
   readonly key: string;
   readonly group: Group;
+}
+
+/** The reads that came last in this turn of the event loop, and go to one lane in one write. */
+interface Packet extends Pick<LaneRequest, 'user' | 'settings'> {
+  readonly lane: Lane;
+  reads: number;
 }
 
 function keyOf({ server: { id, host, port }, role, term, user, settings }: LaneRequest): string {
@@ -150,6 +157,7 @@ export class Lanes {
   /** Null while there is nothing to sweep. */
   #sweeper: NodeJS.Timeout | null = null;
   #flushing = false;
+  #packet: Packet | null = null;
 
   constructor(pools: Pools, options: RouterOptions) {
     this.#pools = pools;
@@ -177,14 +185,24 @@ export class Lanes {
     }
     if (best === null) return group.opening?.done ?? null;
     const read = best.send(request.unit, request.rider, now);
+    if (this.#packet?.lane === best) this.#packet.reads += 1;
+    else this.#packet = { lane: best, user: request.user, settings: request.settings, reads: 1 };
     this.#flushSoon(best);
     return read;
+  }
+
+  /** The server to which reads of such a client are about to be written, if one more would do well to go with them; else null. */
+  gathering(user: PoolUser, settings: SettingsSet): MemberId | null {
+    const packet = this.#packet;
+    if (packet === null || packet.user !== user || !packet.settings.equals(settings)) return null;
+    const { lane, reads } = packet;
+    return reads + 1 <= lane.packetReads && lane.depth < CROWDED_DEPTH ? lane.connection.member : null;
   }
 
   /** Most reads to a server are like the one before. */
   #groupOf(request: LaneRequest): Group {
     const last = this.#last.get(request.server);
-    if (last !== undefined && last.user === request.user && last.settings === request.settings && last.term === request.term) {
+    if (last !== undefined && last.user === request.user && last.settings.equals(request.settings) && last.term === request.term) {
       if (last.role === request.role && this.#groups.get(last.key) === last.group) return last.group;
     }
     const { server, role, term, user, settings } = request;
@@ -211,6 +229,7 @@ export class Lanes {
     this.#flushing = true;
     setImmediate(() => {
       this.#flushing = false;
+      this.#packet = null;
       for (const dirty of this.#dirty) dirty.connection.out.flush();
       this.#dirty.clear();
     });

@@ -330,8 +330,10 @@ export class Dispatcher {
     if (replica !== null) servers.release(replica);
     const now = performance.now();
     if (unit.beganAtMs === 0) unit.beganAtMs = now;
-    const request = { wish: wishes.route, level, waitedMs: now - unit.beganAtMs };
-    const foreseen = this.#ride.mayCarry(unit) ? freshness.foresee(request, unit.need, causality) : null;
+    const isQuick = this.#ride.mayCarry(unit);
+    const joins = isQuick ? context.lanes.gathering(servers.user, settings.current) : null;
+    const request = { wish: wishes.route, level, waitedMs: now - unit.beganAtMs, joins };
+    const foreseen = isQuick ? freshness.foresee(request, unit.need, causality) : null;
     if (foreseen !== null) {
       const ride = this.#ride.carry(unit, foreseen.server, 'replica', describeRoute('fresh-replica'), foreseen);
       if (ride === 'rides') return 'served';

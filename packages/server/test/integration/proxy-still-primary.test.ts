@@ -78,6 +78,19 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     await leave(stranger);
   });
 
+  test('see what was written past the router while other reads are under way', async () => {
+    const endless = (await client(on)).query('/* understudy:replica */ SELECT pg_sleep(3600)').catch(() => undefined);
+    const sleeping = `FROM pg_stat_activity WHERE wait_event = 'PgSleep'`;
+    await eventually(async () => (await sql(n2, `SELECT ${sleeping}`)).length === 1, 'it is under way');
+    const before = await lastOnReplica();
+    const stranger = await direct(on);
+    await stranger.query('INSERT INTO t VALUES (5)');
+    await leave(stranger);
+    expect(await count()).toBe(before + 1);
+    await sql(n2, `SELECT pg_cancel_backend(pid) ${sleeping}`);
+    await endless;
+  });
+
   test('ask the primary as long as a stranger is connected, however idle', async () => {
     const stranger = await direct(on);
     const before = await proven();
