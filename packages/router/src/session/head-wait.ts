@@ -51,7 +51,14 @@ export class HeadWait {
       giveUp = resolve;
       over.then(resolve, reject);
     });
-    return this.during(this.cancellable(unit, overOrGivenUp, giveUp));
+    const cancel = (): void => {
+      const { queue, own } = this.#parts;
+      giveUp();
+      if (queue.head !== unit) return;
+      own.failStatement(unit, canceled());
+      queue.served(unit);
+    };
+    return this.during(this.interruptible(overOrGivenUp, cancel));
   }
 
   /** Fails the unit, if it still is the head. */

@@ -7,6 +7,9 @@ import { runRouterUnit } from './router-answers.ts';
 import type { SessionContext } from './session-context.ts';
 import type { SessionState } from './session-state.ts';
 
+/** It fails before a snapshot is taken, which on a late replica would be an old one. The words are for whoever reads the server's log. */
+const NO_SQL = 'a statement of this transaction has failed in the router';
+
 /** Answers to one client that no server gives: to what it says to the router itself, after a loss, and the errors of the router. */
 export class OwnAnswers {
   readonly #context: SessionContext;
@@ -44,7 +47,7 @@ export class OwnAnswers {
     const { freshness, options } = this.#context;
     const results = runRouterUnit(unit, this.#state, this.#context);
     if (results === 'wait') return freshness.untilFloor(options.freshWaitMs).then(() => null);
-    if (results instanceof RouterFailure) this.fail(unit, results);
+    if (results instanceof RouterFailure) this.failStatement(unit, results);
     else if (results.every(isReady)) this.give(unit, results);
     else return Promise.all(results);
     return null;
@@ -57,6 +60,17 @@ export class OwnAnswers {
     // What still comes of its group may be for a server.
     if (!unit.complete) Object.assign(unit, newUnit(unit.kind, unit.arrivedAtMs), { waitingBytes: unit.waitingBytes });
     unit.sent = unit.messages.length;
+  }
+
+  /** The unit fails as a statement does on a server, while nothing is under way: the client can still go back to a savepoint. */
+  failStatement(unit: ClientUnit, failure: RouterFailure): void {
+    const { status, transaction, scopes, settings } = this.#state;
+    const on = transaction?.on ?? null;
+    if (on === null || on.lost || unit.sent > 0 || endsTransaction(unit) !== null) return this.fail(unit, failure);
+    if (status === 'T') on.ask(NO_SQL).catch(() => undefined);
+    scopes.ran([], true, true);
+    settings.mayBeUndone();
+    this.tell(unit, failure, 'E');
   }
 
   /** The unit fails, and with it the transaction that is open. As on a server, a COMMIT that fails ends it, and a ROLLBACK does not fail. */

@@ -86,6 +86,35 @@ describe('a replica that replays late', () => {
     }
   });
 
+  test.each([
+    { what: 'a cancel while it waits', text: 'SELECT count(*) FROM t', code: '57014' },
+    { what: 'a wish that is refused', text: `SET understudy.consistency = 'none'`, code: '22023' },
+  ])('$what fails a transaction up to its savepoint, and takes no old snapshot', async ({ text, code }) => {
+    const patient = await secondProxy(on, { freshWaitMs: 600_000 });
+    const c = await WireClient.login(patient.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
+    const said = async (query: string): Promise<string> => {
+      c.send(frontend.query(query));
+      return (await c.untilReady()).map(shape).join();
+    };
+    const hasAll = 'SELECT 1 / count(*) FROM t WHERE i = -1';
+    for (const query of [hasAll, 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SAVEPOINT s']) await said(query);
+    await delayReplay('1h');
+    try {
+      await sql(on.primary, 'INSERT INTO t VALUES (-1)');
+      c.send(frontend.query(text));
+      await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
+      expect((await c.untilReady()).map(shape).join()).toContain(code);
+      await delayReplay('0');
+      for (const query of ['SELECT 1', 'SHOW understudy.route']) expect(await said(query)).toContain('25P02');
+      expect(await said('ROLLBACK TO s')).toMatch(/ROLLBACK.*T$/);
+      expect(await said(hasAll)).toMatch(/SELECT 1.*T$/);
+    } finally {
+      await delayReplay('0');
+      await c.end();
+      await sql(on.primary, 'DELETE FROM t WHERE i = -1');
+    }
+  });
+
   test('a token carries what one session did to another', async () => {
     const [writer, reader] = await Promise.all([client(on), client(on)]);
     await reader.query("SET understudy.consistency = 'session'");
