@@ -1,69 +1,28 @@
 import { once } from 'node:events';
-import { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
-import pg from 'pg';
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest';
+import type pg from 'pg';
+import { describe, expect, test } from 'vitest';
 import { answersOf } from './beside-plain.ts';
 import { failOverTo, replicasCaughtUp, sleepOn, whenAsleep } from './failing-over.ts';
-import { type Received, shape, WireClient } from '../support/wire-client.ts';
+import { shape, WireClient } from '../support/wire-client.ts';
 import { COPY_DONE, copyData } from './exchanges.ts';
-import { connect, CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openProxyOn, openTopology, optionsWith, type ProxyBench } from './proxy-fixture.ts';
-import { StoppedCluster } from './stopped-cluster.ts';
+import { connect, CREDENTIALS, eventually, sql } from './postgres-fixture.ts';
+import { client, openTopology } from './proxy-fixture.ts';
+import {
+  definitionsKnown,
+  lose,
+  n2,
+  n3,
+  on,
+  rows,
+  run,
+  types,
+  useClusterToLose,
+  waitForNoReplica,
+  withholdDefinitions,
+} from './cluster-to-lose.ts';
 
-const OPTIONS = { holdTimeoutMs: 20_000 };
-
-let stopped: StoppedCluster;
-let on: ProxyBench;
-let n2: Member;
-let n3: Member;
-
-beforeAll(async () => {
-  stopped = await StoppedCluster.make(2, async primary => {
-    await sql(primary, 'CREATE TABLE t (i int PRIMARY KEY)');
-    await sql(primary, 'CREATE TABLE post (id serial PRIMARY KEY, title text, "byWhom" text)');
-    await sql(
-      primary,
-      'CREATE TABLE note (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, post int REFERENCES post, at timestamptz DEFAULT now())',
-    );
-  });
-});
-afterAll(() => stopped?.close());
-
-beforeEach(async () => {
-  on = await openProxyOn(await stopped.open(), OPTIONS);
-  [n2, n3] = on.replicas as [Member, Member];
-});
-
-afterEach(() => on?.close());
-
-const rows = async (): Promise<unknown[]> => (await sql(n2, 'SELECT i FROM t ORDER BY i')).map(row => row['i']);
-
-/** The primary dies; others write on the next one before any router hears of it, and are given the IDs that the old one gave out last. */
-async function lose(): Promise<void> {
-  await on.primary.server.fence();
-  await failOverTo(on, n2, n3, async () => {
-    for (let i = 100; i < 105; i++) await sql(n2, `INSERT INTO t VALUES (${i})`);
-  });
-}
-
-/** The router has read the definitions of the database: before that a change sent as plain text may be several. */
-async function definitionsKnown(c: pg.Client): Promise<void> {
-  await eventually(async () => {
-    await c.query('select i from t');
-    return !(await lastRoute(c)).startsWith(on.primary.id);
-  }, 'a read goes to a replica');
-}
-
-/** This primary tells the router nothing more of its catalogue. */
-async function withholdDefinitions(): Promise<void> {
-  const asking = "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
-  const { pid } = await eventually(async () => (await sql(on.primary, asking))[0], 'its connection is idle');
-  process.kill(Number(pid), 'SIGSTOP');
-}
-
-/** For a read that no replica will be fresh enough for. */
-const waitForNoReplica = (): Promise<void> => on.proxy.reload(optionsWith({ ...OPTIONS, freshWaitMs: 20 }));
+useClusterToLose();
 
 test('a transaction that a read has failed is still failed at the next primary', async () => {
   const c = await client(on);
@@ -158,9 +117,6 @@ test('a very long batch is one transaction, with an answer for each row', async 
   expect((await c.untilReady()).filter(({ type }) => type === 'C')).toHaveLength(runs.length);
   expect(await sql(on.primary, 'SELECT count(*)::int AS n FROM t GROUP BY xmin::text')).toEqual([{ n: runs.length }]);
 });
-
-const run = (text: string): Buffer => Buffer.concat([frontend.parse('', text), frontend.bind('', ''), frontend.execute()]);
-const types = (answers: readonly Received[]): string => answers.map(({ type }) => type).join('');
 
 test('what a client has written before it left without a Sync is not committed by the next one', async () => {
   const next = await client(on);
@@ -474,325 +430,6 @@ test('a read that was under way on the lost primary is answered by the next one,
   await whenAsleep([on.primary]);
   await lose();
   expect(await told).toEqual(['SELECT [[1]] I']);
-});
-
-describe('a commit that was on its way', () => {
-  /** Nobody acknowledges: the commit waits. With `wal: 'lost'` it does not even reach a replica. */
-  async function hang<T>(wal: 'replicated' | 'lost', commit: () => Promise<T>): Promise<{ readonly told: Promise<T> }> {
-    if (wal === 'lost') for (const replica of [n2, n3]) await replica.server.isolate(5_000);
-    await on.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
-    const told = commit();
-    await eventually(
-      async () => (await sql(on.primary, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event = 'SyncRep'")).length === 1,
-      'the commit waits',
-    );
-    if (wal === 'replicated') await replicasCaughtUp(on);
-    return { told };
-  }
-
-  test.each(['replicated', 'lost'] as const)('of a transaction, %s, has happened once', async wal => {
-    const c = await client(on);
-    await answersOf(c, ['begin', 'insert into t values (7)']);
-    const { told } = await hang(wal, () => answersOf(c, ['commit']));
-    await lose();
-    expect(await told).toEqual(['COMMIT [] I']);
-    expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
-  });
-
-  test.each([[[]], [['savepoint a', 'unlisten news', 'rollback to a']]])('leaves its client listening (%#)', async undone => {
-    const c = await client(on);
-    await definitionsKnown(c);
-    await answersOf(c, ['listen news', 'begin', ...undone, 'insert into t values (7)']);
-    const { told } = await hang('replicated', () => answersOf(c, ['commit']));
-    await lose();
-    expect(await told).toEqual(['COMMIT [] I']);
-    expect(await answersOf(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
-  });
-
-  test('leaves its client listening as before when it turns out to be rolled back', async () => {
-    const c = await client(on);
-    await definitionsKnown(c);
-    await answersOf(c, ['listen news', 'begin', 'unlisten news', 'listen other', 'insert into t values (100)']);
-    const { told } = await hang('lost', () => answersOf(c, ['commit']));
-    await lose();
-    expect(await told).toEqual([expect.stringMatching(/^40001 /)]);
-    expect(await answersOf(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
-  });
-
-  test('which writes only then, by the query of a cursor WITH HOLD, is not told to be there when it is lost', async () => {
-    await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (7) RETURNING i'");
-    const c = await client(on);
-    await replicasCaughtUp(on);
-    await answersOf(c, ['begin', 'declare kept cursor with hold for select adds()']);
-    const { told } = await hang('lost', () => answersOf(c, ['commit']));
-    await lose();
-    const isThere = (await rows()).includes(7);
-    expect([isThere, ...(await told)]).toEqual([false, expect.stringMatching(/^(08007|57P01) /)]);
-  });
-
-  /** `far` leads to `t` of the first primary, where its commits wait for replicas or not. */
-  const makeForeignTable = (synchronousCommit: 'on' | 'off'): Promise<unknown> =>
-    sql(
-      on.primary,
-      `CREATE EXTENSION postgres_fdw;
-       CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '${on.primary.spec.settings.port}', dbname 'postgres',
-         options '-c synchronous_commit=${synchronousCommit}');
-       CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password ${pg.escapeLiteral(CREDENTIALS.superuser)});
-       CREATE FOREIGN TABLE far (i int) SERVER far OPTIONS (table_name 't')`,
-    );
-
-  test('which another server has committed its part of is not told to be rolled back', async () => {
-    await makeForeignTable('off');
-    const c = await client(on);
-    await replicasCaughtUp(on);
-    await answersOf(c, ['begin', 'insert into far values (7)', 'insert into post default values']);
-    const { told } = await hang('lost', () => answersOf(c, ['commit']));
-    expect(await sql(on.primary, 'TABLE t')).toEqual([{ i: 7 }]);
-    await lose();
-    expect(await told).toEqual([expect.stringMatching(/^08007 /)]);
-  });
-
-  test('which writes only to a foreign table is not told to be there when it is lost', async () => {
-    await makeForeignTable('on');
-    const c = await client(on);
-    await replicasCaughtUp(on);
-    await answersOf(c, ['begin', 'insert into far values (7)']);
-    const { told } = await hang('lost', () => answersOf(c, ['commit']));
-    await lose();
-    expect([await told, (await rows()).includes(7)]).toEqual([[expect.stringMatching(/^08007 /)], false]);
-  });
-
-  test.each([
-    ["!insert into t values (7) returning set_config('geqo', 'off', false)"],
-    ['!insert into t values (7) returning pg_advisory_lock(1)'],
-    ['!insert into t values (sets())'],
-    ['begin', 'insert into t values (sets())', 'commit'],
-  ])('is followed by the news that what it left in the session is lost (%#)', async (...texts) => {
-    await sql(on.primary, "CREATE FUNCTION sets() RETURNS int LANGUAGE plpgsql AS 'BEGIN SET geqo = off; RETURN 7; END'");
-    await replicasCaughtUp(on);
-    const c = await client(on);
-    await definitionsKnown(c);
-    const { told } = await hang('replicated', () => answersOf(c, texts));
-    await lose();
-    expect((await told).at(-1)).toMatch(/^(INSERT|COMMIT) /);
-    expect(await answersOf(c, ['show geqo'])).toEqual([expect.stringMatching(/^57P01 /)]);
-  });
-
-  test('is not taken for the transaction that has its number since the server came back by itself', async () => {
-    await waitForNoReplica();
-    for (const setting of ['restart_after_crash = on', "wal_writer_delay = '10s'"]) await sql(on.primary, `ALTER SYSTEM SET ${setting}`);
-    await sql(on.primary, 'SELECT pg_reload_conf()');
-    await sql(
-      on.primary,
-      `CREATE TABLE slow (i int);
-       CREATE FUNCTION waits() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
-       CREATE CONSTRAINT TRIGGER waits AFTER INSERT ON slow DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION waits()`,
-    );
-    const other = await connect(on.primary);
-    const pid = (await other.query('SELECT pg_advisory_lock(1), pg_backend_pid() AS pid')).rows[0].pid as number;
-    const c = await client(on);
-    await answersOf(c, ['begin', 'insert into slow values (7)']);
-    const told = answersOf(c, ['commit', 'select 1']);
-    await eventually(
-      async () => (await sql(on.primary, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event = 'advisory'")).length === 1,
-      'the commit is under way',
-    );
-    const before = on.topology.current();
-    on.topology.set({ ...before, primary: { kind: 'absent', reason: 'nobody asks it yet' } });
-    process.kill(pid, 'SIGKILL');
-    await eventually(
-      async () => (await sql(on.primary, 'INSERT INTO t SELECT generate_series(100, 104)').catch(() => null)) !== null,
-      'it is back',
-    );
-    on.topology.set(before);
-    expect(await told).toEqual([expect.stringMatching(/^08007 .* I$/), 'SELECT [[1]] I']);
-    expect(await sql(on.primary, 'SELECT i FROM slow')).toEqual([]);
-  });
-
-  test.each(['replicated', 'lost'] as const)('of a single statement, %s, has happened once', async wal => {
-    const c = await client(on);
-    const { told } = await hang(wal, () => c.query('INSERT INTO t VALUES ($1) RETURNING i', [7]));
-    await lose();
-    expect(await told).toMatchObject({ rowCount: 1, rows: [{ i: 7 }] });
-    expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
-  });
-
-  test.each(['replicated', 'lost'] as const)('of several that were sent one behind the other, %s, have happened once each', async wal => {
-    await waitForNoReplica();
-    const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
-    const tagsOf = async (groups: number): Promise<string[]> => {
-      const seen: string[] = [];
-      for (let i = 0; i < groups; i++)
-        for (const { type, frame } of await c.untilReady()) if ('CE'.includes(type)) seen.push(frame.toString('latin1', 5));
-      return seen;
-    };
-    c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
-    await tagsOf(2);
-    const insert = (i: number): Buffer =>
-      Buffer.concat([frontend.parse('', `insert into t values (${i})`), frontend.bind('', ''), frontend.execute(), frontend.SYNC]);
-    const { told } = await hang(wal, () => {
-      c.send(frontend.query('commit'), insert(8), insert(9), frontend.query('select 1'));
-      return tagsOf(4);
-    });
-    await lose();
-    expect(await told).toEqual(['COMMIT\0', 'INSERT 0 1\0', 'INSERT 0 1\0', 'SELECT 1\0']);
-    expect(await rows()).toEqual([7, 8, 9, 100, 101, 102, 103, 104]);
-  });
-
-  test.each(['replicated', 'lost'] as const)(
-    'of a statement whose columns its driver had asked for first, %s, has happened once',
-    async wal => {
-      const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
-      const describeStatement = frontend.describe({ kind: 'statement', name: 's' });
-      c.send(frontend.parse('s', 'insert into t values (7) returning i'), describeStatement, frontend.FLUSH);
-      expect((await c.until('T')).map(({ type }) => type).join('')).toBe('1tT');
-      const { told } = await hang(wal, async () => {
-        c.send(frontend.bind('', 's'), frontend.execute(), frontend.SYNC);
-        return (await c.untilReady()).map(({ type }) => type).join('');
-      });
-      await lose();
-      expect(await told).toBe('2DCZ');
-      expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
-      c.socket.destroy();
-    },
-  );
-
-  test.each(['replicated', 'lost'] as const)('of a single statement sent as plain text, %s, has happened once', async wal => {
-    const c = await client(on);
-    await definitionsKnown(c);
-    const { told } = await hang(wal, () => answersOf(c, ['insert into t values (7) returning i']));
-    await lose();
-    expect(await told).toEqual(['INSERT [[7]] I']);
-    expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
-  });
-
-  test.each(['', '!'])('of a single statement that was not done yet (%s) is made at the next one', async extended => {
-    const c = await client(on);
-    await definitionsKnown(c);
-    const told = answersOf(c, [`${extended}insert into t select 7 from ${sleepOn(on.primary)} returning i`]);
-    await whenAsleep([on.primary]);
-    await lose();
-    expect(await told).toEqual(['INSERT [[7]] I']);
-    expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
-  });
-
-  test.each(['ends', 'goes on'])(
-    'of a single statement that a primary had not begun, since it stood still, is made at the next one (it %s)',
-    async then => {
-      const c = await client(on);
-      await c.query('INSERT INTO t VALUES ($1)', [6]);
-      await replicasCaughtUp(on);
-      const backends = await sql(on.primary, "SELECT pid FROM pg_stat_activity WHERE usename = 'postgres' AND pid <> pg_backend_pid()");
-      for (const { pid } of backends) process.kill(Number(pid), 'SIGSTOP');
-      const told = c.query('INSERT INTO t VALUES ($1) RETURNING i', [7]);
-      await failOverTo(on, n2, n3);
-      if (then === 'goes on') {
-        const openAtMs = performance.now();
-        // The router must have heard of the next one for a while: only then it is certain that the old one had said nothing before.
-        await eventually(async () => performance.now() - openAtMs > 500, 'the next one has been open for long');
-        for (const { pid } of backends) process.kill(Number(pid), 'SIGCONT');
-      } else await on.primary.server.fence();
-      expect((await told).rows).toEqual([{ i: 7 }]);
-      expect(await rows()).toEqual([6, 7]);
-    },
-  );
-
-  test('of a single statement that reaches beyond the database is not made again', async () => {
-    const c = await client(on);
-    await definitionsKnown(c);
-    const told = answersOf(c, ["insert into t select 7 from pg_sleep(60), pg_logical_emit_message(false, 'a', 'b')"]);
-    await whenAsleep([on.primary]);
-    await lose();
-    expect(await told).toEqual([expect.stringMatching(/^57P01 .* I$/)]);
-    expect(await rows()).not.toContain(7);
-  });
-
-  test('has happened once when the same server comes back', async () => {
-    const c = await client(on);
-    await answersOf(c, ['begin', 'insert into t values (7)']);
-    const [life] = await sql(on.primary, 'SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8 AS life');
-    const { told } = await hang('replicated', () => answersOf(c, ['commit']));
-    const { server } = on.primary;
-    await server.fence();
-    await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
-    await server.waitUntilReady(20_000);
-    const xidBoundary = await server.xidBoundaryOfStart(5_000);
-    expect(BigInt(xidBoundary!)).toBeGreaterThan(3n);
-    on.topology.set({ ...on.topology.current(), restart: { before: Number(life?.['life']), xidBoundary: xidBoundary! } });
-    expect(await told).toEqual(['COMMIT [] I']);
-    expect(await sql(on.primary, 'SELECT i FROM t')).toEqual([{ i: 7 }]);
-  });
-
-  test('has happened once when only the connection is lost, and is told when replicas have it', async () => {
-    const c = await client(on);
-    const { told } = await hang('replicated', () => answersOf(c, ['!insert into t values (7) returning i']));
-    const [waiting] = await sql(on.primary, "SELECT client_port AS port FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
-    const handles = (process as unknown as { _getActiveHandles(): unknown[] })._getActiveHandles();
-    const socket = handles.find(each => each instanceof Socket && each.localPort === waiting?.['port']);
-    (socket as Socket).destroy();
-    await on.primary.server.setSynchronousNames({ kind: 'none' }, 60_000);
-    expect(await told).toEqual(['INSERT [[7]] I']);
-    expect(await sql(on.primary, 'SELECT i FROM t')).toEqual([{ i: 7 }]);
-  });
-
-  test('waits for replicas though it is asked for on the connection of a client who does not', async () => {
-    await on.proxy.reload(optionsWith({ ...OPTIONS, poolSize: 1 }));
-    const [c, hasty] = [await client(on), await client(on)];
-    await answersOf(c, ['begin', 'insert into t values (7)']);
-    const { told } = await hang('lost', () => answersOf(c, ['commit']));
-    // It is the first to get the connection that replaces the lost one.
-    const set = hasty.query('set synchronous_commit = off');
-    const [waiting] = await sql(on.primary, "SELECT pid, client_port AS port FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
-    const handles = (process as unknown as { _getActiveHandles(): unknown[] })._getActiveHandles();
-    (handles.find(each => each instanceof Socket && each.localPort === waiting?.['port']) as Socket).destroy();
-    await sql(on.primary, `SELECT pg_terminate_backend(${Number(waiting?.['pid'])}, 20000)`);
-    await set;
-    let isTold = false;
-    void told.then(() => (isTold = true));
-    const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    await eventually(async () => isTold || (await sql(on.primary, waits)).length, 'it waits again');
-    expect(isTold).toBe(false);
-    await on.primary.server.setSynchronousNames({ kind: 'none' }, 60_000);
-    expect(await told).toEqual(['COMMIT [] I']);
-  });
-
-  test('of a read that has just been made to write is not made twice', async () => {
-    await waitForNoReplica();
-    await sql(on.primary, 'CREATE VIEW seen AS SELECT 1 AS i');
-    await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO post DEFAULT VALUES RETURNING 1'");
-    await replicasCaughtUp(on);
-    const c = await client(on);
-    await eventually(async () => {
-      await c.query('table seen');
-      return !(await lastRoute(c)).startsWith(on.primary.id);
-    }, 'it is known to read');
-    await withholdDefinitions();
-    await c.query('CREATE OR REPLACE VIEW seen AS SELECT adds() AS i');
-    const { told } = await hang('replicated', () => answersOf(c, ['table seen']));
-    await failOverTo(on, n2, n3);
-    await told;
-    expect(await sql(n2, 'SELECT count(*)::int AS n FROM post')).toEqual([{ n: 1 }]);
-  });
-
-  test('of a read that writes though its comment asks for a replica is not made twice', async () => {
-    await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO post DEFAULT VALUES RETURNING 1'");
-    await replicasCaughtUp(on);
-    const c = await client(on);
-    await definitionsKnown(c);
-    await c.query("set understudy.route = 'primary'");
-    const { told } = await hang('replicated', () => answersOf(c, ['!/* understudy:replica */ select adds()']));
-    await failOverTo(on, n2, n3);
-    expect([await told, await sql(n2, 'SELECT count(*)::int AS n FROM post')]).toEqual([[expect.stringMatching(/^08007 /)], [{ n: 1 }]]);
-  });
-
-  test('with continuity commits: only what has become of it is told', async () => {
-    const c = await client(on);
-    await answersOf(c, ["set understudy.continuity = 'commits'", 'begin', 'insert into t values (7)']);
-    const { told } = await hang('lost', () => answersOf(c, ['commit']));
-    await lose();
-    expect(await told).toEqual([expect.stringMatching(/^57P01 .* I$/)]);
-    expect(await rows()).not.toContain(7);
-  });
 });
 
 test('a query whose process is killed is not run on the next server; who was there with it is served elsewhere', async () => {
