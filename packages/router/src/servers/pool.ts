@@ -56,7 +56,7 @@ export class Pool implements ConnectionHome {
   readonly #idle: ServerConnection[] = [];
   readonly #waiting = new Deque<Waiter>();
   readonly #opening = new Set<AbortController>();
-  /** Connections that were made since the server last cut one off that was in use. */
+  /** Connections that were made since the last {@link distrust}. */
   #trusted = new WeakSet<ServerConnection>();
   #size = 0;
   #closed = false;
@@ -384,7 +384,10 @@ export class Pool implements ConnectionHome {
     this.serve();
   }
 
-  /** When a server dies its processes end one after the other: what is given to one that is still there would be lost as well. Only a new connection shows that it lives. */
+  /**
+   * No connection that is open now is handed out again. When a server dies its processes end one after the other: what is given to one that is still there would be lost as
+   * well. Only a new connection shows that it lives.
+   */
   distrust(): void {
     this.#trusted = new WeakSet();
     this.closeIdle(Number.POSITIVE_INFINITY);

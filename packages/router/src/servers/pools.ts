@@ -107,10 +107,11 @@ export class Pools {
 
   /**
    * PostgreSQL drops, renames or copies a database only when nobody is connected to it, and waits five seconds for those who are
-   * (CountOtherDBBackends in procarray.c): connections that serve nobody must not be what it waits for.
+   * (CountOtherDBBackends in procarray.c): connections that serve nobody must not be what it waits for. Nor those that are free a moment later: a lane, or one
+   * that is being cleaned after its client has left.
    */
   closeIdle(): void {
-    for (const pool of this.#pools.values()) pool.closeIdle(Number.POSITIVE_INFINITY);
+    for (const pool of this.#pools.values()) pool.distrust();
   }
 
   /** What each pool has open, whoever it belongs to. */

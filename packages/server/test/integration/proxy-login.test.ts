@@ -6,7 +6,7 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, eventually, sql } from './postgres-fixture.ts';
-import { client, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { client, ManualTopology, openProxyBench, openTopology, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
 /** Bytes that have come to connections of this local port, and that nobody has read yet. */
 function waitingBytes(port: number): number {
@@ -208,6 +208,16 @@ describe('logging in through the proxy', () => {
     const row = (await c.untilReady()).find(m => m.type === 'D');
     expect(row && backend.readDataRow(row.frame)[3]).toBe('postgres');
     await c.end();
+  });
+
+  test('a database can be dropped as soon as its last client has left', async () => {
+    await sql(on.primary, 'CREATE DATABASE brief');
+    // Without replicas the lane, which outlives its readers, is on the primary.
+    const alone = await secondProxy({ ...on, topology: new ManualTopology(openTopology(1, on.primary, [])) }, {});
+    const [reading, dropping] = [await client(alone, { database: 'brief' }), await client(alone)];
+    for (let i = 0; i < 300; i++) await reading.query('SELECT 1');
+    await reading.end();
+    await dropping.query('DROP DATABASE brief');
   });
 
   describe('a client that connects after a change meets nothing from before', () => {
