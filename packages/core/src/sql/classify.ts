@@ -315,6 +315,12 @@ function classifyCommand(type: string, fields: ParseNode): Statement {
     case 'CreatedbStmt':
     case 'DropdbStmt':
       return { kind: 'write', reason: reason('whole-database', textField(fields, 'dbname')) };
+    case 'AlterDatabaseStmt': {
+      const moves = listField(fields, 'options').some(
+        option => isRecord(option) && recordField(option, 'DefElem')?.['defname'] === 'tablespace',
+      );
+      return { kind: 'write', reason: moves ? reason('whole-database', textField(fields, 'dbname')) : reason('ddl') };
+    }
     case 'RenameStmt':
       if (fields['renameType'] === 'OBJECT_DATABASE')
         return { kind: 'write', reason: reason('whole-database', textField(fields, 'subname')) };

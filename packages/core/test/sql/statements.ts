@@ -341,6 +341,8 @@ primary ddl write | create role r login password 'x'
 primary whole-database:d write | create database d
 primary whole-database:d write | drop database if exists d
 primary whole-database:d write | alter database d rename to e
+primary whole-database:d write | alter database d set tablespace fast
+primary ddl write | alter database d connection limit 5
 primary ddl write | alter table t rename to s
 primary ddl write | create policy p on t using (a = current_user)
 primary ddl write | create publication p for all tables

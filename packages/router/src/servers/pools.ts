@@ -106,7 +106,7 @@ export class Pools {
   }
 
   /**
-   * PostgreSQL drops, renames or copies a database only when nobody is connected to it, and waits five seconds for those who are
+   * PostgreSQL drops, renames, moves or copies a database only when nobody is connected to it, and waits five seconds for those who are
    * (CountOtherDBBackends in procarray.c): connections that serve nobody must not be what it waits for. Nor those that are free a moment later: a lane, or one
    * that is being cleaned after its client has left.
    */
