@@ -1,13 +1,15 @@
 import { asHex, fromHex, SettingsSet } from './settings-set.ts';
 import type { ServerConnection } from './server-connection.ts';
+import { LoginRefused } from './server-login.ts';
 import { notePeer, PEER_COLUMNS } from './transaction-id.ts';
 
+const DATABASE = '(SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())';
 /** What ALTER ROLE … SET and ALTER DATABASE … SET give to whoever logs in like this. */
 const GIVEN = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
-  WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())])
+  WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
 /** Changes with that. */
-const ASK_VERSION = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${PEER_COLUMNS}
+const ASK_VERSION = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE}, ${PEER_COLUMNS}
   FROM (${GIVEN}) AS s`;
 /**
  * Settings that any client can SET, as this login has found them, and whether ALTER ROLE or ALTER DATABASE has given them: others follow the configuration. Those of a transaction
@@ -25,6 +27,13 @@ const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_buil
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_settings AS listed WHERE pg_catalog.lower(listed.name) OPERATOR(pg_catalog.=) n)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))
   ) AS found (name, value, is_given, is_custom, of_role, of_database)`;
+
+/** The name of the database that a client has logged in to is another one's now. */
+export class DatabaseReplaced extends LoginRefused {
+  constructor() {
+    super({ severity: 'FATAL', code: '3D000', message: 'terminating connection because its database was dropped or renamed' });
+  }
+}
 
 type Values = Readonly<Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean]>>;
 
@@ -47,9 +56,16 @@ export class LoginDefaults {
     return this.#restored;
   }
 
-  /** Looks at a connection that was just opened, and notes on it what its login was given. Throws what the server refuses, or what has become of the connection. */
-  async compare(connection: ServerConnection): Promise<void> {
-    const [[version = null, ...peer] = []] = await connection.ask(ASK_VERSION);
+  /**
+   * Looks at a connection that was just opened, and notes on it what its login was given. `database`: the OID that its clients have logged in to, or ''. Throws
+   * DatabaseReplaced, what the server refuses, or what has become of the connection.
+   */
+  async compare(connection: ServerConnection, database: string): Promise<void> {
+    const [[version = null, reached, ...peer] = []] = await connection.ask(ASK_VERSION);
+    if (database !== '' && reached !== database) {
+      connection.end();
+      throw new DatabaseReplaced();
+    }
     // If the connection is lost with its first commit, it must be known whether all has come that the server had said.
     notePeer(connection, peer);
     const known = [this.#first, this.#judged].find(found => found?.version === version);

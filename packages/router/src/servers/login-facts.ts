@@ -7,6 +7,8 @@ export interface LoginFacts {
   readonly signature: string;
   /** OID of the role: one that was dropped and made again is another. */
   readonly role: string;
+  /** The same of the database; '' when it is not known. */
+  readonly database: string;
   /** A login event trigger (PostgreSQL 17) may make of each login another session. */
   readonly hasLoginTrigger: boolean;
   /** ALTER ROLE … SET or ALTER DATABASE … SET gives a DateStyle. */
@@ -23,6 +25,7 @@ export interface LoginFacts {
 export const UNKNOWN_LOGIN: LoginFacts = {
   signature: '',
   role: '',
+  database: '',
   hasLoginTrigger: false,
   hasDateStyle: false,
   configurationLoaded: '',
@@ -31,7 +34,7 @@ export const UNKNOWN_LOGIN: LoginFacts = {
 };
 
 /** Number of columns in {@link LOGIN_FACTS}. */
-const COLUMNS = 7;
+const COLUMNS = 8;
 
 /**
  * Columns that {@link readLoginFacts} reads, where `r` is the row of pg_roles and `d` that of pg_database (or nothing). Any role may ask for them. What running
@@ -44,6 +47,7 @@ export const LOGIN_FACTS = `
     (SELECT pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole) FROM pg_catalog.pg_db_role_setting AS s
       WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]))), 0),
   r.oid,
+  d.oid,
   COALESCE((pg_catalog.to_json(d) OPERATOR(pg_catalog.->>) 'dathasloginevt')::pg_catalog.bool, false),
   EXISTS (SELECT FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
     WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
@@ -62,10 +66,11 @@ export const LOGIN_FACTS = `
 /** Reads the last columns of a row. */
 export function readLoginFacts(row: readonly (string | null)[] | undefined): LoginFacts {
   if (row === undefined || row.length < COLUMNS) return UNKNOWN_LOGIN;
-  const [signature, role, trigger, dateStyle, loaded, reserved, wishes] = row.slice(-COLUMNS);
+  const [signature, role, database, trigger, dateStyle, loaded, reserved, wishes] = row.slice(-COLUMNS);
   return {
     signature: signature ?? '',
     role: role ?? '',
+    database: database ?? '',
     hasLoginTrigger: trigger === 't',
     hasDateStyle: dateStyle === 't',
     configurationLoaded: loaded ?? '',

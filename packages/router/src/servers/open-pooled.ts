@@ -31,7 +31,7 @@ export class BehindLogin extends Superseded {
 
 /**
  * Opens a connection that any client of the pool may have: logged in where its user is known as he is on the primary, and with the defaults that the others have.
- * Rejects with BehindLogin, and as {@link ServerConnection.open} does.
+ * Rejects with BehindLogin or DatabaseReplaced, and as {@link ServerConnection.open} does.
  */
 export async function openPooled(
   { server, role, term, user }: PoolKey,
@@ -65,7 +65,7 @@ async function compareDefaults(connection: ServerConnection, user: PoolUser, tim
   signal.addEventListener('abort', giveUp);
   if (signal.aborted) giveUp();
   try {
-    await user.defaults.compare(connection);
+    await user.defaults.compare(connection, user.facts.database);
   } catch (error) {
     // A role may be allowed next to nothing; what it finds then is what it gets.
     if (!(error instanceof StatementRefused)) throw error;

@@ -9,6 +9,7 @@ import {
 } from '@understudy/core/routing';
 import { needsRoom, type Statement } from '@understudy/core/sql';
 import { diskFull, noServer, RouterFailure, standbyCluster, standbyLevel } from '../errors.ts';
+import { DatabaseReplaced } from '../servers/login-defaults.ts';
 import { BehindLogin, type ServerRole, Superseded } from '../servers/open-pooled.ts';
 import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -39,6 +40,7 @@ export class Dispatcher {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
   readonly #ride: LaneRide;
+  readonly #loop: SessionLoop;
   readonly #recovery: Recovery;
   readonly #sender: Sender;
   readonly #staying: Staying;
@@ -48,6 +50,7 @@ export class Dispatcher {
     this.#parts = parts;
     this.#wait = wait;
     this.#ride = ride;
+    this.#loop = loop;
     this.#recovery = new Recovery(parts, wait);
     this.#sender = new Sender(parts, wait, loop, this.#recovery);
     this.#staying = new Staying(parts, wait, this.#sender, outcomes);
@@ -293,6 +296,8 @@ export class Dispatcher {
       await listenAgain(connection, this.#parts.state.pins.channels);
     } catch (error) {
       if (error instanceof Superseded) return;
+      // It would never get a connection again: its application must make a new one.
+      if (error instanceof DatabaseReplaced) return this.#loop.fail(new RouterFailure(error.fields));
       if (isFinal(error)) this.#wait.fail(unit, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
       else await this.#wait.forTopology(unit, RECONNECT_MS);
     }

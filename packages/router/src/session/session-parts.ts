@@ -1,4 +1,5 @@
 import type { SqlClassifier } from '@understudy/core/sql';
+import type { RouterFailure } from '../errors.ts';
 import type { EvidenceWatch } from '../statements/evidence-watch.ts';
 import type { ClientUnit } from '../units/client-unit.ts';
 import type { SendContext } from '../units/send-unit.ts';
@@ -39,5 +40,7 @@ export interface SessionLoop {
   pump(): void;
   /** Writes to the client what there is for it; pauses the servers when it takes no more. */
   flushClient(): void;
+  /** Ends the session with this error. */
+  fail(failure: RouterFailure): void;
   end(): void;
 }

@@ -220,6 +220,18 @@ describe('logging in through the proxy', () => {
     await dropping.query('DROP DATABASE brief');
   });
 
+  test('a client never goes on in another database that has taken the name of its own', async () => {
+    const admin = await client(on);
+    await admin.query('CREATE DATABASE live');
+    const before = await client(on, { database: 'live' });
+    const ended = new Promise(resolve => before.once('end', resolve));
+    await admin.query('DROP DATABASE live WITH (FORCE)');
+    await admin.query('CREATE DATABASE live');
+    await expect(before.query('CREATE TABLE astray (i int)')).rejects.toMatchObject({ severity: 'FATAL', code: '3D000' });
+    await ended;
+    await (await client(on, { database: 'live' })).query('CREATE TABLE astray (i int)');
+  });
+
   describe('a client that connects after a change meets nothing from before', () => {
     /** What somebody who logs in now is told and sees: on a server of its own choice, then in a transaction. */
     const seen = async (port: number, database: string, question: string): Promise<unknown> => {
