@@ -39,8 +39,8 @@ const CLOSING_MS = 20;
 /** Who cannot log in any more has so long to get a connection from before: those who have them may never give them back. */
 const SHARE_PATIENCE_MS = 1_000;
 const TOO_MANY_CONNECTIONS = '53300';
-/** A wrong password, a role or an address that may not log in, a database that takes nobody. */
-const NOT_ANY_MORE: ReadonlySet<string | null> = new Set(['28P01', '28000', '55000']);
+/** A wrong password, a role or an address that may not log in, a database that takes nobody, or not this role. */
+const NOT_ANY_MORE: ReadonlySet<string | null> = new Set(['28P01', '28000', '55000', '42501']);
 
 const any = (): boolean => true;
 

@@ -232,6 +232,14 @@ describe('logging in through the proxy', () => {
     await (await client(on, { database: 'live' })).query('CREATE TABLE astray (i int)');
   });
 
+  test('clients that have lost the right to connect share the server connections that are there', async () => {
+    await sql(on.primary, "CREATE ROLE lodger LOGIN PASSWORD 'pw'");
+    await sql(on.primary, 'CREATE DATABASE inn');
+    const both = [await login('lodger', 'pw', 'inn'), await login('lodger', 'pw', 'inn')];
+    await sql(on.primary, 'REVOKE CONNECT ON DATABASE inn FROM PUBLIC');
+    await Promise.all(both.map(c => c.query('SELECT txid_current(), pg_sleep(0.1)')));
+  });
+
   describe('a client that connects after a change meets nothing from before', () => {
     /** What somebody who logs in now is told and sees: on a server of its own choice, then in a transaction. */
     const seen = async (port: number, database: string, question: string): Promise<unknown> => {
