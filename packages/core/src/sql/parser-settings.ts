@@ -2,7 +2,7 @@
  * Settings under which PostgreSQL reads the text of a statement: constants are turned into values when it is parsed, so a prepared statement
  * may only be shared by sessions that agree on these.
  */
-const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
+export const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
   'array_nulls',
   'backslash_quote',
   'bytea_output',

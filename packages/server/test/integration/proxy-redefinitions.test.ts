@@ -104,3 +104,20 @@ test('a view that takes the name of a table past the router is followed to what 
   await sql(on.primary, "SELECT nextval('s'), nextval('s'); ALTER TABLE numbers RENAME TO old; ALTER VIEW drawn RENAME TO numbers");
   await eventually(async () => (await read()).startsWith('2 from n1'), 'the primary answers');
 });
+
+test('a text that comes again and again is read anew when the configuration has given another time zone', async () => {
+  await sql(on.primary, 'CREATE TABLE events (at timestamptz, i int)');
+  const c = await client(on);
+  const isLocal = async (): Promise<boolean> =>
+    (await c.query("INSERT INTO events VALUES ('2020-01-01', $1) RETURNING at::time = '00:00' AS local", [1])).rows[0].local;
+  // While definitions are in doubt nothing is shared.
+  await eventually(async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'), 'the definitions are known');
+  for (let i = 0; i < 4; i++) await isLocal();
+  await sql(on.primary, "ALTER SYSTEM SET timezone = 'Asia/Kathmandu'");
+  await sql(on.primary, 'SELECT pg_reload_conf()');
+  const offset = async (): Promise<unknown> =>
+    (await c.query("INSERT INTO events VALUES (now()) RETURNING to_char(at, 'OF') AS o")).rows[0].o;
+  await eventually(async () => (await offset()) === '+05:45', 'the server has read its configuration');
+  // After a pause the text is parsed once: what is kept shows in the runs that follow.
+  await eventually(async () => (await isLocal()) && (await isLocal()) && (await isLocal()), 'the constant is read in the new zone');
+});

@@ -1,3 +1,5 @@
+import { SEEN_BY_PARSER } from '../parser-settings.ts';
+
 import { DECIDED_BY_RECOVERY } from '../server-settings.ts';
 import type { SourceFacts } from './source-code.ts';
 
@@ -12,9 +14,10 @@ export const PREPARE_TO_ASK = 'SET enable_nestloop = off';
 
 /**
  * Changes whenever code does that a statement may lead to, or the way there; it costs scans over what users have defined. Of a relation only counts what the other questions ask, since its row
- * changes with every TRUNCATE. Temporary tables come and go all day, and their names are never taken for known.
+ * changes with every TRUNCATE. Temporary tables come and go all day, and their names are never taken for known. It also changes when the configuration has texts read in
+ * another way: what is prepared keeps the values that its constants had.
  */
-export const ASK_FINGERPRINT = `SELECT concat_ws(' ',
+export const ASK_FINGERPRINT: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
   (SELECT sum(xmin::text::int8) FROM pg_rewrite WHERE oid >= 16384),
   (SELECT sum(xmin::text::int8) FROM pg_policy),
@@ -33,7 +36,8 @@ export const ASK_FINGERPRINT = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_trigger),
   (SELECT sum(xmin::text::int8) FROM pg_event_trigger),
   (SELECT sum(xmin::text::int8) FROM pg_namespace WHERE oid >= 16384),
-  (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop))`;
+  (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop),
+  ${[...SEEN_BY_PARSER].map(name => `current_setting('${name}')`).join(', ')})`;
 
 /** What a relation is, if it is not the same on every server. */
 export type RelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
