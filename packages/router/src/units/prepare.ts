@@ -1,5 +1,5 @@
 import { performance } from 'node:perf_hooks';
-import type { CachedStatement } from '@understudy/core/sql';
+import type { CachedStatement, Statement } from '@understudy/core/sql';
 import { type ErrorFields, errorResponse, frontend, Frontend } from '@understudy/wire';
 import type { ClientMessage, ClientUnit } from './client-unit.ts';
 import { type Description, describing } from '../servers/description.ts';
@@ -38,6 +38,12 @@ export const RESULT_CHANGED_FRAME: Buffer = errorResponse(RESULT_CHANGED);
 /** Of commands that are no queries PostgreSQL keeps nothing but the text (stmt_requires_parse_analysis in analyze.c). */
 const NOTHING: Description = { parameters: Buffer.alloc(2), result: '' };
 const ANALYZED: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
+
+/** DECLARE and EXPLAIN have a query in them, and its parameters. */
+const isAnalyzed = (statement: Statement): boolean =>
+  ANALYZED.has(statement.kind) ||
+  statement.reason.code === 'explain-write' ||
+  (statement.kind === 'session' && statement.effect.kind === 'declare-cursor');
 
 /** The client's own Parse: it must lead to what the server makes of the text now. */
 export function sendParse(message: ClientMessage, statement: PreparedStatement, sending: Sending): void {
@@ -125,7 +131,7 @@ function learn(
   to: ServerConnection,
   told: (description: Description | null) => void,
 ): void {
-  if (!sql.unit.statements.some(({ kind }) => ANALYZED.has(kind))) {
+  if (!sql.unit.statements.some(isAnalyzed)) {
     to.expect({ ...parse, settle: ok => told(ok ? NOTHING : null) });
     return;
   }
