@@ -77,7 +77,8 @@ export class LoginDefaults {
     const values = JSON.parse(fromHex((await connection.ask(`SELECT ${asHex(ASK_VALUES)}`))[0]?.[0]) ?? '{}') as Values;
     this.#judged = { version, values };
     this.#first ??= this.#judged;
-    this.#restored = SettingsSet.of(differences(this.#first.values, values));
+    // Connections from between two changes are still there.
+    this.#restored = this.#restored.with(differences(this.#first.values, values));
     return this.#judged;
   }
 }
