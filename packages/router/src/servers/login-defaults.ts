@@ -56,6 +56,11 @@ export class LoginDefaults {
     return this.#restored;
   }
 
+  /** Some connections were given other defaults than the first, and not all of these can be set again. */
+  get haveChanged(): boolean {
+    return this.#judged?.version !== this.#first?.version;
+  }
+
   /**
    * Looks at a connection that was just opened, and notes on it what its login was given. `database`: the OID that its clients have logged in to, or ''. Throws
    * DatabaseReplaced, what the server refuses, or what has become of the connection.

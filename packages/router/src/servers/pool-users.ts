@@ -55,7 +55,7 @@ export class PoolUsers {
   readonly #current = new Map<string, PoolUser>();
   readonly #roles = new Map<string, RoleIdentity>();
   readonly #changeSeen: () => ReadNeed | null;
-  #ownLogins = 0;
+  #made = 0;
 
   /** `changeSeen` is told of logins that differ from all before: what has made them so may not be on the replicas yet. Returns what they must have replayed. */
   constructor(changeSeen: () => ReadNeed | null) {
@@ -68,13 +68,15 @@ export class PoolUsers {
     const asked = JSON.stringify([identity.user, database, ...fixed]);
     const made = { identity: role, database, fixed, facts, defaults: new LoginDefaults(), isCurrent: true, clients: 0 };
     if (facts.hasLoginTrigger) {
-      this.#ownLogins += 1;
-      return { ...made, signature: `${this.#ownLogins} ${asked}`, logins: 'own', since: this.#changeSeen() };
+      this.#made += 1;
+      return { ...made, signature: `${this.#made} ${asked}`, logins: 'own', since: this.#changeSeen() };
     }
     const signature = `${facts.signature} ${asked}`;
     let user = this.#known.get(signature);
-    if (user === undefined) {
-      user = { ...made, signature, logins: 'shared', since: this.#changeSeen() };
+    // A change that was taken back leads to the same signature, but connections from in between are none for a client from after it.
+    if (user === undefined || user.defaults.haveChanged) {
+      this.#made += 1;
+      user = { ...made, signature: `${this.#made} ${signature}`, logins: 'shared', since: this.#changeSeen() };
       keep(this.#known, signature, user);
     }
     const before = this.#current.get(asked);
