@@ -84,6 +84,8 @@ export interface KnownText {
   generation: number;
   /** It has a constant that is the time at which it is read: `'today'::date`. */
   readonly tellsTime: boolean;
+  /** FETCH or EXECUTE: it keeps the columns of the cursor or statement that had the name when it was read. */
+  readonly borrowsColumns: boolean;
   /** How often it came. */
   uses: number;
   /** Of which {@link Texts.redefined} its statements and readings are. */
@@ -178,8 +180,8 @@ export class Texts {
   }
 
   /** Whether a server that has the text prepared would answer as if it had read it just now. */
-  mayKeep({ tellsTime }: KnownText): boolean {
-    return !tellsTime && !this.#keepsPast();
+  mayKeep({ tellsTime, borrowsColumns }: KnownText): boolean {
+    return !tellsTime && !borrowsColumns && !this.#keepsPast();
   }
 
   /** What a server would make of the text now, where that is as good as known. */
@@ -255,6 +257,7 @@ export class Texts {
       sql,
       generation,
       tellsTime,
+      borrowsColumns: sql.unit.effects.some(({ kind }) => kind === 'fetch-cursor' || kind === 'execute'),
       uses: 0,
       era: this.#era,
       statements: [],
