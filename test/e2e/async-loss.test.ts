@@ -1,4 +1,5 @@
-import { readFileSync } from 'node:fs';
+import { readdirSync, readFileSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
@@ -23,32 +24,45 @@ describe('durability async', () => {
     return found;
   }
 
-  it('G7: a failover loses what the replica did not have; it is reported to the byte, and kept', async () => {
+  /** Rows are acknowledged that only the primary has, and the replica takes over. `meanwhile` befalls the folder of the old primary before it comes back. */
+  async function loseRows(table: string, meanwhile: (folder: string) => void) {
     const before = await cluster.whenHealthy();
     expect(before.durability).toMatchObject({ mode: 'async', acks: 0 });
     const old = primaryOf(before);
     const replica = before.members.find(m => m.role === 'replica')!;
     const client = cluster.client();
     await client.connect();
-    await client.query('create table notes(n int)');
+    await client.query(`create table ${table}(n int)`);
     await cluster.whenStatus('everything replayed', s => s.members.find(m => m.id === replica.id)?.lagBytes === 0);
     // From here on the replica takes nothing, and yet commits are acknowledged. Its walreceiver will have to be killed before it can be promoted.
     process.kill(await walreceiverOf(replica.id), 'SIGSTOP');
-    await client.query('insert into notes select generate_series(1, 100)');
+    await client.query(`insert into ${table} select generate_series(1, 100)`);
     // The machine of the primary stands still: a primary that only crashed would be started again, and lose nothing.
     const thaw = await freeze(cluster, old);
     await cluster.whenStatus('the replica leads', s => s.primary === replica.id && s.verdict !== 'no-primary');
+    const folder = join(cluster.data, 'members', old.id);
+    meanwhile(folder);
     thaw();
     const after = await cluster.whenStatus('the old primary follows', s => s.primary === replica.id && s.verdict === 'healthy');
 
     const { events } = await ask<{ events: ClusterEvent[] }>('/events?limit=1000');
-    const archived = events.find(e => e.kind === 'wal-archived');
+    const archived = events.find(e => e.kind === 'wal-archived' && e.member === old.id);
     const { terms } = await ask<{ terms: TermRecord[] }>('/history');
     const record = terms.find(t => t.term === after.term)!;
-    expect(archived?.member).toBe(old.id);
+    await client.end().catch(() => undefined);
+    return { record, archived, folder };
+  }
+
+  it('G7: a failover loses what the replica did not have; it is reported to the byte, and kept', async () => {
+    const { record, archived } = await loseRows('notes', () => undefined);
     expect(record.lostBytes).toBeGreaterThan(0);
     expect(record.lostBytes).toBe(archived?.inputs['bytes']);
-    await client.end().catch(() => undefined);
+  });
+
+  it('G7: it is kept also where the old primary does not start again, and is copied anew', async () => {
+    const { archived, folder } = await loseRows('memos', old => rmSync(join(old, 'data', 'pg_notify'), { recursive: true }));
+    expect(archived?.inputs['bytes']).toBeGreaterThan(0);
+    expect(readdirSync(join(folder, 'diverged'), { recursive: true }).join()).toMatch(/\/00000002[0-9A-F]{16}/);
   });
 });
 

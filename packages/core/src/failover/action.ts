@@ -1,4 +1,4 @@
-import type { ClusterState, Lsn, MemberId, SourceSpec } from '../cluster/index.ts';
+import type { ClusterState, Lsn, MemberId, SourceSpec, WalPosition } from '../cluster/index.ts';
 
 /** An effect that an agent is to perform. Each is safe to perform twice, and safe to be cut off in the middle. */
 export type Action =
@@ -66,7 +66,14 @@ export type Action =
       readonly forkLsn: Lsn | null;
     }
   /** Take a copy of the leader of the term, or of a replica that streams under it. */
-  | { readonly kind: 'clone'; readonly from: MemberId; readonly host: string; readonly port: number }
+  | {
+      readonly kind: 'clone';
+      readonly from: MemberId;
+      readonly host: string;
+      readonly port: number;
+      /** The primary's timelines, once there are several: WAL of the old data that is no part of them is set aside first. */
+      readonly lineage?: Omit<WalPosition, 'lsn'>;
+    }
   /** Physical slots that should exist on this member; others of ours are dropped only when listed in `drop`. */
   | { readonly kind: 'slots'; readonly ensure: readonly string[]; readonly drop: readonly string[] }
   /** A person must decide: said once, kept until it no longer holds. */

@@ -237,7 +237,12 @@ function firstCopy(view: View, rule: Rule, nowMs: number): Decision {
 export function clone(view: View, from: MemberId, why: string): Decision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;
-  return decision({ kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0 }, `Clone from ${from}. ${why}`, { attempts });
+  const leader = view.state.rule === null ? undefined : reportOf(view, view.state.rule.primary)?.server;
+  const forked =
+    leader?.kind === 'primary' && leader.timeline > 1 ? { lineage: { timeline: leader.timeline, history: leader.history } } : {};
+  return decision({ kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...forked }, `Clone from ${from}. ${why}`, {
+    attempts,
+  });
 }
 
 export function repairAlarm(view: View): readonly Decision[] {

@@ -51,13 +51,13 @@ describe('a cascading replica', () => {
         ...parts,
         state: { members, ...parts.state },
       });
-    expect(copies()).toEqual([{ kind: 'clone', from: 'n2', host: 'n2.test', port: 5432 }]);
+    expect(copies()).toMatchObject([{ kind: 'clone', from: 'n2', host: 'n2.test', port: 5432 }]);
     const fromPrimary = [{ kind: 'clone', from: 'n1', host: 'n1.test', port: 5432 }];
-    expect(copies({}, replica())).toEqual(fromPrimary);
-    expect(copies({ silentMs: { n2: 5000 } })).toEqual(fromPrimary);
-    expect(copies({ state: { members: { ...members, n2: spec('n2', { applyDelayMs: 1000 }) } } })).toEqual(fromPrimary);
+    expect(copies({}, replica())).toMatchObject(fromPrimary);
+    expect(copies({ silentMs: { n2: 5000 } })).toMatchObject(fromPrimary);
+    expect(copies({ state: { members: { ...members, n2: spec('n2', { applyDelayMs: 1000 }) } } })).toMatchObject(fromPrimary);
     const failed = { attempts: 2, lastAtMs: NOW - 60_000, fault: 'unknown' } as const;
-    expect(copies({ local: { repair: failed } })).toEqual(fromPrimary);
+    expect(copies({ local: { repair: failed } })).toMatchObject(fromPrimary);
   });
 
   it('goes back to its upstream, not at once', () => {

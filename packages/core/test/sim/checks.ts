@@ -292,6 +292,11 @@ export class Checks {
     if (twice) this.#fail('C2', `transaction ${twice[0].xid} was done twice, then as ${twice[1].xid}`);
   }
 
+  /** S12: a member that is copied without having run cannot correct the history. It keeps its diverged WAL, and an event tells how much that is. */
+  setsWalAside({ id }: SimAgent): void {
+    this.losses = this.losses.filter(({ holder }) => holder !== id);
+  }
+
   /** S12: at the end, each asynchronous loss stands in the history, to the byte, unless the old primary was elected again with all it had. */
   atEnd(): void {
     this.#notTwice();

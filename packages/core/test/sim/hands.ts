@@ -145,6 +145,7 @@ export class Hands {
       case 'rejoin':
         return this.#rejoin(action.primary);
       case 'clone':
+        if (action.lineage !== undefined) agent.world.checks.setsWalAside(agent);
         return this.#clone(action.from);
       case 'slots':
         agent.slots = action.ensure;

@@ -18,6 +18,7 @@ it.each([
   { seed: 119_931, what: "the same, while the primary's agent stands still" },
   { seed: 116_314, what: "the primary's machine restarts, and is lost before a commit is asked for" },
   { seed: 117_288, what: 'a replica that has lost the primary does not hear the store either' },
+  { seed: 133_847, what: 'the old primary of an asynchronous failover does not start, and is copied' },
 ])('a seed that once broke an invariant: $what', ({ seed }) => expect(runSeed(seed).violation).toBeNull());
 
 it('10,000 clusters under faults break no invariant', async () => {

@@ -9,6 +9,7 @@ import {
   linkedTablespaces,
   PostgresError,
   putTablespacesAside,
+  readFork,
   removeReplacedTablespaces,
   rewind,
 } from '../postgres/index.ts';
@@ -21,13 +22,19 @@ const STOP_DEADLINE_MS = 10_000;
 const SOURCE_AWAY: ReadonlySet<PostgresError['code']> = new Set(['connection-refused', 'server-not-accepting']);
 
 type Progress = (operation: Operation) => void;
-type Source = Pick<Extract<Action, { kind: 'clone' }>, 'from' | 'host' | 'port'>;
+type Clone = Extract<Action, { kind: 'clone' }>;
+type Source = Pick<Clone, 'from' | 'host' | 'port'>;
 type Rejoin = Extract<Action, { kind: 'rejoin' }>;
 
-/** Takes a copy of the primary into this member. Data that is there is kept beside it until the copy is complete. */
-export async function replaceByClone(context: PerformerContext, from: Source, signal: AbortSignal, onProgress: Progress): Promise<void> {
+/** Takes a copy of the primary into this member. Data that is there is kept beside it until the copy is complete, and what diverged of it is set aside (G7). */
+export async function replaceByClone(context: PerformerContext, action: Clone, signal: AbortSignal, onProgress: Progress): Promise<void> {
+  const { server } = context;
+  if (server.pid !== null) await server.stop(STOP_DEADLINE_MS);
+  // Data of which not even the control file can be read, or none at all, must not keep the member from its copy.
+  const fork = action.lineage === undefined ? null : await readFork(server.spec.paths.dataDirectory, action.lineage).catch(() => null);
+  if (fork !== null) await setAside(context, { fromLsn: fork.fromLsn, primary: action.from }, fork.endLsn);
   await putAside(context);
-  await takeClone(context, from, signal, onProgress);
+  await takeClone(context, action, signal, onProgress);
 }
 
 /**

@@ -11,6 +11,7 @@ export { type DiskReport, diskBytes, isFullError } from './disk.ts';
 export { type AdoptionRecord, readAdoption } from './adoption/record.ts';
 export { keptSettings, placeOf } from './adoption/take-over.ts';
 export { archiveDivergedWal } from './diverged-wal.ts';
+export { readFork } from './fork.ts';
 export { PostgresError } from './errors.ts';
 export { initialize } from './initialize.ts';
 export { memberPaths } from './layout.ts';

@@ -1,5 +1,4 @@
 import { SEEN_BY_PARSER } from '../parser-settings.ts';
-
 import { DECIDED_BY_RECOVERY } from '../server-settings.ts';
 import type { SourceFacts } from './source-code.ts';
 
