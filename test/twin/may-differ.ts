@@ -395,6 +395,12 @@ export const MAY_DIFFER: readonly Exception[] = [
     allows: null,
   },
   {
+    what: '`DROP DATABASE` and `ALTER DATABASE … RENAME` while idle clients are connected to the database',
+    how: 'They succeed, where a server refuses with 55006. The idle clients are not ended, even `WITH (FORCE)`: their next statement gets 3D000. If another database has the name by then, the proxy does the same, but the in-process client goes on in that one.',
+    why: 'An idle client has no server connection.',
+    allows: null,
+  },
+  {
     what: '`CONNECTION LIMIT` of a role',
     how: 'The router counts clients against the limit, as PostgreSQL counts connections. Superusers are exempt in both.',
     why: 'The servers see fewer connections than there are clients.',
@@ -402,7 +408,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: '`CONNECTION LIMIT` of a database',
-    how: "The servers count the router's connections to the database, including one for the router's own queries. A client that cannot get a connection waits for up to `proxy.queueTimeoutMs`, then receives 53300.",
+    how: "The servers count the router's connections to the database, including one for the router's own queries. A client that cannot get a connection waits for up to `proxy.queueTimeoutMs`, then receives 53300. New clients are let in as long as they can share a connection, even with a limit of 0: to keep them out, use `ALLOW_CONNECTIONS false` or `REVOKE CONNECT`.",
     why: "The router can read a database's definitions only by connecting to it.",
     allows: null,
   },
