@@ -20,6 +20,7 @@ export * from './reasons.ts';
 export * from './repeatable.ts';
 export * from './replica-transaction.ts';
 export * from './router-commands.ts';
+export { rowsQuery } from './rows-query.ts';
 export * from './settings.ts';
 export * from './statement.ts';
 export { statementEnds } from './statement-ends.ts';

@@ -1,5 +1,5 @@
 import { beforeAll, describe, expect, it } from 'vitest';
-import { DatabaseEvidence, describeReason, SqlClassifier, type SqlParser } from '../../src/sql/index.ts';
+import { DatabaseEvidence, describeReason, rowsQuery, SqlClassifier, type SqlParser } from '../../src/sql/index.ts';
 import type { Catalog } from '../../src/sql/evidence/questions.ts';
 import { readSource } from '../../src/sql/evidence/source-code.ts';
 import { loadParser } from './parser.ts';
@@ -260,4 +260,14 @@ describe('the source of a function', () => {
     const source = 'declare c no scroll cursor with hold for select 1';
     expect([readSource(source, 'sql').leaves, readSource(source, 'plpgsql').leaves]).toEqual(['state', 'transaction']);
   });
+});
+
+it.each([
+  ['select 1; -- why;', 'select 1'],
+  ["select ';' from t offset 5;", "SELECT * FROM (select ';' from t offset 5) AS shown"],
+  ["copy (select (')') -- c\n) to stdout (format csv)", "SELECT * FROM (select (')')) AS shown"],
+  ['copy shop."to" (a, b) to stdout', 'SELECT FROM ONLY shop."to"'],
+  ['copy binary item to stdout', 'SELECT FROM ONLY item'],
+])('the rows of %s are those of %s', (sql, query) => {
+  expect(Buffer.concat(rowsQuery(Buffer.from(sql))).toString()).toBe(query);
 });

@@ -1,3 +1,4 @@
+import { rowsQuery } from '@understudy/core/sql';
 import { type ErrorFields, Frontend, frontend, HEADER_BYTES, readErrorFields } from '@understudy/wire';
 import type { Answer } from '../servers/expectations.ts';
 import { SessionEnded } from '../servers/refusals.ts';
@@ -85,7 +86,7 @@ export class StandIn implements ServerConnectionOwner {
 /** The messages with which the primary shows a statement without running it; null: it is none that could be shown. */
 export function standInMessages(unit: ClientUnit): readonly Buffer[] | null {
   const [statement] = unit.statements;
-  if (unit.statements.length !== 1 || statement?.kind !== 'read') return null;
+  if (unit.statements.length !== 1 || (statement?.kind !== 'read' && statement?.reason.code !== 'copy-out')) return null;
   if (unit.kind === 'query') {
     const [{ chunk, start, end }] = unit.messages as [ClientMessage];
     return [
@@ -111,9 +112,6 @@ export function standInMessages(unit: ClientUnit): readonly Buffer[] | null {
   ];
 }
 
-const END_OF_STATEMENT = /[\s;]+$/;
-
 function parse(text: Buffer, types: Buffer): Buffer {
-  const bytes = text.toString('latin1').replace(END_OF_STATEMENT, '');
-  return frontend.parseWithTail('', Buffer.concat([Buffer.from(bytes, 'latin1'), SLEEPS, NO_TYPES.subarray(0, 1), types]));
+  return frontend.parseWithTail('', Buffer.concat([...rowsQuery(text), SLEEPS, NO_TYPES.subarray(0, 1), types]));
 }

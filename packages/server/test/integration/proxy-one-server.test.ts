@@ -185,12 +185,16 @@ describe('processes', () => {
   });
 
   /** A read goes on for as long as its client takes no rows. Once `isDue`, its table is changed: that must wait for it. */
-  async function changeUnderRead(table: string, isDue: (operator: pg.Client) => Promise<unknown>): Promise<void> {
+  async function changeUnderRead(
+    table: string,
+    isDue: (operator: pg.Client) => Promise<unknown>,
+    text: string = `SELECT i, repeat('x', 50000) FROM ${table}`,
+  ): Promise<void> {
     await sql(on.primary, `CREATE TABLE ${table} AS SELECT generate_series(1, 1000) AS i`);
     const [reader, operator] = await Promise.all([client(on), client(on)]);
     const { stream } = reader.connection;
     stream.pause();
-    const reading = reader.query(`SELECT i, repeat('x', 50000) FROM ${table}`);
+    const reading = reader.query(text);
     await eventually(() => isDue(operator), 'the read is under way');
     const changing = operator.query(`ALTER TABLE ${table} ADD COLUMN j int`);
     const waiting = "SELECT FROM pg_stat_activity WHERE query LIKE 'ALTER TABLE%' AND wait_event_type = 'Lock'";
@@ -207,6 +211,15 @@ describe('processes', () => {
   test('a table that a read has just begun with is changed after it', async () => {
     const running = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%young' AND now() - query_start > '50 ms'";
     await changeUnderRead('young', async () => (await sql(on.replicas[0] as Member, running)).length);
+  });
+
+  test.each([
+    ['paged', "SELECT i, repeat('x', 50000) FROM paged LIMIT 1000 OFFSET 0"],
+    ['tagged', "SELECT i, repeat('x', 50000) FROM tagged; /* controller='export' */"],
+    ['copied', "COPY (SELECT i, repeat('x', 50000) FROM copied) TO STDOUT (FORMAT csv)"],
+  ])('a table is changed after a read that is %s', async (table, text) => {
+    const running = `SELECT FROM pg_stat_activity WHERE query LIKE '%FROM ${table}%' AND state = 'active' AND now() - query_start > '50 ms'`;
+    await changeUnderRead(table, async () => (await sql(on.replicas[0] as Member, running)).length, text);
   });
 });
 
