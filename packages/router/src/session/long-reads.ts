@@ -5,7 +5,7 @@ import type { Flight } from './flight.ts';
 import { LONG_READ_MS } from './flights.ts';
 import type { SessionContext } from './session-context.ts';
 import type { SessionParts } from './session-parts.ts';
-import { StandIn, standInMessages } from './stand-in.ts';
+import { StandIn, standInMessages, standInSettings } from './stand-in.ts';
 
 /** A client, as far as its reads may be shown elsewhere. */
 export interface LongReader {
@@ -96,7 +96,7 @@ export class LongReads {
     if (connection === null) return;
     connection.owner = connection.pool;
     try {
-      await applySettings(connection, reader.parts.state.settings.current);
+      await applySettings(connection, standInSettings(connection, reader.parts.state.settings.current));
     } catch (error) {
       connection.destroy(error as Error);
       return;

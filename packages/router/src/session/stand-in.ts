@@ -3,6 +3,7 @@ import { type ErrorFields, Frontend, frontend, HEADER_BYTES, readErrorFields } f
 import type { Answer } from '../servers/expectations.ts';
 import { SessionEnded } from '../servers/refusals.ts';
 import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
+import type { SettingsSet } from '../servers/settings-set.ts';
 import type { ClientMessage, ClientUnit } from '../units/client-unit.ts';
 
 /** Evaluated before the first row is looked for, so that the statement sleeps where it would begin to read. A day is longer than any statement that is waited for. */
@@ -81,6 +82,18 @@ export class StandIn implements ServerConnectionOwner {
   onAside(): void {}
   onChunkEnd(): void {}
   onDrain(): void {}
+}
+
+/** The first PostgreSQL that has transaction_timeout. */
+const TIMES_TRANSACTIONS = 17;
+
+/** The client's settings without its time limits: the read has its own, which its transaction may have lifted, and what ends the stand-in ends the read. */
+export function standInSettings({ parameters }: ServerConnection, client: SettingsSet): SettingsSet {
+  const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
+  return client.with([
+    ['statement_timeout', '0'],
+    ['transaction_timeout', version >= TIMES_TRANSACTIONS ? '0' : null],
+  ]);
 }
 
 /** The messages with which the primary shows a statement without running it; null: it is none that could be shown. */

@@ -221,6 +221,27 @@ describe('processes', () => {
     const running = `SELECT FROM pg_stat_activity WHERE query LIKE '%FROM ${table}%' AND state = 'active' AND now() - query_start > '50 ms'`;
     await changeUnderRead(table, async () => (await sql(on.replicas[0] as Member, running)).length, text);
   });
+
+  const beginOnReplica = (c: pg.Client): Promise<unknown> =>
+    eventually(async () => {
+      await c.query('BEGIN READ ONLY');
+      if ((await c.query('SELECT pg_is_in_recovery() AS is')).rows[0].is) return true;
+      await c.query('ROLLBACK');
+      return false;
+    }, 'a replica has the transaction');
+
+  test('a long read outlasts a time limit that its transaction has lifted', async () => {
+    const reader = await client(on);
+    await reader.query('SET statement_timeout = 1000');
+    await beginOnReplica(reader);
+    await reader.query('SET LOCAL statement_timeout = 0');
+    const reading = reader.query('SELECT pg_sleep(60) AS lifted').catch(() => null);
+    const outlasts = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS lifted%OFFSET%'
+      AND wait_event = 'PgSleep' AND now() - query_start > '1100 ms'`;
+    await eventually(async () => (await sql(on.primary, outlasts)).length, 'it is shown for longer than the limit');
+    await reading;
+    await reader.end();
+  });
 });
 
 test('when all server connections are in use a superuser gets in, and nobody else', async () => {
