@@ -46,6 +46,8 @@ export class LongReads {
 
   stop(): void {
     if (this.#timer !== null) clearInterval(this.#timer);
+    for (const { standIn } of this.#shown.values()) standIn?.abandon();
+    this.#shown.clear();
   }
 
   /** Has the reads that are under way hold their tables on the primary, too, before one of these is changed; null: there are none. */

@@ -54,6 +54,13 @@ export class StandIn implements ServerConnectionOwner {
     void this.#connection.cancel(timeoutMs);
   }
 
+  /** The router stops, and waits for no server. */
+  abandon(): void {
+    if (this.#isOver) return;
+    this.#isOver = true;
+    this.#connection.destroy(new Error('the router stops'));
+  }
+
   /** The connection is as it was. */
   #leave(): void {
     this.#isOver = true;
@@ -93,6 +100,8 @@ export function standInSettings({ parameters }: ServerConnection, client: Settin
   return client.with([
     ['statement_timeout', '0'],
     ['transaction_timeout', version >= TIMES_TRANSACTIONS ? '0' : null],
+    // A server that sleeps does not notice by itself that the router is gone, and would keep the locks.
+    ['client_connection_check_interval', '500'],
   ]);
 }
 

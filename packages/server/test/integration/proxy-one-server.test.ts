@@ -242,6 +242,17 @@ describe('processes', () => {
     await reading;
     await reader.end();
   });
+
+  test('a long read of a router that is gone holds nothing on the primary', async () => {
+    const leaving = await secondProxy(on, {});
+    const reader = await client(leaving);
+    await beginOnReplica(reader);
+    void reader.query('SELECT pg_sleep(60) AS orphan').catch(() => null);
+    const shown = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS orphan%OFFSET%' AND wait_event = 'PgSleep'";
+    await eventually(async () => (await sql(on.primary, shown)).length, 'the read is shown');
+    await leaving.proxy.stop();
+    await eventually(async () => (await sql(on.primary, shown)).length === 0, 'it is shown no more');
+  });
 });
 
 test('when all server connections are in use a superuser gets in, and nobody else', async () => {
