@@ -141,6 +141,7 @@ describe('what a statement leads to', () => {
     ['do $$ begin insert into shop.log values (1); end $$', 'nothing'],
     ['do $$ begin perform shop.tenant(); end $$', 'state'],
     ["do $$ begin execute 'set ' || 'x.y = 1'; end $$", 'unknown'],
+    ["do $$ begin execute 'select 1 from ' || quote_ident(t) || ' where tenant() > 0'; end $$", 'state'],
     ['create index on item (a)', 'state'],
     ['in no grammar', 'state'],
   ])('%s leaves %s', (sql, leaves) => {
@@ -235,6 +236,9 @@ describe('the source of a function', () => {
     ["begin execute format('insert into %I values (1)', t); end", 'EXECUTE', 'nothing'],
     ["begin return query execute 'select * from ' || t; end", 'EXECUTE', 'nothing'],
     ["begin execute 'select set_config(''a.b'', $1, false)' using x; end", 'EXECUTE', 'state'],
+    ["begin execute 'select i from ' || quote_ident(t) || ' where pg_try_advisory_lock(i)'; end", 'EXECUTE', 'state'],
+    ["begin q := 'select setseed(0.5)'; execute q; end", 'EXECUTE', 'unknown'],
+    ["begin execute 'select 1'; raise 'do not reset temp files'; end", 'EXECUTE', 'nothing'],
     ['begin perform setseed(0.5); end', 'setseed()', 'unknown'],
   ])('%s', (source, harm, leaves) => {
     expect(readSource(source, 'plpgsql')).toMatchObject({ harm, leaves });
@@ -249,6 +253,13 @@ describe('the source of a function', () => {
     ["execute 'select ' || quote_ident(name) || '()'", true],
   ])('%s: may call what it does not name: %s', (statement, callsAnything) => {
     expect(readSource(`begin ${statement}; end`, 'plpgsql')).toMatchObject({ usesAnything: true, callsAnything });
+  });
+
+  it('knows what all parts of a statement name that is put together', () => {
+    const { calls, words } = plpgsql(
+      "begin execute 'select $1::code from ' || quote_ident(t) || ' where a = ''' || quote_ident(a) || ''' and mine(a)'; end",
+    );
+    expect([calls.has('mine'), words.has('code')]).toEqual([true, true]);
   });
 
   it('cuts names as PostgreSQL does', () => {

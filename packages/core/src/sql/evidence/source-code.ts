@@ -124,7 +124,7 @@ export function builtinHarm(name: string): string | null {
 
 class Reading implements SourceFacts {
   readonly #tokens: readonly Token[];
-  readonly #language: SourceLanguage;
+  readonly #language: SourceLanguage | 'part';
   harm: string | null = null;
   leaves: Leftover = 'nothing';
   usesAnything = false;
@@ -135,6 +135,7 @@ class Reading implements SourceFacts {
   readsOtherwise = false;
   readonly declared: Set<string> = new Set();
   #declares = false;
+  #executes = false;
   readonly words: Set<string> = new Set();
   readonly calls: Set<string> = new Set();
   readonly fields: Set<string> = new Set();
@@ -142,7 +143,7 @@ class Reading implements SourceFacts {
   readonly settings: Set<string> = new Set();
   readonly resets: Set<string> = new Set();
 
-  constructor(tokens: readonly Token[], language: SourceLanguage) {
+  constructor(tokens: readonly Token[], language: SourceLanguage | 'part') {
     this.#tokens = tokens;
     this.#language = language;
   }
@@ -167,6 +168,27 @@ class Reading implements SourceFacts {
       else if (token.kind === 'text') this.keepsTime ||= isTimeWord(token.text);
       else if (token.kind === 'name' || token.kind === 'word') this.#identifier(token, at);
     });
+    if (this.#executes) for (const text of this.#strings()) this.#mayRun(text);
+  }
+
+  /** The strings of each statement, put together: one may end within quotes that the next one closes. */
+  *#strings(): IterableIterator<string> {
+    let joined = '';
+    for (const [at, { kind, text }] of this.#tokens.entries()) {
+      if (kind === 'text') joined += this.#is(at - 1, '||') && this.#tokens[at - 2]?.kind === 'text' ? text : ` ${text}`;
+      if (joined === '' || !(this.#is(at, ';') || at === this.#tokens.length - 1)) continue;
+      yield joined;
+      joined = '';
+    }
+  }
+
+  /** Any string may become a part of what is executed. It may as well be a message: what it names counts, words like commands do not. */
+  #mayRun(text: string): void {
+    const part = new Reading(tokensOf(text), 'part');
+    part.run();
+    this.leaves = worse(this.leaves, part.leaves);
+    for (const names of ['words', 'calls', 'fields', 'operators', 'settings', 'resets'] as const)
+      for (const name of part[names]) this[names].add(name);
   }
 
   #is(at: number, text: string): boolean {
@@ -190,7 +212,7 @@ class Reading implements SourceFacts {
     const owner = relationOwner(null, text);
     if (owner !== null) this.#harmed(text);
     if (text === 'pg_temp') this.#leave('state', 'pg_temp');
-    if (kind === 'word' && !this.#is(at - 1, '.')) this.#keyword(text, at);
+    if (kind === 'word' && this.#language !== 'part' && !this.#is(at - 1, '.')) this.#keyword(text, at);
   }
 
   #declaration(text: string, at: number): void {
@@ -328,6 +350,7 @@ class Reading implements SourceFacts {
 
   /** EXECUTE of a string: its beginning tells what it is, if it stands there. */
   #execute(at: number): void {
+    this.#executes = true;
     let from = at + 1;
     while (this.#is(from, '(') || this.#is(from, 'format')) from++;
     const text = this.#tokens[from];
