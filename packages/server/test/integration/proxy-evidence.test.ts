@@ -113,6 +113,16 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
     'SELECT shadow()',
     'SELECT a FROM t',
   ],
+  [
+    'the check of a domain, in the row of a table and in an array of rows',
+    `CREATE DOMAIN k.kept_dom AS text CHECK (k.keep(VALUE) <> ''); CREATE TABLE k.of_dom (x k.kept_dom); CREATE TYPE k.kept_rec AS (x k.kept_dom);
+     CREATE FUNCTION k.of_row(k.of_dom) RETURNS int LANGUAGE sql AS 'SELECT 1';
+     CREATE FUNCTION k.of_rows(k.kept_rec[]) RETURNS int LANGUAGE sql AS 'SELECT 1'`,
+    "SELECT k.of_row('(row)')",
+    KEPT,
+    "SELECT k.of_rows('{(array)}')",
+    KEPT,
+  ],
   ['a setting, by a function', '', "SELECT k.keep('by a function')", KEPT],
   ['a setting, by a function in a read-only transaction', '', 'BEGIN READ ONLY', "SELECT k.keep('read only')", 'COMMIT', KEPT],
   [

@@ -143,16 +143,19 @@ export const ASK_EDGES: readonly string[] = [
       FROM deps LEFT JOIN pg_index i ON i.indexrelid = objid WHERE classid = 'pg_class'::regclass
     UNION ALL SELECT CASE classid WHEN 'pg_type'::regclass THEN 't' ELSE 'f' END || objid, target
       FROM deps WHERE classid IN ('pg_type'::regclass, 'pg_proc'::regclass)) e WHERE node <> target`,
-  `SELECT json_agg(json_build_array(node, target)) FROM (
+  // Each table has a type of its rows, and each type one of its arrays: only those count that something is made of.
+  `WITH used AS MATERIALIZED (SELECT DISTINCT refobjid FROM pg_depend WHERE refclassid = 'pg_type'::regclass AND refobjid >= 16384 AND deptype = 'n')
+  SELECT json_agg(json_build_array(node, target)) FROM (
     SELECT 't' || unnest(ARRAY[castsource, casttarget]) AS node, 'f' || castfunc AS target FROM pg_cast WHERE castfunc >= 16384
     UNION ALL SELECT '*', 'f' || castfunc FROM pg_cast WHERE castfunc >= 16384 AND castsource < 16384 AND castcontext <> 'e'
     UNION ALL SELECT '*', 'f' || p.oid FROM pg_amproc JOIN pg_proc p ON p.oid = amproc JOIN pg_language l ON l.oid = prolang
       WHERE amproclefttype < 16384 AND lanname IN ('sql', 'plpgsql')
     UNION ALL SELECT 't' || amproclefttype, 'f' || amproc::oid FROM pg_amproc WHERE oid >= 16384 AND amproc::oid >= 16384
     UNION ALL SELECT 't' || amoplefttype, 'f' || o.oprcode::oid FROM pg_amop a JOIN pg_operator o ON o.oid = amopopr WHERE a.oid >= 16384 AND o.oprcode::oid >= 16384
-    UNION ALL SELECT 't' || oid, 'r' || typrelid FROM pg_type WHERE typrelid >= 16384 AND typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c')
+    UNION ALL SELECT 't' || oid, 'r' || typrelid FROM pg_type WHERE typrelid >= 16384
+      AND (typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c') OR oid IN (TABLE used) OR typarray IN (TABLE used))
     UNION ALL SELECT 't' || a.oid, 't' || a.typelem FROM pg_type a JOIN pg_type e ON e.oid = a.typelem
-      WHERE a.oid >= 16384 AND e.typtype IN ('d', 'r', 'm') AND a.typelem <> 0
+      WHERE a.oid >= 16384 AND (e.typtype IN ('d', 'r', 'm') OR a.oid IN (TABLE used)) AND a.typelem <> 0
     UNION ALL SELECT unnest(ARRAY['r', 'w']) || inhparent, unnest(ARRAY['r', 'w']) || inhrelid FROM pg_inherits
     UNION ALL SELECT 'w' || confrelid, 'w' || conrelid FROM pg_constraint WHERE contype = 'f' AND (confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('c', 'n', 'd'))
     UNION ALL SELECT 'd', 'f' || evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' AND evtevent <> 'login') e`,
