@@ -1,4 +1,4 @@
-import { relationOwner } from './builtins.ts';
+import { builtinRole, relationOwner } from './builtins.ts';
 import type { ParseNode } from './parser.ts';
 import type { Reason, ReasonCode } from './reasons.ts';
 import type { FunctionCall } from './statement.ts';
@@ -30,6 +30,8 @@ export interface Findings {
   readonly types: Set<string>;
   /** `row.name`: a column, or a function that is called like one. */
   readonly fields: Set<string>;
+  /** `(value).name`: a part of it, or a function of a value of any type. */
+  readonly parts: Set<string>;
 }
 
 export interface RelationName {
@@ -57,6 +59,7 @@ export function inspect(root: unknown): Findings {
     operators: new Set(['=']),
     types: new Set(),
     fields: new Set(),
+    parts: new Set(),
   };
   const pending: unknown[] = [root];
   while (pending.length > 0) {
@@ -118,7 +121,7 @@ function note(findings: Findings, tag: string, node: ParseNode): void {
       if (listField(node, 'fields').length > 1) findings.fields.add(lastName(node, 'fields'));
       return;
     case 'A_Indirection':
-      for (const step of listField(node, 'indirection')) findings.fields.add(stringNode(step));
+      for (const step of listField(node, 'indirection')) notePart(findings, stringNode(step));
       return;
     case 'RangeTableSample':
       return noteSampling(findings, lastName(node, 'method'));
@@ -147,6 +150,11 @@ const lastName = (node: ParseNode, field: string): string => stringNode(listFiel
 function noteOperator(findings: Findings, name: string): void {
   if (name.includes('BETWEEN')) for (const bound of ['<', '<=', '>', '>=']) findings.operators.add(bound);
   else findings.operators.add(name);
+}
+
+function notePart(findings: Findings, name: string): void {
+  findings.parts.add(name);
+  if ((builtinRole(name) ?? 'plain') !== 'plain') findings.calls.push({ schema: null, name, constants: [] });
 }
 
 /** TABLESAMPLE names a function. */

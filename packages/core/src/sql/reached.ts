@@ -1,5 +1,5 @@
 import { relationOwner } from './builtins.ts';
-import type { Outcome } from './evidence/closure.ts';
+import { HARMLESS, type Outcome } from './evidence/closure.ts';
 import { type Leftover, worse } from './leftover.ts';
 import type { DatabaseFacts } from './functions.ts';
 import type { Findings, RelationName } from './inspect.ts';
@@ -39,6 +39,7 @@ export function reach(findings: Findings, facts: DatabaseFacts): Reached {
   for (const name of findings.operators) lead('operator-leads', facts.operator(name));
   for (const name of findings.types) lead('type-leads', facts.type(name));
   for (const name of findings.fields) lead('function-leads', facts.field(name));
+  for (const name of findings.parts) lead('function-leads', facts.function({ schema: null, name }) ?? HARMLESS);
   lead('cast-leads', facts.everywhere);
   leaves = worse(leaves, leftByWriting(findings.written, facts));
   const [first] = unknownRelations;

@@ -204,7 +204,8 @@ class Reading implements SourceFacts {
     this.words.add(text);
     // A quoted name may be spelled in escapes.
     if (kind === 'name' && text.includes('\\') && this.#is(at - 1, '&')) return this.#unreadable();
-    if (this.#is(at + 1, '(')) this.#call(text, at);
+    // `(value).f` calls f(value), whatever its type.
+    if (this.#is(at + 1, '(') || (this.#is(at - 1, '.') && this.#is(at - 2, ')'))) this.#call(text, at);
     else if (this.#is(at - 1, '.')) this.fields.add(text);
     this.isOfMoment ||= OF_MOMENT.has(text) || NAMING.test(text);
     this.asksTime ||= tellsTime(text);
