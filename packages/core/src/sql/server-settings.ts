@@ -2,7 +2,7 @@
  * Settings that tell of the server that answers rather than of the session: what recovery decides, and what each server has for itself. Only the primary's
  * answer is right.
  */
-const OF_SERVER: ReadonlySet<string> = new Set([
+export const OF_SERVER: ReadonlySet<string> = new Set([
   'all',
   'cluster_name',
   'config_file',
@@ -23,6 +23,3 @@ const OF_SERVER: ReadonlySet<string> = new Set([
 
 /** Whether a replica may have another value of the setting; null: its name is made at run time. */
 export const isOfServer = (name: string | null): boolean => name === null || OF_SERVER.has(name.toLowerCase());
-
-/** Names that views and policies may ask for, which recovery makes other ones on every replica. */
-export const DECIDED_BY_RECOVERY: readonly string[] = ['in_hot_standby', 'transaction_read_only'];

@@ -123,6 +123,7 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
     "SELECT k.of_rows('{(array)}')",
     KEPT,
   ],
+  ['a setting of the server, by a view', "CREATE VIEW k.server AS SELECT current_setting('Port') AS port", 'SELECT * FROM k.server'],
   ['a setting, by a function', '', "SELECT k.keep('by a function')", KEPT],
   ['a setting, by a function in a read-only transaction', '', 'BEGIN READ ONLY', "SELECT k.keep('read only')", 'COMMIT', KEPT],
   [

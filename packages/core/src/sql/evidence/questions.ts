@@ -1,5 +1,5 @@
 import { SEEN_BY_PARSER } from '../parser-settings.ts';
-import { DECIDED_BY_RECOVERY } from '../server-settings.ts';
+import { OF_SERVER } from '../server-settings.ts';
 import type { SourceFacts } from './source-code.ts';
 
 /*
@@ -197,7 +197,8 @@ export const askBuiltins = (names: readonly string[], leaving: readonly string[]
     UNION ALL SELECT 'w' || tgrelid, tgqual::text FROM pg_trigger WHERE tgqual IS NOT NULL
     UNION ALL SELECT 't' || oid, typdefaultbin::text FROM pg_type WHERE typdefaultbin IS NOT NULL
     UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${UNDER_ANOTHER_NAME}) other_names WHERE builtin BETWEEN 1 AND 16383),
-  calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id FROM (SELECT node, unnest(string_to_array(tree, ':funcid ')) AS part FROM trees) parts)
+  calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id, CASE WHEN left(part, 5) IN ('2077 ', '3294 ') THEN part END AS setting
+    FROM (SELECT node, unnest(string_to_array(tree, ':funcid ')) AS part FROM trees) parts)
   SELECT json_agg(DISTINCT jsonb_build_array(node, name)) FROM (
     SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${leaving.join()}}')
     UNION ALL SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
@@ -205,10 +206,10 @@ export const askBuiltins = (names: readonly string[], leaving: readonly string[]
     UNION ALL SELECT node, '${SEQUENCE_STATE}' FROM calls WHERE id IN ('1575', '2559')
     UNION ALL SELECT node, '${STATEMENT_TIME}' FROM calls WHERE id = '2648'
     UNION ALL SELECT node, '${TIME}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
-    UNION ALL SELECT node, 'the state of the server' FROM trees
-      WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (2077|3294) [^{]*\\{(?!CONST )|${DECIDED_BY_RECOVERY.map(asConstant).join('|')}') AS found`;
+    UNION ALL SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
+      AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...OF_SERVER].map(asConstant).join('|')})')) AS found`;
 
-/** A text as the bytes of a constant are written in a tree, in whatever case. */
+/** A text as the bytes of a constant are written in a tree behind the four of its length, in whatever case. */
 const asConstant = (text: string): string =>
   ` ${[...text].map(char => `(${char.charCodeAt(0)}|${char.toUpperCase().charCodeAt(0)})`).join(' ')} \\]`;
 
