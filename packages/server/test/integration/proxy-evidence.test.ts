@@ -124,6 +124,12 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
     KEPT,
   ],
   ['a setting of the server, by a view', "CREATE VIEW k.server AS SELECT current_setting('Port') AS port", 'SELECT * FROM k.server'],
+  [
+    'a sequence, by a STABLE function of an extension',
+    `CREATE FUNCTION k.extended() RETURNS bigint STABLE LANGUAGE sql AS $$ SELECT last_value FROM k.s $$;
+     ALTER EXTENSION plpgsql ADD FUNCTION k.extended()`,
+    'SELECT k.extended()',
+  ],
   ['a setting, by a function', '', "SELECT k.keep('by a function')", KEPT],
   ['a setting, by a function in a read-only transaction', '', 'BEGIN READ ONLY', "SELECT k.keep('read only')", 'COMMIT', KEPT],
   [

@@ -53,8 +53,8 @@ export const ASK_RELATIONS = `SELECT json_agg(json_build_array(schema, kind, nam
   GROUP BY 1, 2) r`;
 
 /**
- * What is known of a function without reading it. `source`: it is in SQL or PL/pgSQL; `trusted`: an extension's that is declared not to be volatile, or an
- * aggregate, which is what its functions are; `volatile`: an extension's that is; `trigger`: the same, fired by triggers, which are about rows; `opaque`: in
+ * What is known of a function without reading it. `source`: it is in SQL or PL/pgSQL; `trusted`: an extension's that is declared immutable, or stable and
+ * cannot be read, or an aggregate, which is what its functions are; `volatile`: any other of an extension's; `trigger`: the same, fired by triggers, which are about rows; `opaque`: in
  * any other language; `keeping`: the same, with variables that outlive the call.
  */
 export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaque' | 'keeping';
@@ -78,8 +78,9 @@ export type FunctionRow = readonly [
 export const ASK_FUNCTIONS: string = `SELECT json_agg(json_build_array(p.oid::int8, n.nspname, p.proname,
     CASE WHEN p.oid < 16384 THEN 'volatile'
       WHEN p.prokind = 'a' THEN 'trusted'
-      WHEN e.objid IS NOT NULL AND p.provolatile <> 'v' THEN 'trusted'
+      WHEN e.objid IS NOT NULL AND p.provolatile = 'i' THEN 'trusted'
       WHEN l.lanname IN ('sql', 'plpgsql') THEN 'source'
+      WHEN e.objid IS NOT NULL AND p.provolatile = 's' THEN 'trusted'
       WHEN e.objid IS NOT NULL THEN CASE p.prorettype WHEN 'trigger'::regtype THEN 'trigger' ELSE 'volatile' END
       WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
       WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${KEPT_VARIABLES}' THEN 'keeping'
