@@ -112,14 +112,16 @@ export class Outcomes implements FlightObserver {
     const { unit } = flight;
     if (mayWrite(unit)) stats.writes += 1;
     else learn(flight, tookMs);
-    this.#hasRedefined ||= unit.statements.some(changesDefinitions);
+    const redefines = unit.statements.some(changesDefinitions);
+    this.#hasRedefined ||= redefines;
     if (leaves !== 'nothing') this.#suspect(unit);
     if (leaves !== 'nothing' || unit.statements.some(runsCode)) {
       state.mayHaveRedefined(performance.now());
       sending.texts.definitionChanged();
     }
-    if (status === 'I' && this.#hasRedefined) {
-      this.#hasRedefined = false;
+    if (this.#hasRedefined && (status === 'I' || unit.statements.some(commits))) {
+      // What stands behind the COMMIT may have changed some in the next transaction.
+      this.#hasRedefined = status !== 'I' && redefines;
       databases.definitionChanged(database);
       peers.tell({ kind: 'definition-changed', database });
     }

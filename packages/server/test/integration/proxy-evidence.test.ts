@@ -213,4 +213,21 @@ describe('what a statement leads to counts, not what its text shows', () => {
     await other.query(call);
     expect(await lastRoute(other)).toMatch(/^n1/);
   });
+
+  test.each([['chained', 'COMMIT AND CHAIN', 'SELECT']])('so does one of a transaction that is %s', async (name, end, then) => {
+    const [one, other] = [await client(on), await client(on)];
+    const route = async (): Promise<string> => {
+      await other.query(`SELECT * FROM k.${name}`);
+      return await lastRoute(other);
+    };
+    const onReplica = (): Promise<unknown> => eventually(async () => (await route()).startsWith('n2'), 'a replica answers');
+    await one.query(`CREATE VIEW k.${name} AS SELECT true AS got`);
+    await onReplica();
+    await one.query(`BEGIN; CREATE OR REPLACE VIEW k.${name} AS SELECT pg_try_advisory_xact_lock(7) AS got`);
+    await one.query(end);
+    if (name !== 'chained') await onReplica();
+    await one.query(then);
+    expect(await route()).toMatch(/^n1/);
+    await one.end();
+  });
 });
