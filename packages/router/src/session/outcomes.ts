@@ -1,5 +1,5 @@
 import { performance } from 'node:perf_hooks';
-import type { Leftover, Statement } from '@understudy/core/sql';
+import type { Leftover, Statement, TransactionControl } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import { noServer } from '../errors.ts';
 import { aloneMs, learnRun } from '../lanes/lanes.ts';
@@ -56,6 +56,8 @@ export class Outcomes implements FlightObserver {
   losses = 0;
   /** The open transaction has changed definitions. Others see that when it has committed. */
   #hasRedefined = false;
+  /** One that had was prepared for two phases. Only the next COMMIT PREPARED counts as a change: others are too frequent. */
+  #hasPreparedDefinitions = false;
 
   constructor(parts: SessionParts, wait: HeadWait, loop: SessionLoop) {
     this.#parts = parts;
@@ -114,6 +116,10 @@ export class Outcomes implements FlightObserver {
     else learn(flight, tookMs);
     const redefines = unit.statements.some(changesDefinitions);
     this.#hasRedefined ||= redefines;
+    if (this.#hasPreparedDefinitions && controls(unit, 'commit-prepared')) {
+      this.#hasPreparedDefinitions = false;
+      this.#hasRedefined = true;
+    } else if (this.#hasRedefined && controls(unit, 'prepare-transaction')) this.#hasPreparedDefinitions = true;
     if (leaves !== 'nothing') this.#suspect(unit);
     if (leaves !== 'nothing' || unit.statements.some(runsCode)) {
       state.mayHaveRedefined(performance.now());
@@ -449,6 +455,9 @@ function wasGivenUp(flight: Flight, why: Error): boolean {
 }
 
 const isKnownToLeave = (unit: ClientUnit): boolean => !unit.isUnproven && unknownNames(unit).length === 0;
+
+const controls = ({ statements }: ClientUnit, kind: TransactionControl['kind']): boolean =>
+  statements.some(statement => statement.kind === 'transaction' && statement.control.kind === kind);
 
 /** A block of code is often a migration. */
 function changesDefinitions({ reason }: Statement): boolean {

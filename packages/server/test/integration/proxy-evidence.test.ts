@@ -1,7 +1,7 @@
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { client, lastRoute, openCluster, openProxyOn, type ProxyBench } from './proxy-fixture.ts';
 
 /** `k.write` tells who wrote; `k.mine` counts what the session's own application has written. */
 const COMMON = `
@@ -153,7 +153,7 @@ describe('what a statement leads to counts, not what its text shows', () => {
   let on: ProxyBench;
 
   beforeAll(async () => {
-    on = await openProxyBench(1, { poolSize: 2, freshWaitMs: 50 });
+    on = await openProxyOn(await openCluster(1, { max_prepared_transactions: '1' }), { poolSize: 2, freshWaitMs: 50 });
     await sql(on.primary, COMMON);
     for (const [, definition] of KINDS) if (definition !== '') await sql(on.primary, definition);
     direct = on.primary.spec.settings.port;
@@ -214,16 +214,19 @@ describe('what a statement leads to counts, not what its text shows', () => {
     expect(await lastRoute(other)).toMatch(/^n1/);
   });
 
-  test.each([['chained', 'COMMIT AND CHAIN', 'SELECT']])('so does one of a transaction that is %s', async (name, end, then) => {
+  test.each([
+    ['chained', 'COMMIT AND CHAIN', 'SELECT'],
+    ['prepared', "PREPARE TRANSACTION 'k'", "COMMIT PREPARED 'k'"],
+  ])('so does one of a transaction that is %s', async (name, end, then) => {
     const [one, other] = [await client(on), await client(on)];
     const route = async (): Promise<string> => {
-      await other.query(`SELECT * FROM k.${name}`);
+      await other.query(`SELECT k.${name}()`);
       return await lastRoute(other);
     };
     const onReplica = (): Promise<unknown> => eventually(async () => (await route()).startsWith('n2'), 'a replica answers');
-    await one.query(`CREATE VIEW k.${name} AS SELECT true AS got`);
+    await one.query(`CREATE FUNCTION k.${name}() RETURNS bool RETURN true`);
     await onReplica();
-    await one.query(`BEGIN; CREATE OR REPLACE VIEW k.${name} AS SELECT pg_try_advisory_xact_lock(7) AS got`);
+    await one.query(`BEGIN; CREATE OR REPLACE FUNCTION k.${name}() RETURNS bool RETURN pg_try_advisory_xact_lock(7)`);
     await one.query(end);
     if (name !== 'chained') await onReplica();
     await one.query(then);
