@@ -33,6 +33,7 @@ export function topologyOf(state: ClusterState, reports: ReadonlyMap<MemberId, M
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.restart ? { restart: report.restart } : {}),
     ...(leader?.kind === 'primary' && typeof report?.startedAtMs === 'number' ? { startedAtMs: report.startedAtMs } : {}),
+    ...(leader?.kind === 'starting' && rule.established && !isElecting(state, rule) ? { restartsOn: rule.timeline } : {}),
     primary: primaryState(state, rule, reports, drain),
     replicas: Object.keys(state.members).flatMap(id => replicaOf(state, rule, id, reports) ?? []),
     history: leader?.kind === 'primary' && leader.timeline === rule.timeline ? leader.history : [],
@@ -69,6 +70,8 @@ export function drainingIntent({ intent, rule }: ClusterState): Intent | null {
 function isFull(report: MemberReport | undefined): boolean {
   return report?.diskFullForMs !== undefined && report.alarms.includes('primary-disk-full');
 }
+
+const isElecting = ({ proposal }: ClusterState, rule: Rule): boolean => proposal !== null && proposal.term > rule.term;
 
 function primaryState(
   state: ClusterState,

@@ -60,6 +60,8 @@ export interface Topology {
   readonly restart?: Restart;
   /** When this life of the primary's postmaster began; see MemberReport. It tells of a restart, too, whose boundary nobody knows. */
   readonly startedAtMs?: number;
+  /** The primary of this timeline is being started again. It may give out transaction IDs before it is heard of next. */
+  readonly restartsOn?: number;
   /** Fork points of the primary's timeline: where each older timeline ended. Newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];
 }

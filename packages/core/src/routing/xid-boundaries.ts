@@ -4,6 +4,9 @@ import type { Topology } from './topology.ts';
 /** Failovers, and restarts, that are remembered: a commit is asked for soon after it was lost, or never. */
 const MAX_TIMELINES = 100;
 
+/** Later than any that a commit was sent to. */
+const UNKNOWN_LIFE = Number.POSITIVE_INFINITY;
+
 /** `gone`: it is rolled back, whatever has the ID now; `ask`: pg_xact_status() of the present primary tells the truth. */
 export type XidVerdict = 'gone' | 'ask' | 'unknown';
 
@@ -18,7 +21,8 @@ export class XidBoundaries {
   readonly #restarts: (Restart & { readonly timeline: number })[] = [];
 
   /** Takes in what a topology says of its own primary. */
-  note({ primary, xidBoundary, restart, startedAtMs }: Topology): void {
+  note({ primary, xidBoundary, restart, startedAtMs, restartsOn }: Topology): void {
+    if (restartsOn !== undefined) remember(this.#lastLifeMs, restartsOn, UNKNOWN_LIFE);
     if (primary.kind === 'absent') return;
     if (startedAtMs !== undefined) remember(this.#lastLifeMs, primary.server.timeline, startedAtMs);
     if (restart !== undefined && this.#restarts.at(-1)?.before !== restart.before) {

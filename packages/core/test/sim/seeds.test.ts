@@ -19,6 +19,7 @@ it.each([
   { seed: 116_314, what: "the primary's machine restarts, and is lost before a commit is asked for" },
   { seed: 117_288, what: 'a replica that has lost the primary does not hear the store either' },
   { seed: 133_847, what: 'the old primary of an asynchronous failover does not start, and is copied' },
+  { seed: 176_129, what: 'the primary is cut off from the store while it starts again, and reuses the ID of a lost commit' },
 ])('a seed that once broke an invariant: $what', ({ seed }) => expect(runSeed(seed).violation).toBeNull());
 
 it('10,000 clusters under faults break no invariant', async () => {
