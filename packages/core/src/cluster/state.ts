@@ -169,6 +169,8 @@ export interface MemberReport {
   readonly findings?: readonly Finding[];
   /** Its data is damaged: no read is sent there, and it is copied anew. Absent: not that anybody knows. */
   readonly isDamaged?: true;
+  /** Its agent takes the cluster for paused, and so would not fence a primary whose lease ends. */
+  readonly isPaused?: true;
   /** For how long its disk has been full; absent: it has room. Its server goes on: only what needs room fails. */
   readonly diskFullForMs?: number;
   /** What a replica sees of the others while it, or another one, does not hear the primary; null or absent: it need not look. */

@@ -50,11 +50,12 @@ export function furthest(recruits: readonly Recruit[]): WalPosition | null {
 }
 
 /**
- * Bytes that the primary of this rule is known to have had and that `end` lacks; null when nothing is known of the primary or
- * histories cannot be compared.
+ * Bytes that the primary of this rule is known to have had and that `end` lacks; null when nothing is known of the primary, histories
+ * cannot be compared, or there is no end to it: a primary that was last heard of in a pause goes on without a lease.
  */
 export function knownLossBytes(view: View, rule: Rule, end: WalPosition): number | null {
-  const server = reportOf(view, rule.primary)?.server;
+  const { server, isPaused } = reportOf(view, rule.primary) ?? {};
+  if (isPaused && server?.kind !== 'stopped' && server?.kind !== 'replica') return null;
   const heard = view.local.primaryFlush?.term === rule.term ? view.local.primaryFlush.lsn : null;
   if (server?.kind === 'replica' && server.walEnd !== null && heard === null) return lagBytes(server.walEnd.lsn, end.lsn);
   if (server?.kind === 'primary' && server.timeline === rule.timeline) {

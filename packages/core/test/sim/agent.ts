@@ -261,6 +261,7 @@ export class SimAgent {
         alarms: this.alarms,
         sight: this.lookout.sight,
         unansweredMs: this.mono - this.storeHeardAtMs,
+        ...(this.state?.paused ? { isPaused: true } : {}),
         ...this.postgres.room,
         ...this.lives.report,
       },
@@ -332,5 +333,5 @@ function keyOf(report: MemberReport): string {
         : server.kind === 'primary'
           ? `${server.timeline}`
           : '';
-  return `${report.promisedTerm}|${server.kind}|${more}|${report.diskFullForMs !== undefined}|${report.openTerm}|${report.operation?.kind}|${seen}`;
+  return `${report.promisedTerm}|${server.kind}|${more}|${report.diskFullForMs !== undefined}|${report.openTerm}|${report.isPaused}|${report.operation?.kind}|${seen}`;
 }

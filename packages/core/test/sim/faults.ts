@@ -341,14 +341,7 @@ function withSpec(
   return spec ? { ...state, members: { ...state.members, [id]: { ...spec, ...change } } } : state;
 }
 
-/** `resume` is refused while a primary without acks does not answer: it may still believe in the pause. */
 function resume(world: World): void {
-  const { rule } = world.store.state;
-  const agent = rule && world.agents.get(rule.primary);
-  if (rule?.acks === 0 && agent && !(agent.well && agent.revision === world.store.revision && world.network.bothWays(agent.id, STORE))) {
-    world.events.after(500, () => resume(world));
-    return;
-  }
   world.store.change(state => ({ ...state, paused: null }));
 }
 

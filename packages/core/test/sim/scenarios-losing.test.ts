@@ -19,6 +19,17 @@ describe('what loses data elsewhere', () => {
     expect(story.state.history.find(record => record.term === 2)?.lostBytes).toBe(lost);
   });
 
+  it('1a. a primary that was cut off in a pause is not replaced by itself when that ends: it may still take writes', () => {
+    const story = new Story({ durability: ASYNC });
+    story.befalls('n1', 'pause', 3000);
+    story.passes(1000);
+    story.befalls('n1', 'isolate');
+    story.passes(10_000);
+    expect([story.state.paused, story.term]).toEqual([null, 1]);
+    expect(story.alarms).toContain('needs-accept-data-loss');
+    story.mends();
+  });
+
   it('1b. beyond the bound nobody is elected, and the decision that a person must take is named', () => {
     const story = new Story({ durability: { ...ASYNC, maxLossBytes: 500 } });
     story.befalls('n1', 'cut-pair', 1e9, 'n2');

@@ -339,6 +339,7 @@ export class Agent {
       ...(sourceReport === null ? {} : { source: sourceReport }),
       alarms: this.#announcements.alarms,
       ...(diskFullForMs === null ? {} : { diskFullForMs }),
+      ...(this.#talk.state?.paused ? { isPaused: true } : {}),
       ...this.#care.report,
       sight: this.#lookout.sight(this.#facts.primarySilentMs(monotonicMs())),
       unansweredMs: Math.round(this.#talk.unansweredMs(monotonicMs())),

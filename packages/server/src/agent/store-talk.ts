@@ -189,6 +189,7 @@ function signatureOf(report: MemberReport): string {
     alarms.join(),
     report.findings?.map(({ code }) => code).join(),
     report.isDamaged,
+    report.isPaused,
     report.diskFullForMs !== undefined,
     startedAtMs,
     report.restart?.before,
