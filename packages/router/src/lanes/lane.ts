@@ -52,7 +52,7 @@ const FIRST_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
 const SERVICE_WEIGHT = 1 / 16;
 /** Reads of one turn of the event loop stay together as long as their server is through with them within this. More are better served by several side by side. */
-const PACKET_MS = 1;
+const PACKET_MS = 4;
 /** Once the first read has kept the others waiting for so long, they go elsewhere. */
 const STALL_MS = 100;
 

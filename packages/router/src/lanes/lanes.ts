@@ -61,6 +61,15 @@ interface Packet extends Pick<LaneRequest, 'user' | 'settings'> {
   reads: number;
 }
 
+const takesMore = ({ lane, reads }: Packet): boolean => reads + 1 <= lane.packetReads && lane.depth < CROWDED_DEPTH;
+
+/** Of those that have room. */
+function shallowest({ lanes }: Group, nowMs: number): Lane | null {
+  let best: Lane | null = null;
+  for (const lane of lanes) if (lane.hasRoom(nowMs) && (best === null || lane.depth < best.depth)) best = lane;
+  return best;
+}
+
 function keyOf({ server: { id, host, port }, role, term, user, settings }: LaneRequest): string {
   return `${id} ${host} ${port} ${role === 'primary' ? term : ''} ${user.signature} ${settings.signature}`;
 }
@@ -178,8 +187,8 @@ export class Lanes {
     if (this.#options.lanes === 'off') return null;
     const group = this.#groupOf(request);
     const now = performance.now();
-    let best: Lane | null = null;
-    for (const lane of group.lanes) if (lane.hasRoom(now) && (best === null || lane.depth < best.depth)) best = lane;
+    const gathering = this.#packet !== null && takesMore(this.#packet) ? this.#packet.lane : null;
+    const best = gathering !== null && group.lanes.includes(gathering) && gathering.hasRoom(now) ? gathering : shallowest(group, now);
     if (best === null || (best.depth >= CROWDED_DEPTH && group.lanes.length < MAX_LANES)) {
       this.#open(group, request);
     }
@@ -195,8 +204,7 @@ export class Lanes {
   gathering(user: PoolUser, settings: SettingsSet): MemberId | null {
     const packet = this.#packet;
     if (packet === null || packet.user !== user || !packet.settings.equals(settings)) return null;
-    const { lane, reads } = packet;
-    return reads + 1 <= lane.packetReads && lane.depth < CROWDED_DEPTH ? lane.connection.member : null;
+    return takesMore(packet) ? packet.lane.connection.member : null;
   }
 
   /** Most reads to a server are like the one before. */

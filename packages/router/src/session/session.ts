@@ -18,6 +18,7 @@ import { keepListening } from './listening.ts';
 import type { LongReader } from './long-reads.ts';
 import { Outcomes } from './outcomes.ts';
 import { OwnAnswers } from './own-answers.ts';
+import { readNow } from './read-now.ts';
 import { takeToken } from './router-answers.ts';
 import type { RouterWishes } from './router-state.ts';
 import type { SessionContext } from './session-context.ts';
@@ -126,7 +127,8 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     client.tellKey(key);
     client.add(backend.READY.I);
     client.flush();
-    this.#socket.on('data', chunk => this.#onData(chunk));
+    const onData = (chunk: Buffer): void => this.#onData(chunk);
+    if (!readNow(this.#socket, onData)) this.#socket.on('data', onData);
     this.#socket.on('drain', () => this.#onClientDrained());
     if (early.length > 0) this.#onData(early);
     this.#socket.resume();
