@@ -11,7 +11,7 @@ import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import { type Cell, type CellResult, runCell } from './lib/cell.ts';
-import { BenchCluster } from './lib/cluster.ts';
+import { BENCH_SETTINGS, BenchCluster } from './lib/cluster.ts';
 import { thisMachine } from './lib/machine.ts';
 import { readReport, tableOf, writeReport } from './lib/report.ts';
 import { cellsFor } from './parts/index.ts';
@@ -31,8 +31,6 @@ const { values } = parseArgs({
   },
 });
 
-/** One for each client of the largest part, for several peers that keep theirs. The one setting of the cluster that is not the default. */
-const MAX_CONNECTIONS = 2500;
 
 const say = (line: string): void => void process.stderr.write(`${line}\n`);
 const words = (list: string): string[] => list.split(',').filter(word => word !== '');
@@ -88,7 +86,7 @@ async function main(): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-bench-peers-'));
   chmodSync(directory, 0o755);
   const kept = values.data === undefined ? null : resolve(values.data);
-  const cluster = await BenchCluster.start({ kept, replicas: 2, postgres: { max_connections: MAX_CONNECTIONS } });
+  const cluster = await BenchCluster.start({ kept, replicas: 2, postgres: BENCH_SETTINGS });
   try {
     const [server] = await cluster.query(cluster.primary, 'SHOW server_version');
     const measured = await measureAll(cluster, cells, directory);

@@ -22,6 +22,9 @@ const PATIENCE = {
   UNDERSTUDY_FAILOVER_REPLICA_TIMEOUT_MS: '60000',
 };
 
+/** One for each client of the largest part, for several peers that keep theirs. The one setting of the cluster that is not the default. */
+export const BENCH_SETTINGS: ClusterPlan['postgres'] = { max_connections: 2500 };
+
 export interface ClusterPlan {
   /** A directory that is kept for the next run; null: a new one, which is removed. */
   readonly kept: string | null;
