@@ -104,6 +104,8 @@ export interface Unit {
   readonly statements: readonly Statement[];
   /** Every effect on the session, in the order of the text, those of functions in reads included. */
   readonly effects: readonly SessionEffect[];
+  /** The same by statement. */
+  readonly effectsOf: readonly (readonly SessionEffect[])[];
   /** Functions called anywhere in the text, each once. */
   readonly functions: readonly FunctionCall[];
   /** Those that neither the built-in table nor the facts know: look them up, then call `functionsChanged()`. */

@@ -45,6 +45,7 @@ export function reachedBy({ unit, failed, before, bound, tags }: Flight): readon
   if (!failed || unit.effects.length === 0) return unit.effects;
   if (before === 'E' && tags === 0) return [];
   if (unit.kind === 'extended') return unit.runs.slice(0, Math.max(bound, tags)).flatMap(text => text.unit.effects);
-  const passedOver = new Set(unit.statements.slice(tags).flatMap(each => (each.kind === 'session' ? [each.effect] : [])));
-  return unit.effects.filter(effect => !passedOver.has(effect));
+  // A query may have called set_config() before it failed; a SET that fails has done nothing.
+  const reached = unit.statements[tags]?.kind === 'session' ? tags : tags + 1;
+  return unit.runs.flatMap(text => text.unit.effectsOf.slice(0, reached).flat());
 }
