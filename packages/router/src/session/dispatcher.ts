@@ -262,7 +262,9 @@ export class Dispatcher {
   #asksSequences({ effects, statements }: ClientUnit): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
     const codeAsks = this.#parts.evidence.facts.evidence?.asksSequences ?? false;
-    return codeAsks && statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction');
+    // Ahead of a transaction, whatever begins it: within one it may be too late.
+    const { status, isPlaced } = this.#parts.state;
+    return codeAsks && ((status === 'T' && !isPlaced) || statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'));
   }
 
   #asksForSettings(unit: ClientUnit): boolean {
@@ -449,7 +451,8 @@ const commitsUnasked = (unit: ClientUnit): boolean =>
   mayCommitMidway(unit) || (unit.kind === 'query' && unit.statements.length > 1 && mayCommit(unit, 'I', false));
 
 /** It is refused once its transaction has a snapshot, which even DISCARD takes. */
-const mustBeFirst = ({ effects }: ClientUnit): boolean =>
+const mustBeFirst = ({ effects, statements: [first] }: ClientUnit): boolean =>
+  (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
 
 /** A connection that broke before the statement was sent costs the client nothing: another one, or the next primary, takes it. */
