@@ -16,7 +16,7 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 import { applySettings, forgetPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
 import { pathOf, SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, unknownNames } from '../units/client-unit.ts';
+import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, mustBeFirst, unknownNames } from '../units/client-unit.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
 import type { LaneRide } from './lane-ride.ts';
@@ -449,11 +449,6 @@ export class Dispatcher {
 
 const commitsUnasked = (unit: ClientUnit): boolean =>
   mayCommitMidway(unit) || (unit.kind === 'query' && unit.statements.length > 1 && mayCommit(unit, 'I', false));
-
-/** It is refused once its transaction has a snapshot, which even DISCARD takes. */
-const mustBeFirst = ({ effects, statements: [first] }: ClientUnit): boolean =>
-  (first?.kind === 'transaction' && first.control.kind === 'begin') ||
-  effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
 
 /** A connection that broke before the statement was sent costs the client nothing: another one, or the next primary, takes it. */
 function unlessLost(connection: ServerConnection, error: Error): void {

@@ -7,7 +7,7 @@ import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { askTransactionId, learnPeer } from '../servers/transaction-id.ts';
 import { pathOf } from '../servers/settings-set.ts';
-import { type ClientUnit, forgetSent, mayWrite, mayWriteUnseen, statusAfter } from '../units/client-unit.ts';
+import { type ClientUnit, forgetSent, mayWrite, mayWriteUnseen, mustBeFirst, statusAfter } from '../units/client-unit.ts';
 import type { PendingCommit } from '../units/pending-commit.ts';
 import { confirm, toConfirm } from '../units/prepare.ts';
 import { sendUnit } from '../units/send-unit.ts';
@@ -62,8 +62,8 @@ export class Sender {
         const unconfirmed = toConfirm(unit, to);
         if (unconfirmed.length > 0 && flights.size > 0) return 'blocked';
         if (unconfirmed.length > 0) {
-          // What is refused fails the transaction, which has to be there for that.
-          if (isUnplaced) placeOn(transaction, to);
+          // What is refused fails the transaction, which has to be there for that; but not yet where the unit is to say what it is.
+          if (isUnplaced && !mustBeFirst(unit)) placeOn(transaction, to);
           return this.#wait.during(this.#confirm(unit, unconfirmed, to));
         }
       }

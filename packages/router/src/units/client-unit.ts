@@ -362,6 +362,11 @@ export function mayReachBeyond(unit: ClientUnit): boolean {
   return mayWrite(unit) && !isRepeatable(unit);
 }
 
+/** It is refused once its transaction has a snapshot, which even a DISCARD or a Parse takes. */
+export const mustBeFirst = ({ effects, statements: [first] }: ClientUnit): boolean =>
+  (first?.kind === 'transaction' && first.control.kind === 'begin') ||
+  effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
+
 /** True for COMMIT, whatever begins with it. */
 export function commits(statement: Statement): boolean {
   return statement.kind === 'transaction' && statement.control.kind === 'commit';
