@@ -65,8 +65,13 @@ const ANSWERED_BY_ROUTER = /^C (BEGIN|START TRANSACTION|COMMIT|ROLLBACK|SET)$/;
 
 const isLog = (line: string): boolean => line.startsWith('N V:LOG ');
 
-const withoutLogOfControl = (lines: readonly string[]): string =>
-  lines.filter((line, i) => !(isLog(line) && ANSWERED_BY_ROUTER.test(lines[i - 1] ?? ''))).join();
+/** What is logged behind its tag, or behind the Parse and Bind that lead to it. */
+const withoutLogOfControl = (lines: readonly string[]): string => {
+  const nextAnswer = (i: number): string => lines.slice(i).find(line => !isLog(line) && !/^[12nt] ?$/.test(line)) ?? '';
+  return lines
+    .filter((line, i) => !(isLog(line) && [lines[i - 1] ?? '', nextAnswer(i)].some(near => ANSWERED_BY_ROUTER.test(near))))
+    .join();
+};
 
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
