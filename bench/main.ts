@@ -31,7 +31,6 @@ const { values } = parseArgs({
   },
 });
 
-
 const say = (line: string): void => void process.stderr.write(`${line}\n`);
 const words = (list: string): string[] => list.split(',').filter(word => word !== '');
 

@@ -138,5 +138,5 @@ b Q select * from t§`;
   });
 });
 
-/** What the router answers as a plain server does. Whoever mends a fault adds the features that it belongs to, until this is all of them. */
+/** The features of the short run. `npm run twin` has all: with some of the others, what differs depends on which connection a client is given. */
 const CLEAN = 'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';
