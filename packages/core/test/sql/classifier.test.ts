@@ -128,6 +128,7 @@ describe('StatementCache', () => {
     reason: { code: 'read', detail: '' },
     statements: [],
     effects: [],
+    effectsOf: [],
     functions: [],
     unknownFunctions: [],
     unknownRelations: [],
