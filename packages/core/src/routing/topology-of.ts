@@ -113,7 +113,7 @@ function replicaOf(state: ClusterState, rule: Rule, id: MemberId, reports: Reado
   // It is about to be shut down: reads that are on their way may end, new ones go elsewhere.
   if (state.intent?.kind === 'restart' && state.intent.member === id) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
-  const electing = state.proposal !== null && state.proposal.term > rule.term;
+  const electing = isElecting(state, rule);
   const follows = server.followsAs === null ? null : parseFollowName(server.followsAs);
   const current = follows ? follows.term === rule.term : electing && rule.cohort.includes(id);
   return current ? routable(state, id, server.timeline) : null;
