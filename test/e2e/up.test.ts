@@ -105,6 +105,15 @@ describe('one command starts a cluster', () => {
     await client.end();
   });
 
+  it('is not called healthy before a router that was killed listens again', async () => {
+    const { pid } = (await cluster.status()).router;
+    process.kill(pid!, 'SIGKILL');
+    await cluster.whenStatus('another router', ({ router, verdict }) => router.pid !== pid && verdict === 'healthy');
+    const client = cluster.client();
+    await client.connect();
+    await client.end();
+  });
+
   it('is adopted when its supervisor was killed: PostgreSQL runs on and nothing is lost', async () => {
     const before = await cluster.status();
     process.kill(before.supervisorPid, 'SIGKILL');

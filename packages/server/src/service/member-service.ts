@@ -370,6 +370,8 @@ export class MemberService {
     return this.#hearing.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,
+      // Routers come and go with their machines, and clients have the others.
+      isRouterDown: false,
       endpoints: { router: this.#operator.url('router'), http: `${scheme}://${authority(this.#apiHost, settings.httpPort)}` },
       dataDirectory: paths.root,
       archive: this.#archiver?.status ?? null,

@@ -54,7 +54,9 @@ export class Hearing {
   }
 
   /** `own`: what only this process can tell. */
-  status(own: Pick<StatusInputs, 'agentPids' | 'router' | 'endpoints' | 'dataDirectory' | 'archive' | 'hearing'>): StatusDocument {
+  status(
+    own: Pick<StatusInputs, 'agentPids' | 'router' | 'isRouterDown' | 'endpoints' | 'dataDirectory' | 'archive' | 'hearing'>,
+  ): StatusDocument {
     const nowMs = monotonicMs();
     return statusDocument({
       ...own,

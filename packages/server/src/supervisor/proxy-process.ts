@@ -38,6 +38,7 @@ export class ProxyProcess {
   #settleListening: { resolve: () => void; reject: (error: Error) => void } | null = null;
   #control: Link | null = null;
   #stats: ProxyStats | null = null;
+  #isListening = false;
   readonly #watchers = new Set<(sample: StatementSample) => void>();
 
   constructor(options: ProxyProcessOptions) {
@@ -55,10 +56,16 @@ export class ProxyProcess {
       onStart: link => this.#begin(link),
       onExit: cause => {
         this.#stats = null;
+        this.#isListening = false;
         this.#giveUpListening(`the router ended (${cause})`);
         options.onEvent(draft('router-warning', null, `The proxy exited (${cause}), and is restarting.`));
       },
     });
+  }
+
+  /** Whether its present life takes clients. */
+  get isListening(): boolean {
+    return this.#isListening;
   }
 
   status(): RouterStatus {
@@ -123,6 +130,7 @@ export class ProxyProcess {
     const { onEvent, onDrained } = this.#options;
     switch (said.kind) {
       case 'listening':
+        this.#isListening = true;
         this.#settleListening?.resolve();
         return;
       case 'stats':

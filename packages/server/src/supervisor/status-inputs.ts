@@ -18,6 +18,8 @@ export interface StatusInputs {
   readonly reports: ReadonlyMap<MemberId, AgedReport>;
   readonly agentPids: ReadonlyMap<MemberId, number>;
   readonly router: RouterStatus;
+  /** The cluster has a single router, and that takes no clients. */
+  readonly isRouterDown: boolean;
   readonly endpoints: StatusDocument['endpoints'];
   readonly lag: LagClock;
   readonly nowMs: number;

@@ -18,6 +18,8 @@ import type { LagStages, MemberStatus, StageLag, StatusDocument } from '../api/t
 import { lagMs, replayedOf, type StatusInputs } from './status-inputs.ts';
 import { seenOfSource, standbyStatus, standbySummary, standbyVerdict } from './standby-status.ts';
 
+const ROUTER_DOWN = ' The router is not listening yet: clients cannot connect.';
+
 export function statusDocument(inputs: StatusInputs): StatusDocument {
   const { state, topology } = inputs;
   const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
@@ -27,8 +29,8 @@ export function statusDocument(inputs: StatusInputs): StatusDocument {
   return {
     schema: 1,
     cluster: state.name,
-    verdict,
-    summary: summaryOf(inputs, verdict, members),
+    verdict: inputs.isRouterDown && verdict === 'healthy' ? 'degraded' : verdict,
+    summary: `${summaryOf(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN : ''}`,
     term: state.rule?.term ?? 0,
     primary: primaryId,
     paused: state.paused !== null,

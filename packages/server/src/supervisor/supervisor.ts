@@ -161,6 +161,7 @@ export class Supervisor {
     return this.#hearing.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
       router: this.#proxy?.status() ?? { clients: 0, reads: {}, writes: 0, held: 0, pid: null },
+      isRouterDown: this.#proxy?.isListening !== true,
       endpoints: {
         router: this.facade.url('router'),
         http: `http://${authority(this.#options.settings.httpHost, this.#cluster.ports.http)}`,

@@ -40,6 +40,7 @@ interface World {
   readonly lag?: LagClock;
   /** For how long n2, which tells, has heard nothing from the store. */
   readonly silentMs?: number;
+  readonly isRouterDown?: boolean;
 }
 
 /** The status of a healthy cluster of three, but for what is said. */
@@ -51,6 +52,7 @@ function statusOf({
   agentsEnded = [],
   lag = new LagClock(),
   silentMs = 0,
+  isRouterDown = false,
 }: World = {}) {
   const state: ClusterState = { ...threeMembers(), systemId: '42', rule: RULE, ...change };
   const all: Record<string, ServerReport> = { n1: primary(), n2: replica('n2'), n3: replica('n3'), ...servers };
@@ -67,6 +69,7 @@ function statusOf({
     reports: new Map([...heard].map(([id, report]) => [id, { report, ageMs: ages[id] ?? 10, agentEnded: agentsEnded.includes(id) }])),
     agentPids: new Map([['n1', 77]]),
     router: { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
+    isRouterDown,
     endpoints: { router: 'postgres://x', http: 'http://y' },
     lag,
     nowMs: 10_000,
@@ -93,6 +96,13 @@ describe('a healthy cluster', () => {
       paused: false,
       durability: { mode: 'quorum', acks: 1, cohort: ['n2', 'n3'], protected: true },
       alarms: [],
+    });
+  });
+
+  test('is degraded while clients cannot connect, and says why', () => {
+    expect(statusOf({ isRouterDown: true })).toMatchObject({
+      verdict: 'degraded',
+      summary: expect.stringMatching(/acknowledged\. The router is not listening yet/),
     });
   });
 
