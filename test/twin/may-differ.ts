@@ -18,6 +18,8 @@ export interface Seen {
   readonly setup: string;
   /** The session has asked for repeatable read, and the router has moved its open transaction to the primary. */
   readonly hasNewSnapshot?: boolean;
+  /** The session has made a temporary table with the name of another. */
+  readonly hidesTable?: boolean;
   /** Settings whose default for a role was changed before this step. */
   readonly altered?: readonly string[];
   readonly plain: readonly string[];
@@ -288,7 +290,10 @@ export const MAY_DIFFER: readonly Exception[] = [
     what: 'A prepared statement that a server would not parse again',
     how: 'After `ALTER TYPE … ADD ATTRIBUTE`, or when a new temporary table hides its table, it may fail with 0A000, `cached plan must not change result type`. A server may go on with the old definition.',
     why: 'The statement may have to be prepared on another connection, and has other columns there.',
-    allows: null,
+    allows: ({ plain, router, hidesTable = false }) => {
+      const at = router.findIndex((line, i) => line !== plain[i]);
+      return hidesTable && plain[at] === '2' && hasError(router.slice(at, at + 1), '0A000');
+    },
   },
   {
     what: 'A prepared statement that times out waiting for a table lock',
@@ -439,3 +444,25 @@ export const MAY_DIFFER: readonly Exception[] = [
 
 /** The exception that covers what was seen; null: it must not be. */
 export const exceptionFor = (seen: Seen): Exception | null => MAY_DIFFER.find(({ allows }) => allows?.(seen)) ?? null;
+
+/** The same for a step of several groups, each of which may differ for a reason of its own. Null: one of them must not. */
+export function exceptionsFor(seen: Seen): readonly Exception[] | null {
+  const ofAll = exceptionFor(seen);
+  if (ofAll !== null) return [ofAll];
+  const [plain, router] = [groupsOf(seen.plain), groupsOf(seen.router)];
+  if (plain.length !== router.length) return null;
+  const each = plain.flatMap((lines, i) =>
+    lines.join() === router[i]!.join() ? [] : [exceptionFor({ ...seen, plain: lines, router: router[i]! })],
+  );
+  return each.length > 1 && each.every(exception => exception !== null) ? each : null;
+}
+
+/** Each ends with its ReadyForQuery. */
+function groupsOf(lines: readonly string[]): string[][] {
+  const groups: string[][] = [[]];
+  for (const line of lines) {
+    groups.at(-1)!.push(line);
+    if (line.startsWith('Z ')) groups.push([]);
+  }
+  return groups;
+}

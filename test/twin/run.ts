@@ -1,7 +1,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 import { Backend, backend, frontend } from '@understudy/wire';
 import { Comparison, show } from './compare.ts';
-import { exceptionFor } from './may-differ.ts';
+import { exceptionFor, exceptionsFor } from './may-differ.ts';
 import { encode, readyCount } from './messages.ts';
 import { type Door, Peer } from './peer.ts';
 import { type Difference, type Message, type Names, named, printStep, type Scenario, type Step } from './scenario.ts';
@@ -19,6 +19,7 @@ interface Pair {
   /** `asked`: for repeatable read; `moved`: and its transaction has changed servers; `over`: and has ended with the last step. */
   snapshot?: 'asked' | 'moved' | 'over';
   inTransaction?: boolean;
+  hidesTable?: boolean;
 }
 
 type Side = 'plain' | 'router';
@@ -136,6 +137,7 @@ export class TwinRun {
     const sides = ['plain', 'router'] as const;
     const asks = messages.some(message => 'sql' in message && message.sql.includes('repeatable read'));
     if (pair.snapshot === 'over' || (asks && pair.snapshot === undefined)) pair.snapshot = 'asked';
+    pair.hidesTable ||= messages.some(message => 'sql' in message && message.sql.includes('create temp table item '));
     const moves = pair.snapshot === 'asked' ? await this.#servers.moves() : null;
     // A transaction that cannot leave its replica waits for it.
     const patience = pair.inTransaction ? setTimeout(() => this.#servers.release(), HELD_MS) : undefined;
@@ -170,11 +172,12 @@ export class TwinRun {
   async #judge(at: number, step: Step, [plain, router]: Answers): Promise<Difference | 'goes on' | null> {
     const told = { plain: show(plain), router: show(router) };
     const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
-    const snapshot = 'session' in step ? this.#sessions.get(step.session)?.snapshot : undefined;
+    const { snapshot, hidesTable = false } = ('session' in step ? this.#sessions.get(step.session) : undefined) ?? {};
     const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
-    const exception = exceptionFor({ ...told, step: printStep(step), setup: this.#setup, hasNewSnapshot, altered: this.#altered });
-    if (exception !== null && !this.#isExact) {
-      this.allowed.push(exception.what);
+    const around = { step: printStep(step), setup: this.#setup, hasNewSnapshot, hidesTable, altered: this.#altered };
+    const exceptions = exceptionsFor({ ...told, ...around });
+    if (exceptions !== null && !this.#isExact) {
+      this.allowed.push(...exceptions.map(({ what }) => what));
       return failures(told.plain) === failures(told.router) ? 'goes on' : null;
     }
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };

@@ -8,7 +8,7 @@ import { until } from '../support/wait.ts';
 import { Comparison } from './compare.ts';
 import { featuresOf } from './generate/features.ts';
 import { generate } from './generate/index.ts';
-import { exceptionFor } from './may-differ.ts';
+import { exceptionFor, exceptionsFor } from './may-differ.ts';
 import { type Difference, parseScenario, printScenario, type Scenario } from './scenario.ts';
 import { CAREFUL_SCRIPTS, readScripts, SCRIPTS } from './scripts.ts';
 import { TwinServers } from './servers.ts';
@@ -55,6 +55,13 @@ describe('the comparison', () => {
     const answered = ['D "1"', 'C SELECT 1', 'Z I'];
     expect(exceptionFor({ step: '', setup: '', plain: refused, router: answered })?.what).toBe('Locks and reads');
     expect(exceptionFor({ step: '', setup: '', plain: answered, router: refused })).toBeNull();
+  });
+
+  it('allows a step of several groups only where it allows each of them', () => {
+    const invalid = ['E V:ERROR C:0A000 M:cached plan must not change result type', 'Z I'];
+    const plain = ['E V:ERROR C:08P01 M:bind message supplies 0 parameters', 'Z I', 't 23', ...invalid, 'D "1"', 'Z I'];
+    const endingWith = (row: string) => exceptionsFor({ step: '', setup: '', plain, router: [...invalid, ...invalid, row, 'Z I'] });
+    expect([endingWith('D "1"')?.length, endingWith('D "2"')]).toEqual([2, null]);
   });
 
   it('allows other rows behind a row limit only where that has stopped a write', () => {
