@@ -1,10 +1,11 @@
-import { readdirSync, readFileSync, rmSync } from 'node:fs';
+import { readdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
 import { Cluster, primaryOf } from '../support/cluster.ts';
-import { freeze, postgresPids } from '../support/freeze.ts';
+import { freeze, postgresPids, signalAll } from '../support/freeze.ts';
+import { until } from '../support/wait.ts';
 
 describe('durability async', () => {
   let cluster: Cluster;
@@ -63,6 +64,24 @@ describe('durability async', () => {
     const { archived, folder } = await loseRows('memos', old => rmSync(join(old, 'data', 'pg_notify'), { recursive: true }));
     expect(archived?.inputs['bytes']).toBeGreaterThan(0);
     expect(readdirSync(join(folder, 'diverged'), { recursive: true }).join()).toMatch(/\/00000002[0-9A-F]{16}/);
+  });
+
+  it('G7: data without a control file is left alone; one event says what to do, and that brings the member back', async () => {
+    const replica = (await cluster.whenHealthy()).members.find(m => m.role === 'replica')!;
+    const { id } = replica;
+    const data = join(cluster.data, 'members', id, 'data');
+    const told = async (): Promise<ClusterEvent[]> =>
+      (await ask<{ events: ClusterEvent[] }>('/events?limit=1000')).events.filter(e => e.message.includes('pg_control is missing'));
+    const thaw = await freeze(cluster, replica);
+    signalAll(await postgresPids(cluster, id), 'SIGKILL');
+    rmSync(join(data, 'global', 'pg_control'));
+    thaw();
+    await until('an event', async () => (await told())[0] ?? null);
+    await cluster.whenStatus('it is missed', s => s.members.find(m => m.id === id)?.state === 'unreachable');
+    const checks = (await told()).filter(e => e.message.includes('could not be checked'));
+    expect(checks.map(e => e.message)).toEqual([expect.stringMatching(/rename its data directory/)]);
+    renameSync(data, `${data}.damaged`);
+    await cluster.whenHealthy();
   });
 });
 

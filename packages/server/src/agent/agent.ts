@@ -1,6 +1,6 @@
 import type { EventDraft, EventKind, MemberReport, PostgresSettings, Store } from '@understudy/core/cluster';
 import { calmAt, type Decision, decide, lookoutFor, lookoutTimes, overdueAtMs, type View } from '@understudy/core/failover';
-import type { PostgresServer } from '../postgres/index.ts';
+import { PostgresError, type PostgresServer } from '../postgres/index.ts';
 import { Doorbell } from '../waiting.ts';
 import { Announcements } from './announcements.ts';
 import { FactKeeper } from './facts.ts';
@@ -28,6 +28,8 @@ const OPENING_MS = 100;
 const STOPPED_INTERVAL_MS = 50;
 /** After something was done the agent stays alert for this long. */
 const ACTIVE_MS = 1000;
+
+const CORRUPT_REMEDY = ' Its data is left as it is. If another member is the primary, rename its data directory to have it copied again.';
 
 export interface AgentPorts {
   readonly store: Store;
@@ -66,6 +68,7 @@ export class Agent {
   readonly #rest: Rest;
   #promisedAtMs = Number.NEGATIVE_INFINITY;
   #activeAtMs = Number.NEGATIVE_INFINITY;
+  #lookFailure: Error | null = null;
   #stopping = false;
 
   constructor(options: AgentOptions, ports: AgentPorts) {
@@ -220,9 +223,21 @@ export class Agent {
     if (!isUnknown && (this.#performer.busy || isRecent)) return;
     this.#watcher
       .look()
-      .catch((error: Error) => this.#say('decision', `The server could not be checked: ${error.message}`))
+      .then(
+        () => this.#noteLook(null),
+        (error: Error) => this.#noteLook(error),
+      )
       .finally(() => this.#news.ring());
     if ((await this.#news.wait(Math.min(intervalMs, this.#options.failover.heartbeatMs))) === 'silence') this.#rest.end();
+  }
+
+  /** A failure that stays is told once: four times a second it would push all else out of the event log. */
+  #noteLook(failure: Error | null): void {
+    if (failure !== null && failure.message !== this.#lookFailure?.message) {
+      const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
+      this.#say('decision', `The server could not be checked: ${failure.message}.${isCorrupt ? CORRUPT_REMEDY : ''}`);
+    }
+    this.#lookFailure = failure;
   }
 
   /**

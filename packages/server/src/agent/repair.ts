@@ -30,7 +30,7 @@ type Rejoin = Extract<Action, { kind: 'rejoin' }>;
 export async function replaceByClone(context: PerformerContext, action: Clone, signal: AbortSignal, onProgress: Progress): Promise<void> {
   const { server } = context;
   if (server.pid !== null) await server.stop(STOP_DEADLINE_MS);
-  // Data of which not even the control file can be read, or none at all, must not keep the member from its copy.
+  // Data whose timeline cannot be read, or none at all, must not keep the member from its copy.
   const fork = action.lineage === undefined ? null : await readFork(server.spec.paths.dataDirectory, action.lineage).catch(() => null);
   if (fork !== null) await setAside(context, { fromLsn: fork.fromLsn, primary: action.from }, fork.endLsn);
   await putAside(context);
