@@ -50,6 +50,14 @@ export class LoginDefaults {
   #first: Found | null = null;
   #restored: SettingsSet = SettingsSet.EMPTY;
   #judged: Found | null = null;
+  readonly #shared: LoginDefaults | null;
+  /** A connection of a pool of some client's own was given other defaults than the first. */
+  #haveChangedElsewhere = false;
+
+  /** `shared`: for connections that are logged in with a client's own settings, the defaults of the login that it came with. They are told of changes. */
+  constructor(shared: LoginDefaults | null = null) {
+    this.#shared = shared;
+  }
 
   /** What connections that were opened since a change must be given to be as before it. */
   get restored(): SettingsSet {
@@ -58,7 +66,7 @@ export class LoginDefaults {
 
   /** Some connections were given other defaults than the first, and not all of these can be set again. */
   get haveChanged(): boolean {
-    return this.#judged?.version !== this.#first?.version;
+    return this.#haveChangedElsewhere || this.#judged?.version !== this.#first?.version;
   }
 
   /**
@@ -84,7 +92,16 @@ export class LoginDefaults {
     this.#first ??= this.#judged;
     // Connections from between two changes are still there.
     this.#restored = this.#restored.with(differences(this.#first.values, values));
+    if (this.#shared !== null) this.#shared.#foundElsewhere(this.#judged);
     return this.#judged;
+  }
+
+  #foundElsewhere({ version, values }: Found): void {
+    if (this.#first === null || this.#first.version === version) return;
+    this.#haveChangedElsewhere = true;
+    // A date style of the client's may name only a half: then the other one is given, though the source does not say so.
+    const now: Values = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
+    this.#restored = this.#restored.with(differences(this.#first.values, now));
   }
 }
 

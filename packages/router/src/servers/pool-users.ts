@@ -40,7 +40,7 @@ export function withSettingsAtLogin(user: PoolUser, settings: ReadonlyMap<string
   const own: Partial<PoolUser> = {
     fixed: new Map([...settings, ...user.fixed]),
     signature: `${user.signature} ${JSON.stringify([...settings])}`,
-    defaults: new LoginDefaults(),
+    defaults: new LoginDefaults(user.defaults),
   };
   return Object.assign(Object.create(user) as PoolUser, own);
 }

@@ -125,7 +125,7 @@ export class Dispatcher {
   #prepareForResets(unit: ClientUnit): void {
     const { evidence, servers, state } = this.#parts;
     const { base } = state.settings;
-    if (servers.hasOwnDefaults || state.isPlaced || state.pins.holds || servers.user.logins !== 'shared') return;
+    if (servers.areLoggedInWith(base) || state.isPlaced || state.pins.holds || servers.user.logins !== 'shared') return;
     if (mayLackRights(unit, state.settings) || codeMayReset(unit, state.status, evidence.facts.evidence?.resets, base))
       servers.logInWith(base);
   }

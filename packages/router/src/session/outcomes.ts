@@ -362,7 +362,7 @@ export class Outcomes implements FlightObserver {
 
   resetBy(flight: Flight): Resets {
     const { servers, state } = this.#parts;
-    const base = servers.hasOwnDefaults ? SettingsSet.EMPTY : state.settings.base;
+    const base = servers.areLoggedInWith(state.settings.base) ? SettingsSet.EMPTY : state.settings.base;
     if (flight.failed) return resetsOf(committedAtOnce(flight), base);
     // They were set again right behind the RESET, and code may have changed them since: what the server reports is right.
     const isServerRight = flight.unit.inserts !== null && flight.unit.runs.some(text => text.unit.leaves !== 'nothing');

@@ -93,7 +93,7 @@ export class Sender {
     if (to.role === 'primary' && (mayWrite(unit) || mayWriteUnseen(unit)) && state.transaction?.hasGivenNumbers !== true)
       to.sequencesOf = servers;
     servers.sent();
-    if (!servers.hasOwnDefaults) unit.inserts = restoring(unit, this.predictedStatus, state.settings.base);
+    if (!servers.areLoggedInWith(state.settings.base)) unit.inserts = restoring(unit, this.predictedStatus, state.settings.base);
     const own = commit?.asked === 'after-statement' ? commit : null;
     sendUnit(unit, to, sending, own && (() => askTransactionId(to, 'at-once', id => (own.id = id))));
     to.out.flush();

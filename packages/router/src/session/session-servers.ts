@@ -23,6 +23,8 @@ export class SessionServers {
   readonly #user: PoolUser;
   /** As whom its connections are logged in. */
   #login: PoolUser;
+  /** The client's settings that they are logged in with; null: they are anybody's. */
+  #atLogin: SettingsSet | null = null;
   #primary: ServerConnection | null = null;
   #replica: ServerConnection | null = null;
   #acquisition: Acquisition | null = null;
@@ -42,15 +44,16 @@ export class SessionServers {
     user.clients += 1;
   }
 
-  /** Its connections are logged in with the client's own settings. */
-  get hasOwnDefaults(): boolean {
-    return this.#login !== this.#user;
+  /** Its connections are logged in with these settings of the client's, which grow when defaults that it has to keep are changed. */
+  areLoggedInWith(settings: SettingsSet): boolean {
+    return this.#atLogin?.equals(settings) === true;
   }
 
   /** From now on they are. Those on loan go back: nothing of the session may be on them. */
   logInWith(settings: SettingsSet): void {
     this.each(connection => this.release(connection));
     this.#login = withSettingsAtLogin(this.#user, settings.values);
+    this.#atLogin = settings;
   }
 
   get hasEnded(): boolean {
