@@ -47,7 +47,7 @@ export class EvidenceWatch {
   /** Changes that this router knows of, and how many of them what is known takes into account. */
   #changes = 1;
   #seenChanges = 0;
-  /** Nobody has looked for a while. */
+  /** Nobody has looked for a while, or what was seen to have changed could not be read. */
   #isStale = true;
   /** Names that statements use and nobody knows, until the catalogue has been read. */
   readonly #wanted = new Set<string>();
@@ -229,7 +229,7 @@ export class EvidenceWatch {
       const tookMs = performance.now() - beganAtMs;
       // A reading that was cut off is made again.
       const isDue = this.#readingSinceMs !== null || changes !== this.#seenChanges;
-      if (isDue || (row?.[0] ?? '') !== this.#fingerprint) await this.#read(connection);
+      if (isDue || (row?.[0] ?? '') !== this.#fingerprint) await this.#readOrDoubt(connection);
       else this.#noteMissing(wanted, beganAtMs);
       this.#seenChanges = changes;
       this.#isStale = false;
@@ -242,6 +242,17 @@ export class EvidenceWatch {
   /** Somebody waits for the catalogue to be read. */
   get #isWanted(): boolean {
     return this.isInDoubt || this.#wanted.size > 0;
+  }
+
+  /** What is known outlasts a server that does not answer, but not one that has told of a change. */
+  async #readOrDoubt(connection: ServerConnection): Promise<void> {
+    try {
+      await this.#read(connection);
+    } catch (error) {
+      this.#isStale = true;
+      this.#options.onLearned();
+      throw error;
+    }
   }
 
   async #read(connection: ServerConnection): Promise<void> {

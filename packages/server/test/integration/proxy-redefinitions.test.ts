@@ -121,3 +121,22 @@ test('a text that comes again and again is read anew when the configuration has 
   // After a pause the text is parsed once: what is kept shows in the runs that follow.
   await eventually(async () => (await isLocal()) && (await isLocal()) && (await isLocal()), 'the constant is read in the new zone');
 });
+
+test('definitions that have changed and cannot be read are not taken for known', async () => {
+  await sql(on.primary, "CREATE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
+  const c = await client(on);
+  const isAnsweredBy = async (id: string): Promise<boolean> => (await c.query('SELECT memory()')) && (await lastRoute(c)).startsWith(id);
+  await eventually(() => isAnsweredBy('n2'), 'a replica answers');
+  // The fingerprint does without this table.
+  await sql(
+    on.primary,
+    "REVOKE SELECT ON pg_language FROM PUBLIC; CREATE OR REPLACE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$",
+  );
+  try {
+    await eventually(() => isAnsweredBy('n1'), 'the primary answers');
+    expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([{ set: '7MB' }]);
+  } finally {
+    await sql(on.primary, 'GRANT SELECT ON pg_language TO PUBLIC');
+  }
+  await eventually(async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'), 'the definitions are known');
+});
