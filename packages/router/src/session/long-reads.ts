@@ -5,7 +5,7 @@ import type { Flight } from './flight.ts';
 import { LONG_READ_MS } from './flights.ts';
 import type { SessionContext } from './session-context.ts';
 import type { SessionParts } from './session-parts.ts';
-import { StandIn, standInMessages, standInSettings } from './stand-in.ts';
+import { settingsAfter, StandIn, standInMessages, standInSettings } from './stand-in.ts';
 
 /** A client, as far as its reads may be shown elsewhere. */
 export interface LongReader {
@@ -97,8 +97,9 @@ export class LongReads {
     const connection = await pool.acquire().connection.catch(() => null);
     if (connection === null) return;
     connection.owner = connection.pool;
+    const { transaction, settings } = reader.parts.state;
     try {
-      await applySettings(connection, standInSettings(connection, reader.parts.state.settings.current));
+      await applySettings(connection, standInSettings(connection, settingsAfter(transaction?.done ?? [], settings)));
     } catch (error) {
       connection.destroy(error as Error);
       return;

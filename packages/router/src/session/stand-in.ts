@@ -1,10 +1,12 @@
-import { rowsQuery } from '@understudy/core/sql';
+import { rowsQuery, type SessionEffect } from '@understudy/core/sql';
 import { type ErrorFields, Frontend, frontend, HEADER_BYTES, readErrorFields } from '@understudy/wire';
 import type { Answer } from '../servers/expectations.ts';
 import { SessionEnded } from '../servers/refusals.ts';
 import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
-import type { SettingsSet } from '../servers/settings-set.ts';
+import { resolvesNames, type SettingsSet } from '../servers/settings-set.ts';
 import type { ClientMessage, ClientUnit } from '../units/client-unit.ts';
+import type { DoneUnit } from './open-transaction.ts';
+import type { SessionSettings } from './settings.ts';
 
 /** Evaluated before the first row is looked for, so that the statement sleeps where it would begin to read. A day is longer than any statement that is waited for. */
 const SLEEPS = Buffer.from('\nOFFSET (SELECT 0 FROM pg_catalog.pg_sleep(86400))');
@@ -103,6 +105,35 @@ export function standInSettings({ parameters }: ServerConnection, client: Settin
     // A server that sleeps does not notice by itself that the router is gone, and would keep the locks.
     ['client_connection_check_interval', '500'],
   ]);
+}
+
+/** The session's settings, with the search path and the role that its open transaction has SET: they say which tables are meant. */
+export function settingsAfter(done: readonly DoneUnit[], { base, current }: SessionSettings): SettingsSet {
+  let settings = current;
+  const savepoints: { readonly name: string; readonly settings: SettingsSet }[] = [];
+  for (const statement of done.flatMap(({ unit }) => unit.statements)) {
+    if (statement.kind === 'session') settings = settings.with(namesSetBy(statement.effect, base));
+    if (statement.kind !== 'transaction') continue;
+    const { control } = statement;
+    if (control.kind === 'savepoint') savepoints.push({ name: control.name, settings });
+    if (control.kind !== 'release' && control.kind !== 'rollback-to') continue;
+    const at = savepoints.findLastIndex(({ name }) => name === control.name);
+    if (at === -1) continue;
+    if (control.kind === 'rollback-to') settings = savepoints[at]!.settings;
+    savepoints.length = control.kind === 'release' ? at : at + 1;
+  }
+  return settings;
+}
+
+function namesSetBy(effect: SessionEffect, base: SettingsSet): readonly (readonly [name: string, value: string | null])[] {
+  if (effect.kind === 'reset-all') return namesSetBy({ kind: 'reset', name: 'search_path' }, base);
+  if ((effect.kind !== 'set' && effect.kind !== 'reset') || !resolvesNames(effect.name)) return [];
+  const { name } = effect;
+  const words = effect.kind === 'set' ? effect.value?.match(/'(?:[^']|'')*'/g)?.map(word => word.slice(1, -1).replaceAll("''", "'")) : null;
+  const value = words?.map(word => (name === 'search_path' ? `"${word.replaceAll('"', '""')}"` : word)).join(', ');
+  const set = [name, value ?? base.values.get(name) ?? null] as const;
+  // The role is a part of the user.
+  return name === 'session_authorization' ? [set, ['role', null]] : [set];
 }
 
 /** The messages with which the primary shows a statement without running it; null: it is none that could be shown. */

@@ -5,7 +5,7 @@ import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { shape, WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, openCluster, openProxyOn, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { client, lastRoute, openCluster, openProxyOn, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
 const { bind, execute, parse, query, SYNC } = frontend;
 
@@ -239,6 +239,24 @@ describe('processes', () => {
     const outlasts = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS lifted%OFFSET%'
       AND wait_event = 'PgSleep' AND now() - query_start > '1100 ms'`;
     await eventually(async () => (await sql(on.primary, outlasts)).length, 'it is shown for longer than the limit');
+    await reading;
+    await reader.end();
+  });
+
+  test.each([
+    ['by_path', ['SET LOCAL search_path = nowhere, by_path']],
+    ['by_role', ['SET LOCAL ROLE by_role']],
+    ['by_savepoint', ['SET search_path = by_savepoint', 'SAVEPOINT s', 'SET LOCAL search_path = nowhere', 'ROLLBACK TO s']],
+  ])('a long read holds the table that its transaction has made the name mean: %s', async (tenant, texts) => {
+    await sql(on.primary, `CREATE ROLE ${tenant}; CREATE SCHEMA AUTHORIZATION ${tenant} CREATE TABLE own (i int)`);
+    const reader = await client(on);
+    await eventually(async () => (await reader.query(`TABLE ${tenant}.own`)) && (await lastRoute(reader)).startsWith('n2'), 'it is known');
+    await beginOnReplica(reader);
+    for (const text of texts) await reader.query(text);
+    const reading = reader.query('SELECT pg_sleep(60), count(*) FROM own').catch(() => null);
+    const holds = `SELECT pg_cancel_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+      WHERE relation = '${tenant}.own'::regclass AND query LIKE '%OFFSET%' AND wait_event = 'PgSleep'`;
+    await eventually(async () => (await sql(on.primary, holds)).length, 'the primary holds the table');
     await reading;
     await reader.end();
   });
