@@ -262,7 +262,7 @@ function classifyCopy(fields: ParseNode, knowledge: Knowledge): Classified {
 
 function classifyTransaction(fields: ParseNode): Statement {
   const kind = textField(fields, 'kind');
-  const name = textField(fields, 'savepoint_name');
+  const name = textField(fields, 'savepoint_name') || textField(fields, 'gid');
   const chain = fields['chain'] === true;
   const control = transactionControl(kind, name, chain, listField(fields, 'options'));
   if (!control) return { kind: 'unknown', reason: reason('unparsable', kind) };
@@ -287,9 +287,9 @@ function transactionControl(kind: string, name: string, chain: boolean, options:
     case 'TRANS_STMT_ROLLBACK_TO':
       return { kind: 'rollback-to', name };
     case 'TRANS_STMT_PREPARE':
-      return { kind: 'prepare-transaction' };
+      return { kind: 'prepare-transaction', name };
     case 'TRANS_STMT_COMMIT_PREPARED':
-      return { kind: 'commit-prepared' };
+      return { kind: 'commit-prepared', name };
     case 'TRANS_STMT_ROLLBACK_PREPARED':
       return { kind: 'rollback-prepared' };
     default:

@@ -29,8 +29,9 @@ export type TransactionControl =
   | { readonly kind: 'savepoint'; readonly name: string }
   | { readonly kind: 'release'; readonly name: string }
   | { readonly kind: 'rollback-to'; readonly name: string }
-  | { readonly kind: 'prepare-transaction' }
-  | { readonly kind: 'commit-prepared' }
+  /** `name`: the transaction's, by which any session can end it. */
+  | { readonly kind: 'prepare-transaction'; readonly name: string }
+  | { readonly kind: 'commit-prepared'; readonly name: string }
   | { readonly kind: 'rollback-prepared' };
 
 /** `transaction` ends with the transaction; `unknown`: decided at run time by an argument that is not a constant. */

@@ -124,8 +124,8 @@ describe('transaction control', () => {
     ['savepoint "A"', { kind: 'savepoint', name: 'A' }],
     ['release a', { kind: 'release', name: 'a' }],
     ['rollback transaction to a', { kind: 'rollback-to', name: 'a' }],
-    ["prepare transaction 'x'", { kind: 'prepare-transaction' }],
-    ["commit prepared 'x'", { kind: 'commit-prepared' }],
+    ["prepare transaction 'x'", { kind: 'prepare-transaction', name: 'x' }],
+    ["commit prepared 'x'", { kind: 'commit-prepared', name: 'x' }],
     ["rollback prepared 'x'", { kind: 'rollback-prepared' }],
   ])('%s', (sql, expected) => {
     expect(control(sql)).toEqual(expected);

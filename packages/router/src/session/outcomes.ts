@@ -56,8 +56,6 @@ export class Outcomes implements FlightObserver {
   losses = 0;
   /** The open transaction has changed definitions. Others see that when it has committed. */
   #hasRedefined = false;
-  /** One that had was prepared for two phases. Only the next COMMIT PREPARED counts as a change: others are too frequent. */
-  #hasPreparedDefinitions = false;
 
   constructor(parts: SessionParts, wait: HeadWait, loop: SessionLoop) {
     this.#parts = parts;
@@ -116,10 +114,7 @@ export class Outcomes implements FlightObserver {
     else learn(flight, tookMs);
     const redefines = unit.statements.some(changesDefinitions);
     this.#hasRedefined ||= redefines;
-    if (this.#hasPreparedDefinitions && controls(unit, 'commit-prepared')) {
-      this.#hasPreparedDefinitions = false;
-      this.#hasRedefined = true;
-    } else if (this.#hasRedefined && controls(unit, 'prepare-transaction')) this.#hasPreparedDefinitions = true;
+    for (const statement of unit.statements) if (statement.kind === 'transaction') this.#followPhases(statement.control, flight);
     if (leaves !== 'nothing') this.#suspect(unit);
     if (leaves !== 'nothing' || unit.statements.some(runsCode)) {
       state.mayHaveRedefined(performance.now());
@@ -133,6 +128,16 @@ export class Outcomes implements FlightObserver {
     }
     if (state.finishedOnPrimary(flight, status, leaves)) freshness.noteCommit(state.causality);
     else if (status === 'I' && !isAboutSettings(unit)) freshness.notePrimaryRead(state.causality);
+  }
+
+  /** A COMMIT PREPARED counts as a change only where its transaction has made one: others are too frequent. */
+  #followPhases(control: TransactionControl, { failed }: Flight): void {
+    const { databases, peers } = this.#parts.context;
+    if (control.kind === 'commit-prepared') this.#hasRedefined ||= databases.hasPreparedDefinitions(control.name);
+    // A name may be used again; one that is refused is still the earlier transaction's.
+    if (control.kind !== 'prepare-transaction' || (failed && !this.#hasRedefined)) return;
+    if (databases.notePrepared(control.name, this.#hasRedefined))
+      peers.tell({ kind: 'prepared', name: control.name, hasRedefined: this.#hasRedefined });
   }
 
   #suspect(unit: ClientUnit): void {
@@ -455,9 +460,6 @@ function wasGivenUp(flight: Flight, why: Error): boolean {
 }
 
 const isKnownToLeave = (unit: ClientUnit): boolean => !unit.isUnproven && unknownNames(unit).length === 0;
-
-const controls = ({ statements }: ClientUnit, kind: TransactionControl['kind']): boolean =>
-  statements.some(statement => statement.kind === 'transaction' && statement.control.kind === kind);
 
 /** A block of code is often a migration. */
 function changesDefinitions({ reason }: Statement): boolean {

@@ -20,6 +20,8 @@ export interface Tables {
 export type RouterNews =
   /** The database's definition has changed: what was prepared, and what is known of it, may not hold. */
   | { readonly kind: 'definition-changed'; readonly database: string }
+  /** A transaction was prepared for two phases: any client may commit it, and with it the definitions that it has changed. */
+  | { readonly kind: 'prepared'; readonly name: string; readonly hasRedefined: boolean }
   /** A statement is about to run for which nobody else may be connected to its database. */
   | { readonly kind: 'close-idle' };
 

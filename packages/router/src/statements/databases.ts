@@ -10,6 +10,8 @@ import { EvidenceWatch } from './evidence-watch.ts';
 
 /** Databases whose statements are kept classified. */
 const MAX_DATABASES = 100;
+/** Names of prepared transactions that are kept; the oldest go first. */
+const MAX_REDEFINING = 1_000;
 
 function overridesOf({ functions }: Pick<RouterOptions, 'functions'>): FunctionOverrides {
   return { allow: new Set(functions.allow), deny: new Set(functions.deny) };
@@ -32,6 +34,8 @@ export class Databases {
   /** The classifiers have it too: it is changed in place. */
   readonly #overrides: FunctionOverrides;
   readonly #known = new Map<string, Database>();
+  /** Transactions that were prepared for two phases after they had changed definitions. Their names are of the whole cluster. */
+  readonly #redefining = new Set<string>();
   #statementId = 0;
   /** Of all databases since the start. */
   readonly prepared: PreparedCounts = { sent: 0, reused: 0 };
@@ -91,6 +95,19 @@ export class Databases {
     const database = this.#known.get(name);
     database?.texts.redefined();
     database?.evidence.changed();
+  }
+
+  /** A transaction was prepared under this name. True: that is news. */
+  notePrepared(name: string, hasRedefined: boolean): boolean {
+    if (!hasRedefined) return this.#redefining.delete(name);
+    if (this.#redefining.size >= MAX_REDEFINING) this.#redefining.delete(this.#redefining.values().next().value as string);
+    this.#redefining.add(name);
+    return true;
+  }
+
+  /** The transaction that was last prepared under this name has changed definitions. */
+  hasPreparedDefinitions(name: string): boolean {
+    return this.#redefining.has(name);
   }
 
   /** Nobody may be connected to a database that is to be dropped, renamed or copied. */

@@ -2,12 +2,12 @@ import { ASK_FINGERPRINT } from '@understudy/core/sql';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { eventually, sql } from './postgres-fixture.ts';
 import { direct } from './beside-plain.ts';
-import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { client, lastRoute, openCluster, openProxyOn, type ProxyBench } from './proxy-fixture.ts';
 
 let on: ProxyBench;
 
 beforeAll(async () => {
-  on = await openProxyBench(1);
+  on = await openProxyOn(await openCluster(1, { max_prepared_transactions: '2' }), {});
   await sql(
     on.primary,
     `CREATE ROLE migrator SUPERUSER LOGIN PASSWORD 'secret'; CREATE SCHEMA other; CREATE TYPE mood AS ENUM ('good');
@@ -139,4 +139,17 @@ test('definitions that have changed and cannot be read are not taken for known',
     await sql(on.primary, 'GRANT SELECT ON pg_language TO PUBLIC');
   }
   await eventually(async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'), 'the definitions are known');
+});
+
+test('definitions that another session commits in a second phase are known at once', async () => {
+  await sql(on.primary, "CREATE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
+  const [c, preparer, committer] = [await client(on), await client(on), await client(on)];
+  await preparer.query(`BEGIN; CREATE OR REPLACE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$;
+    PREPARE TRANSACTION 'defines'`);
+  await preparer.query("BEGIN; PREPARE TRANSACTION 'other'");
+  await preparer.query("COMMIT PREPARED 'other'");
+  await eventually(async () => (await c.query('SELECT phased()')) && (await lastRoute(c)).startsWith('n2'), 'a replica answers');
+  await committer.query("COMMIT PREPARED 'defines'");
+  await c.query('SELECT phased()');
+  expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([{ set: '7MB' }]);
 });

@@ -37,6 +37,9 @@ export class Desk implements Colleague {
       case 'definition-changed':
         this.#context.databases.definitionChanged(news.database);
         return;
+      case 'prepared':
+        this.#context.databases.notePrepared(news.name, news.hasRedefined);
+        return;
       case 'close-idle':
         this.#context.pools.closeIdle();
         this.#context.databases.closeIdle();
