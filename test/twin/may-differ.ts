@@ -296,6 +296,12 @@ export const MAY_DIFFER: readonly Exception[] = [
     },
   },
   {
+    what: 'Tables of one name in several schemas, with a column that differs only in its collation',
+    how: 'While a database has such tables, clients share no prepared statements there, which is slower. Until the router has read the catalogue, a new statement may fail with 0A000, `cached plan must not change result type`. If only a collation is changed, past the router, that lasts until the next schema change.',
+    why: 'A server compares the collations of result columns, but does not tell them.',
+    allows: null,
+  },
+  {
     what: 'A prepared statement that times out waiting for a table lock',
     how: 'The error may have a position in the query text where a server gives none, or the other way round.',
     why: 'Only a statement that is being parsed has a position, and each connection parses it for itself.',

@@ -105,7 +105,7 @@ export interface PreparedCounts {
 export class Texts {
   readonly #classifier: SqlClassifier;
   readonly #nextId: () => number;
-  readonly #keepsPast: () => boolean;
+  readonly #sharesNothing: () => boolean;
   /** Shared by the texts of all databases. */
   readonly counts: PreparedCounts;
   #young = new Map<number, KnownText>();
@@ -115,15 +115,15 @@ export class Texts {
   #definitions = 0;
   #era = 0;
 
-  /** `keepsPast`: plans may hold what was true when they were made; see DatabaseEvidence. */
+  /** `sharesNothing`: plans may hold what was true when they were made (see DatabaseEvidence), or differ in what no description tells. */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
     counts: PreparedCounts = { sent: 0, reused: 0 },
-    keepsPast: () => boolean = () => false,
+    sharesNothing: () => boolean = () => false,
   ) {
     this.#classifier = classifier;
-    this.#keepsPast = keepsPast;
+    this.#sharesNothing = sharesNothing;
     this.#nextId = nextId;
     this.counts = counts;
   }
@@ -181,7 +181,7 @@ export class Texts {
 
   /** Whether a server that has the text prepared would answer as if it had read it just now. */
   mayKeep({ tellsTime, borrowsColumns }: KnownText): boolean {
-    return !tellsTime && !borrowsColumns && !this.#keepsPast();
+    return !tellsTime && !borrowsColumns && !this.#sharesNothing();
   }
 
   /** What a server would make of the text now, where that is as good as known. */

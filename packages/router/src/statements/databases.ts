@@ -82,7 +82,7 @@ export class Databases {
       classifier,
       () => ++this.#statementId,
       this.prepared,
-      () => evidence.facts.evidence?.keepsPast ?? false,
+      () => evidence.collatesByPath || evidence.facts.evidence?.keepsPast === true,
     );
     const database: Database = { classifier, texts, evidence, client };
     this.#known.set(name, database);

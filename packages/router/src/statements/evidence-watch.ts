@@ -26,6 +26,13 @@ const SERVER_GONE = new Error('the server is no longer part of the cluster');
 const ASK_RULES =
   "SELECT 1 FROM pg_catalog.pg_rewrite WHERE ev_type OPERATOR(pg_catalog.<>) '1' AND oid OPERATOR(pg_catalog.>=) 16384 LIMIT 1";
 
+/** Relations of one name with a column that differs in its collation. Most columns have none or the default (OID 100), and need not be compared. */
+const ASK_COLLATIONS = `WITH columns AS NOT MATERIALIZED (
+    SELECT relname, attname, atttypid, attcollation FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    WHERE attrelid >= 16384 AND attcollation <> 0 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't')
+  SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
+  WHERE own.attcollation <> other.attcollation LIMIT 1`;
+
 export interface EvidenceWatchOptions {
   /** Who can be asked, the primary first. */
   readonly servers: () => readonly ServerAddress[];
@@ -44,6 +51,7 @@ export class EvidenceWatch {
   readonly #sources: SourceCache = new Map();
   #fingerprint: string | null = null;
   #hasRules = true;
+  #collatesByPath = false;
   /** Changes that this router knows of, and how many of them what is known takes into account. */
   #changes = 1;
   #seenChanges = 0;
@@ -86,6 +94,11 @@ export class EvidenceWatch {
   /** A change may be rewritten into several statements, each with an answer. */
   get mayHaveRules(): boolean {
     return this.isInDoubt || this.#hasRules;
+  }
+
+  /** A text may have columns of other collations under another search path: no description tells that, but a server refuses to run it. */
+  get collatesByPath(): boolean {
+    return this.#collatesByPath;
   }
 
   /** Settings of an application's own that the database's code sets. */
@@ -266,6 +279,7 @@ export class EvidenceWatch {
       step = reading.next(row?.[0] ?? null);
     }
     this.#hasRules = (await connection.ask(ASK_RULES)).length > 0;
+    this.#collatesByPath = (await connection.ask(ASK_COLLATIONS)).length > 0;
     this.#fingerprint = step.value.fingerprint;
     this.facts.evidence = new DatabaseEvidence(step.value);
     this.#lastReadAtMs = performance.now();
