@@ -62,3 +62,12 @@ function isUndone(name: string): boolean {
   const role = builtinRole(name);
   return role === null || role === 'plain' || role === 'harmless' || role === 'session' || role === 'primary' || UNDONE.has(name);
 }
+
+/** Of the functions about the running server, those that do something to it. */
+const ACTING =
+  /^pg_(?:(?:cancel|terminate)_backend|backup_st(?:art|op)|log_backend_memory_contexts|promote|reload_conf|rotate_logfile|wal_replay_(?:pause|resume)|stat_\w*reset\w*)$/;
+
+/** Whether a function of PostgreSQL's own may do what no rollback takes back. */
+export function actsOutside(name: string): boolean {
+  return builtinRole(name) === 'writes' ? !UNDONE.has(name) : ACTING.test(name);
+}

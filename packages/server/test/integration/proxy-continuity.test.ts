@@ -88,6 +88,25 @@ test('a block of code that has committed a part of its work is not run again', a
   expect([await told, await rows()]).toEqual([[expect.stringMatching(/^08007 /)], [0]]);
 });
 
+test('a transaction whose functions have acted outside it is not done again', async () => {
+  const bodies = ['PERFORM pg_cancel_backend(0)', "COPY t TO PROGRAM 'cat'", "PERFORM lo_export(7, '/dev/null')"];
+  await sql(on.primary, 'SELECT lo_create(7)');
+  for (const [i, body] of bodies.entries())
+    await sql(
+      on.primary,
+      `CREATE FUNCTION acts${i}() RETURNS void LANGUAGE plpgsql SET client_min_messages = error AS $$ BEGIN ${body}; END $$`,
+    );
+  await replicasCaughtUp(on);
+  const clients = await Promise.all(bodies.map(() => client(on)));
+  for (const [i, c] of clients.entries()) {
+    await definitionsKnown(c);
+    expect(await answersOf(c, ['begin', `select acts${i}()`])).toEqual(['BEGIN [] T', 'SELECT [[""]] T']);
+  }
+  await lose();
+  const told = await Promise.all(clients.map(c => answersOf(c, ['insert into post default values'])));
+  expect(told.flat()).toEqual(bodies.map(() => expect.stringMatching(/^57P01 /)));
+});
+
 test('answers keep their order when more is sent behind reads that must be run again', async () => {
   await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (7) RETURNING i'");
   await replicasCaughtUp(on);

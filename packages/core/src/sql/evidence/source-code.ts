@@ -1,5 +1,6 @@
 import { builtinRole, relationOwner } from '../builtins.ts';
 import { type Leftover, worse } from '../leftover.ts';
+import { actsOutside } from '../repeatable.ts';
 import { isOfServer } from '../server-settings.ts';
 import { isSeenByParser } from '../parser-settings.ts';
 import { booleanSetting, settingName } from '../settings.ts';
@@ -43,7 +44,7 @@ export type SourceLanguage = 'sql' | 'plpgsql';
 
 /** Commands that write, by their first words, wherever a statement may begin. */
 const WRITING: ReadonlySet<string> = new Set(
-  `alter analyze call cluster comment copy create drop grant import lock notify reassign refresh reindex revoke security truncate vacuum`.split(
+  `alter analyze call cluster comment create drop grant import lock notify reassign refresh reindex revoke security truncate vacuum`.split(
     ' ',
   ),
 );
@@ -113,7 +114,8 @@ export function readSource(source: string, language: SourceLanguage, settings: r
 /** What a function of PostgreSQL's own does to the session when it is called with arguments that cannot be seen. */
 export function builtinLeaves(name: string): Leftover {
   if (LEAVING_UNSEEN.has(name) || builtinRole(name) === 'volatile') return 'unknown';
-  return LEAVING.test(name) ? 'state' : 'nothing';
+  // What no rollback takes back counts as left behind, so that it is not done again.
+  return LEAVING.test(name) || actsOutside(name) ? 'state' : 'nothing';
 }
 
 /** Why a replica must not answer for a function of PostgreSQL's own; null: it may. */
@@ -314,6 +316,8 @@ class Reading implements SourceFacts {
   }
 
   #command(word: string, next: string, at: number): void {
+    // In code it is always of a file or a program.
+    if (word === 'copy') return this.#leave('state', 'COPY');
     if (WRITING.has(word)) return this.#harmed(word.toUpperCase());
     if (word === 'reset') this.resets.add(this.#settingAt(at + 1).name);
     if (SESSION.has(word)) return this.#leave(word === 'reset' ? 'unknown' : 'state', word.toUpperCase());
