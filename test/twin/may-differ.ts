@@ -296,6 +296,12 @@ export const MAY_DIFFER: readonly Exception[] = [
     },
   },
   {
+    what: 'Describe of a prepared `FETCH`',
+    how: 'It may answer that there are no columns where a server gives an error.',
+    why: 'The statement may have to be prepared again on another connection.',
+    allows: null,
+  },
+  {
     what: 'Tables of one name in several schemas, with a column that differs only in its collation',
     how: 'While a database has such tables, clients share no prepared statements there, which is slower. Until the router has read the catalogue, a new statement may fail with 0A000, `cached plan must not change result type`. If only a collation is changed, past the router, that lasts until the next schema change.',
     why: 'A server compares the collations of result columns, but does not tell them.',
