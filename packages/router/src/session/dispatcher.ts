@@ -160,7 +160,8 @@ export class Dispatcher {
     return this.#wait.during(
       later.then(results => {
         if (results === null || queue.head !== unit) return;
-        own.give(unit, results);
+        if (results instanceof RouterFailure) own.failStatement(unit, results);
+        else own.give(unit, results);
         queue.served(unit);
       }),
     );

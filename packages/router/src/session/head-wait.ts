@@ -51,14 +51,20 @@ export class HeadWait {
       giveUp = resolve;
       over.then(resolve, reject);
     });
+    let failing: Promise<void> | undefined;
     const cancel = (): void => {
-      const { queue, own } = this.#parts;
+      failing ??= this.#cancelStatement(unit);
       giveUp();
-      if (queue.head !== unit) return;
-      own.failStatement(unit, canceled());
-      queue.served(unit);
     };
-    return this.during(this.interruptible(overOrGivenUp, cancel));
+    return this.during(this.interruptible(overOrGivenUp, cancel).then(() => failing));
+  }
+
+  async #cancelStatement(unit: ClientUnit): Promise<void> {
+    const { queue, own } = this.#parts;
+    if (queue.head !== unit) return;
+    await own.failOnServer(unit);
+    own.failStatement(unit, canceled());
+    queue.served(unit);
   }
 
   /** Fails the unit, if it still is the head. */

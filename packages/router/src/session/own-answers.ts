@@ -2,6 +2,7 @@ import { backend, type TransactionStatus } from '@understudy/wire';
 import type { ClientStream } from './client-stream.ts';
 import { type ClientUnit, endsTransaction, newUnit, passOver } from '../units/client-unit.ts';
 import { RouterFailure } from '../errors.ts';
+import type { Reported } from '../servers/reported.ts';
 import { answerLocally, isReady, type LocalResult, tagOnly } from './local-answer.ts';
 import { runRouterUnit } from './router-answers.ts';
 import type { SessionContext } from './session-context.ts';
@@ -23,10 +24,10 @@ export class OwnAnswers {
   }
 
   /**
-   * Answers the unit, and returns null. A promise: others must be asked first; with results these are to be given, without them the unit is to be
-   * answered anew.
+   * Answers the unit, and returns null. A promise: others must be asked first; results are to be given, a failure is for {@link failStatement}, and with
+   * null the unit is to be answered anew.
    */
-  answer(unit: ClientUnit): Promise<readonly LocalResult[] | null> | null {
+  answer(unit: ClientUnit): Promise<readonly LocalResult[] | RouterFailure | null> | null {
     if (unit.skipped) {
       // What remains of a unit that has failed is passed over up to its Sync.
       this.#end(unit, this.#state.status);
@@ -47,9 +48,9 @@ export class OwnAnswers {
     const { freshness, options } = this.#context;
     const results = runRouterUnit(unit, this.#state, this.#context);
     if (results === 'wait') return freshness.untilFloor(options.freshWaitMs).then(() => null);
-    if (results instanceof RouterFailure) this.failStatement(unit, results);
-    else if (results.every(isReady)) this.give(unit, results);
-    else return Promise.all(results);
+    if (results instanceof RouterFailure) return this.failOnServer(unit).then(() => results);
+    if (!results.every(isReady)) return Promise.all(results);
+    this.give(unit, results);
     return null;
   }
 
@@ -62,15 +63,20 @@ export class OwnAnswers {
     unit.sent = unit.messages.length;
   }
 
-  /** The unit fails as a statement does on a server, while nothing is under way: the client can still go back to a savepoint. */
+  /** Has the open transaction fail on its server, while nothing is under way. Nothing may be sent before this resolves: how depends on the status that the server has told. */
+  async failOnServer(unit: ClientUnit): Promise<void> {
+    const on = this.#state.transaction?.on;
+    if (on?.status === 'T' && unit.sent === 0) await on.ask(NO_SQL).catch(() => undefined);
+  }
+
+  /** After {@link failOnServer}: the unit fails as a statement does on a server, so that the client can still go back to a savepoint. */
   failStatement(unit: ClientUnit, failure: RouterFailure): void {
-    const { status, transaction, scopes, settings } = this.#state;
+    const { transaction, scopes, settings } = this.#state;
     const on = transaction?.on ?? null;
-    if (on === null || on.lost || unit.sent > 0 || endsTransaction(unit) !== null) return this.fail(unit, failure);
-    if (status === 'T') on.ask(NO_SQL).catch(() => undefined);
+    if (on?.status !== 'E' || on.lost || unit.sent > 0 || endsTransaction(unit) !== null) return this.fail(unit, failure);
     scopes.ran([], true, true);
     settings.mayBeUndone();
-    this.tell(unit, failure, 'E');
+    this.tell(unit, failure, 'E', on.parameters);
   }
 
   /** The unit fails, and with it the transaction that is open. As on a server, a COMMIT that fails ends it, and a ROLLBACK does not fail. */
@@ -83,10 +89,11 @@ export class OwnAnswers {
     this.tell(unit, failure, this.#state.status);
   }
 
-  /** The unit fails with this error; what remains of it is skipped. */
-  tell(unit: ClientUnit, failure: RouterFailure, status: TransactionStatus): void {
+  /** The unit fails with this error; what remains of it is skipped. `settings`: of the server on which the failure has taken some back. */
+  tell(unit: ClientUnit, failure: RouterFailure, status: TransactionStatus, settings: Reported | null = null): void {
     this.#state.status = status;
     this.#client.add(failure.frame());
+    if (settings !== null) this.#client.tellSettings(settings);
     this.#end(unit, status);
     unit.skipped = !unit.complete || unit.endsInFlush;
     passOver(unit);

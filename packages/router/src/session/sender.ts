@@ -114,7 +114,7 @@ export class Sender {
       if (!(error instanceof StatementRefused) || to.status !== 'E') throw error;
       // The transaction has failed on its server, where savepoints of it may still be gone back to.
       state.transaction?.forget('a statement of it could not be prepared');
-      own.tell(unit, new RouterFailure(error.fields), 'E');
+      own.tell(unit, new RouterFailure(error.fields), 'E', to.parameters);
       queue.served(unit);
     }
   }

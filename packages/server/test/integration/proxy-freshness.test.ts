@@ -115,6 +115,23 @@ describe('a replica that replays late', () => {
     }
   });
 
+  test('a refusal tells the settings that it takes back, and what is sent right behind it meets a failed transaction', async () => {
+    const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { TimeZone: 'UTC' });
+    const said = async (...messages: readonly Buffer[]): Promise<string> => {
+      c.send(Buffer.concat(messages));
+      return (await c.untilReady()).map(shape).join();
+    };
+    await said(frontend.parse('s', 'SELECT 1 AS only_here'), frontend.SYNC);
+    // A text that has come once is the unnamed statement on its server, which this query drops.
+    await said(frontend.query(`BEGIN; SAVEPOINT s; SET TimeZone = 'Asia/Tokyo'`));
+    const run = (name: string): Buffer[] => [frontend.bind('', name), frontend.execute()];
+    const back = [frontend.parse('', 'ROLLBACK TO s'), ...run(''), ...run('s'), frontend.SYNC];
+    const refusal = await said(frontend.query(`SET understudy.consistency = 'none'`), ...back);
+    const behind = await said();
+    await c.end();
+    expect([refusal, behind]).toEqual([expect.stringMatching(/22023.*TimeZone.*E$/), expect.stringMatching(/ROLLBACK.*SELECT 1.*T$/)]);
+  });
+
   test('a token carries what one session did to another', async () => {
     const [writer, reader] = await Promise.all([client(on), client(on)]);
     await reader.query("SET understudy.consistency = 'session'");
