@@ -34,6 +34,28 @@ export function beginStatements(modes: TransactionModes, inherited: TransactionM
   return listOf(modes) === chained ? begun : [...begun, `SET TRANSACTION${listOf(modes)}`];
 }
 
+/**
+ * A statement that says what the first of these says of its transaction, after which that can say it again though there is a snapshot. '': none of them minds a
+ * snapshot. Null: what they say is refused after one, even as a repetition (check_transaction_deferrable in variable.c), or it is not the first that says it.
+ */
+export function modesAhead([first, ...rest]: readonly Statement[]): string | null {
+  if (rest.some(mindsSnapshot)) return null;
+  if (first === undefined || !mindsSnapshot(first)) return '';
+  const modes = modesOf(first);
+  return modes?.deferrable === null ? `SET TRANSACTION${listOf(modes)}` : null;
+}
+
+function mindsSnapshot(statement: Statement): boolean {
+  const modes = modesOf(statement);
+  if (modes === null) return statement.kind === 'session' && statement.effect.kind === 'import-snapshot';
+  return modes.isolation !== null || modes.readOnly === false || modes.deferrable !== null;
+}
+
+function modesOf(statement: Statement): TransactionModes | null {
+  const said = statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;
+  return said?.kind === 'begin' || said?.kind === 'set-transaction' ? said.modes : null;
+}
+
 function listOf({ isolation, readOnly, deferrable }: TransactionModes): string {
   const modes = [
     ...(isolation === null ? [] : [`ISOLATION LEVEL ${isolation.toUpperCase()}`]),

@@ -16,11 +16,12 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 import { applySettings, forgetPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
 import { pathOf, SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, mustBeFirst, unknownNames } from '../units/client-unit.ts';
+import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, unknownNames } from '../units/client-unit.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { HeadWait } from './head-wait.ts';
 import type { LaneRide } from './lane-ride.ts';
 import { listenAgain } from './listening.ts';
+import { beforeSnapshot } from './modes-ahead.ts';
 import type { Outcomes } from './outcomes.ts';
 import { Pipelining } from './pipelining.ts';
 import { Recovery } from './recovery.ts';
@@ -209,13 +210,14 @@ export class Dispatcher {
     const { state, servers } = this.#parts;
     const { settings } = state;
     // What another client's statements left of sequences must not answer this one's.
-    if (state.status !== 'E' && connection.sequencesOf !== servers && !(state.isPlaced && mustBeFirst(unit))) {
+    const ahead = state.status !== 'E' && connection.sequencesOf !== servers ? beforeSnapshot(unit, state) : null;
+    if (ahead !== null) {
       const asks = this.#asksSequences(unit);
       if (asks) connection.pool?.sequencesAreAsked();
       const other = connection.sequencesOf;
       if (asks || (other !== null && (other.hasEnded || connection.pool?.keepsSequences === true || runsTexts(unit)))) {
-        connection.sequencesOf = servers;
-        return connection.ask('DISCARD SEQUENCES').then(() => undefined);
+        const discard = ahead === '' ? 'DISCARD SEQUENCES' : `${ahead}; DISCARD SEQUENCES`;
+        return connection.ask(discard).then(() => void (connection.sequencesOf = servers));
       }
     }
     if (state.isPlaced) return null;

@@ -30,9 +30,13 @@ export class HeadWait {
   during(work: Promise<void>): 'blocked' {
     this.#isWaiting = true;
     const failed = (error: unknown): void => {
-      const { head } = this.#parts.queue;
+      const { queue, own } = this.#parts;
+      const { head } = queue;
       if (head === undefined) return;
-      if (error instanceof StatementRefused) return this.fail(head, new RouterFailure(error.fields));
+      if (error instanceof StatementRefused) {
+        own.failStatement(head, new RouterFailure(error.fields));
+        return queue.served(head);
+      }
       head.openingsFailed += 1;
       if (head.openingsFailed >= MAX_ATTEMPTS) this.fail(head, noServer((error as Error).message));
     };

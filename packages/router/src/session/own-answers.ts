@@ -69,7 +69,7 @@ export class OwnAnswers {
     if (on?.status === 'T' && unit.sent === 0) await on.ask(NO_SQL).catch(() => undefined);
   }
 
-  /** After {@link failOnServer}: the unit fails as a statement does on a server, so that the client can still go back to a savepoint. */
+  /** Where the transaction has failed on its server ({@link failOnServer}), the unit fails as a statement does there: the client can still go back to a savepoint. */
   failStatement(unit: ClientUnit, failure: RouterFailure): void {
     const { transaction, scopes, settings } = this.#state;
     const on = transaction?.on ?? null;

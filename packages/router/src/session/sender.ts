@@ -13,6 +13,7 @@ import { confirm, toConfirm } from '../units/prepare.ts';
 import { sendUnit } from '../units/send-unit.ts';
 import { type Flight, newFlight } from './flight.ts';
 import type { HeadWait } from './head-wait.ts';
+import { beforeSnapshot } from './modes-ahead.ts';
 import type { OpenTransaction } from './open-transaction.ts';
 import type { Recovery } from './recovery.ts';
 import { beginOn } from './replay.ts';
@@ -104,6 +105,8 @@ export class Sender {
   async #confirm(unit: ClientUnit, statements: readonly PreparedStatement[], to: ServerConnection): Promise<void> {
     const { context, own, queue, sending, state } = this.#parts;
     try {
+      const ahead = beforeSnapshot(unit, state);
+      if (ahead !== null && ahead !== '') await to.ask(ahead);
       unit.invalid = await this.#wait.interruptible(
         confirm(statements, to, sending.texts),
         () => void to.cancel(context.options.connectTimeoutMs),
