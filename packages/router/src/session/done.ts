@@ -45,7 +45,8 @@ export function reachedBy({ unit, failed, before, bound, tags }: Flight): readon
   if (!failed || unit.effects.length === 0) return unit.effects;
   if (before === 'E' && tags === 0) return [];
   if (unit.kind === 'extended') return unit.runs.slice(0, Math.max(bound, tags)).flatMap(text => text.unit.effects);
-  // A query may have called set_config() before it failed; a SET that fails has done nothing.
-  const reached = unit.statements[tags]?.kind === 'session' ? tags : tags + 1;
-  return unit.runs.flatMap(text => text.unit.effectsOf.slice(0, reached).flat());
+  // A query may have called set_config() before it failed, that of a cursor too; a SET that fails has done nothing.
+  const failing = unit.statements[tags];
+  const undone = failing?.kind === 'session' ? failing.effect : null;
+  return unit.runs.flatMap(text => text.unit.effectsOf.slice(0, tags + 1).flat()).filter(effect => effect !== undone);
 }
