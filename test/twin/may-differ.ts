@@ -92,7 +92,7 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
   {
     what: '`currval()`, `lastval()`',
-    how: "A client sees its own value as long as it keeps its server connection. With few clients, it nearly always does. If another client has taken the connection, the call fails with 55000, `not yet defined in this session`. Only the first clients in a pool to call these functions may get another client's value, if they wrote without generating one themselves. `RETURNING` always works.",
+    how: "A client sees its own value as long as it keeps its server connection. With few clients, it nearly always does. If another client has taken the connection, the call fails with 55000, `not yet defined in this session`. Only the first clients in a pool to call these functions may get another client's value, if they wrote without generating one themselves. So may a call that is sent in one message or group with a `SET TRANSACTION` that says `DEFERRABLE` or `SNAPSHOT`, or that is not the first statement there. `RETURNING` always works.",
     why: 'The server keeps these values per connection, and offers no way to restore them.',
     allows: null,
   },
