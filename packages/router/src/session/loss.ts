@@ -1,5 +1,6 @@
+import { isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { type ClientUnit, mayCommit, mayReachBeyond, statusAfter } from '../units/client-unit.ts';
+import { type ClientUnit, isRepeatable, mayCommit, mayReachBeyond, statusAfter } from '../units/client-unit.ts';
 import { outcomeUnknown, type RouterFailure, readInterrupted, rolledBack } from '../errors.ts';
 
 /** A unit that was sent to a server which is now gone. */
@@ -52,6 +53,16 @@ export function judgeLoss(
     const failure = unknown ? outcomeUnknown(why) : inTransaction || now !== 'I' || !isRead(unit) ? rolledBack(why) : readInterrupted();
     return { kind: 'failed', failure, status: now === 'I' ? 'I' : 'E' };
   });
+}
+
+/**
+ * Whether these units start with a BEGIN, and a rollback takes back all that they have done. Drivers that send BEGIN together with the first statement
+ * have no transaction yet that could be replayed: the units are just sent again.
+ */
+export function onlyBegin(lost: readonly LostUnit[]): boolean {
+  const first = lost[0]?.unit.statements[0];
+  if (first?.kind !== 'transaction' || first.control.kind !== 'begin') return false;
+  return lost.every(({ unit }) => isRepeatable(unit) && !unit.statements.some(isEndOfTransaction));
 }
 
 /** Outside a transaction: reads, what is only prepared, settings. The session has them wherever they ran. */

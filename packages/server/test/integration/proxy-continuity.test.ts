@@ -217,6 +217,29 @@ describe('an open transaction whose primary is lost', () => {
     expect((await rows()).slice(0, 2)).toEqual([7, 8]);
   });
 
+  test.each([
+    ['one text', (insert: string) => [frontend.query(`begin; set local geqo = off; ${insert}`)], 'CCCZ'],
+    ['one group', (insert: string) => [run('begin'), run(insert), frontend.SYNC], '12C12CZ'],
+  ])('goes on when its first statement was under way together with its BEGIN, as %s', async (_, messagesOf, told) => {
+    await definitionsKnown(await client(on));
+    const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+    c.send(...messagesOf(`insert into t select 8 from ${sleepOn(on.primary)}`), frontend.query('select 1'));
+    await whenAsleep([on.primary]);
+    await lose();
+    expect(types(await c.untilReady(2))).toBe(`${told}TDCZ`);
+    c.send(frontend.query('commit'));
+    expect([types(await c.untilReady()), (await rows()).filter(i => i === 8)]).toEqual(['CZ', [8]]);
+  });
+
+  test('is rolled back where what cannot be taken back was under way together with its BEGIN', async () => {
+    const c = await client(on);
+    await definitionsKnown(c);
+    const told = answersOf(c, [`begin; select pg_cancel_backend(0); insert into t select 8 from ${sleepOn(on.primary)}`]);
+    await whenAsleep([on.primary]);
+    await lose();
+    expect(await told).toEqual([expect.stringMatching(/^57P01 /)]);
+  });
+
   test('goes on when the columns of its next statement had been asked for on the lost one', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
