@@ -82,7 +82,7 @@ export class Databases {
       classifier,
       () => ++this.#statementId,
       this.prepared,
-      () => evidence.collatesByPath || evidence.facts.evidence?.keepsPast === true,
+      () => evidence.differsByPath || evidence.facts.evidence?.keepsPast === true,
     );
     const database: Database = { classifier, texts, evidence, client };
     this.#known.set(name, database);

@@ -33,6 +33,15 @@ const ASK_COLLATIONS = `WITH columns AS NOT MATERIALIZED (
   SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
+/** The same for domains, of which a description tells only the base type: a column has another one in each schema, or a name that a cast or a function may have for its result means several. */
+const ASK_DOMAINS = `WITH domains AS MATERIALIZED (SELECT oid, typname FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
+  columns AS NOT MATERIALIZED (
+    SELECT relname, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    WHERE attrelid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't')
+  SELECT 1 FROM domains GROUP BY typname HAVING count(*) > 1
+  UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE atttypid IN (SELECT oid FROM domains)) own JOIN columns other USING (relname, attname)
+  WHERE own.atttypid <> other.atttypid LIMIT 1`;
+
 export interface EvidenceWatchOptions {
   /** Who can be asked, the primary first. */
   readonly servers: () => readonly ServerAddress[];
@@ -51,7 +60,7 @@ export class EvidenceWatch {
   readonly #sources: SourceCache = new Map();
   #fingerprint: string | null = null;
   #hasRules = true;
-  #collatesByPath = false;
+  #differsByPath = false;
   /** Changes that this router knows of, and how many of them what is known takes into account. */
   #changes = 1;
   #seenChanges = 0;
@@ -96,9 +105,9 @@ export class EvidenceWatch {
     return this.isInDoubt || this.#hasRules;
   }
 
-  /** A text may have columns of other collations under another search path: no description tells that, but a server refuses to run it. */
-  get collatesByPath(): boolean {
-    return this.#collatesByPath;
+  /** A text may have columns of other collations or domains under another search path: no description tells that, but a server refuses to run it. */
+  get differsByPath(): boolean {
+    return this.#differsByPath;
   }
 
   /** Settings of an application's own that the database's code sets. */
@@ -279,7 +288,7 @@ export class EvidenceWatch {
       step = reading.next(row?.[0] ?? null);
     }
     this.#hasRules = (await connection.ask(ASK_RULES)).length > 0;
-    this.#collatesByPath = (await connection.ask(ASK_COLLATIONS)).length > 0;
+    this.#differsByPath = (await connection.ask(ASK_COLLATIONS)).length > 0 || (await connection.ask(ASK_DOMAINS)).length > 0;
     this.#fingerprint = step.value.fingerprint;
     this.facts.evidence = new DatabaseEvidence(step.value);
     this.#lastReadAtMs = performance.now();
