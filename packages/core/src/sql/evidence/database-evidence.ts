@@ -255,6 +255,7 @@ class Names {
     for (const name of source.calls) yield* this.functions.get(name) ?? [];
     for (const name of source.fields) yield* this.fields.get(name) ?? [];
     for (const name of source.operators) yield* this.operators.get(name) ?? [];
+    if (source.defines) yield 'd';
     if (source.usesAnything) yield ANYTHING;
     if (source.callsAnything) yield ANY_FUNCTION;
   }

@@ -14,6 +14,8 @@ export interface SourceFacts {
   readonly leaves: Leftover;
   /** It runs statements that are made of strings, of which only the beginning is known: they may use any relation. */
   readonly usesAnything: boolean;
+  /** It may change a definition, which fires event triggers. */
+  readonly defines: boolean;
   /** Identifiers, of which some may name relations and types. */
   readonly words: ReadonlySet<string>;
   /** Names before an opening bracket. */
@@ -42,12 +44,10 @@ export interface SourceFacts {
 /** In PL/pgSQL `SELECT … INTO` gives a variable its value, in SQL it creates a table. */
 export type SourceLanguage = 'sql' | 'plpgsql';
 
-/** Commands that write, by their first words, wherever a statement may begin. */
-const WRITING: ReadonlySet<string> = new Set(
-  `alter analyze call cluster comment create drop grant import lock notify reassign refresh reindex revoke security truncate vacuum`.split(
-    ' ',
-  ),
-);
+/** Commands that fire event triggers, by their first words, wherever a statement may begin. */
+const DEFINING: ReadonlySet<string> = new Set('alter comment create drop grant import refresh reindex revoke security'.split(' '));
+/** Commands that write. */
+const WRITING: ReadonlySet<string> = new Set([...DEFINING, ...'analyze call cluster lock notify reassign truncate vacuum'.split(' ')]);
 /** Commands that change the session. */
 const SESSION: ReadonlySet<string> = new Set(['reset', 'listen', 'unlisten', 'load', 'discard', 'prepare', 'deallocate']);
 /** After these a statement of PL/pgSQL begins. */
@@ -81,6 +81,7 @@ export function readSource(source: string, language: SourceLanguage, settings: r
     harm,
     leaves,
     usesAnything,
+    defines,
     callsAnything,
     isOfMoment,
     asksTime,
@@ -96,6 +97,7 @@ export function readSource(source: string, language: SourceLanguage, settings: r
     harm,
     leaves,
     usesAnything,
+    defines,
     callsAnything,
     isOfMoment,
     asksTime,
@@ -130,6 +132,7 @@ class Reading implements SourceFacts {
   harm: string | null = null;
   leaves: Leftover = 'nothing';
   usesAnything = false;
+  defines = false;
   callsAnything = false;
   isOfMoment = false;
   asksTime = false;
@@ -318,6 +321,7 @@ class Reading implements SourceFacts {
   #command(word: string, next: string, at: number): void {
     // In code it is always of a file or a program.
     if (word === 'copy') return this.#leave('state', 'COPY');
+    this.defines ||= DEFINING.has(word);
     if (WRITING.has(word)) return this.#harmed(word.toUpperCase());
     if (word === 'reset') this.resets.add(this.#settingAt(at + 1).name);
     if (SESSION.has(word)) return this.#leave(word === 'reset' ? 'unknown' : 'state', word.toUpperCase());
