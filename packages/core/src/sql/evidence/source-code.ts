@@ -12,7 +12,7 @@ export interface SourceFacts {
   /** Why no replica may run it, whatever it names; null for nothing. */
   readonly harm: string | null;
   readonly leaves: Leftover;
-  /** It runs statements that are made of strings, of which only the beginning is known: they may use any relation. */
+  /** It runs statements that are made of strings, of which only the beginning is known, or TRUNCATE … CASCADE: they may use any relation. */
   readonly usesAnything: boolean;
   /** It may change a definition, which fires event triggers. */
   readonly defines: boolean;
@@ -305,6 +305,10 @@ class Reading implements SourceFacts {
       case 'temp':
       case 'temporary':
         return this.#leave('state', 'temporary objects');
+      case 'cascade':
+        // It fires the triggers of tables that it does not name.
+        this.usesAnything ||= this.words.has('truncate');
+        return;
       case 'execute':
         return this.#execute(at);
       default:
