@@ -187,10 +187,18 @@ class Reading implements SourceFacts {
     }
   }
 
-  /** Any string may become a part of what is executed. It may as well be a message: what it names counts, words like commands do not. */
+  /** Any string may become a part of what is executed. It may as well be a message: what it names counts, words like commands only behind a semicolon. */
   #mayRun(text: string): void {
-    const part = new Reading(tokensOf(text), 'part');
+    const tokens = tokensOf(text);
+    const end = tokens.findIndex(token => token.kind === 'mark' && token.text === ';');
+    this.#include(new Reading(tokens, 'part'));
+    // The beginning tells only what the first statement is.
+    if (end !== -1) this.#include(new Reading(tokens.slice(end + 1), 'sql'));
+  }
+
+  #include(part: Reading): void {
     part.run();
+    this.defines ||= part.defines;
     this.leaves = worse(this.leaves, part.leaves);
     for (const names of ['words', 'calls', 'fields', 'operators', 'settings', 'resets'] as const)
       for (const name of part[names]) this[names].add(name);
