@@ -14,6 +14,7 @@ export const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
   'lc_monetary',
   'lc_numeric',
   'lc_time',
+  'quote_all_identifiers',
   'standard_conforming_strings',
   'timezone',
   'timezone_abbreviations',
