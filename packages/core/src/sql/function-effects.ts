@@ -48,6 +48,8 @@ export function functionEffect(call: FoundCall): SessionEffect | null {
 
 function configEffect(call: FoundCall): SessionEffect {
   const [name = null] = call.constants;
+  // No setting that could be set again, and it outlasts its transaction.
+  if (name !== null && settingName(name) === 'seed') return { kind: 'random-seed' };
   const effect = { kind: 'set-config', name: name === null ? null : settingName(name), scope: configScope(call) } as const;
   return call.nulls?.[1] === true ? { ...effect, resets: true } : effect;
 }

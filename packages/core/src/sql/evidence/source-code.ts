@@ -165,6 +165,7 @@ class Reading implements SourceFacts {
 
   #setForNow(name: string | null): void {
     this.readsOtherwise ||= name === null || isSeenByParser(name);
+    if (name === 'seed') this.#set(name);
   }
 
   run(): void {
@@ -274,7 +275,8 @@ class Reading implements SourceFacts {
   }
 
   #set(name: string): void {
-    this.#leave('state', `sets ${name}`);
+    // No audit finds a seed, and it outlasts its transaction.
+    this.#leave(settingName(name) === 'seed' ? 'unknown' : 'state', `sets ${name}`);
     if (name.includes('.')) this.settings.add(settingName(name));
   }
 
