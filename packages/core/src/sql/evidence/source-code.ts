@@ -226,6 +226,8 @@ class Reading implements SourceFacts {
     if (this.#language === 'plpgsql') this.#declaration(text, at);
     const owner = relationOwner(null, text);
     if (owner !== null) this.#harmed(text);
+    // A rule of PostgreSQL's own makes a SET of an UPDATE of it.
+    if (text === 'pg_settings' && this.words.has('update')) this.#leave('state', 'UPDATE');
     if (text === 'pg_temp') this.#leave('state', 'pg_temp');
     if (kind === 'word' && this.#language !== 'part' && !this.#is(at - 1, '.')) this.#keyword(text, at);
   }
@@ -339,6 +341,7 @@ class Reading implements SourceFacts {
     if (WRITING.has(word)) return this.#harmed(word.toUpperCase());
     if (word === 'reset') this.resets.add(this.#settingAt(at + 1).name);
     if (SESSION.has(word)) return this.#leave(word === 'reset' ? 'unknown' : 'state', word.toUpperCase());
+    if (word === 'show' && isOfServer(next)) return this.#harmed('SHOW');
     if (word === 'do') return this.#leave('unknown', 'DO');
     if (word === 'declare' && this.#declaresCursor(at + 2)) {
       // In PL/pgSQL it declares a variable.
