@@ -157,6 +157,9 @@ const SERVER_RELATIONS: ReadonlySet<string> = new Set(
 );
 const SESSION_RELATIONS: ReadonlySet<string> = new Set(['pg_cursors', 'pg_prepared_statements', 'pg_settings']);
 
+/** System columns that WAL does not carry: on a replica every row is of the first command of its transaction. */
+export const isCommandNumber = (column: string): boolean => column === 'cmin' || column === 'cmax';
+
 /** Whether a system view tells of the running server or of the session, rather than of the data that all servers share. */
 export function relationOwner(schema: string | null, name: string): 'server' | 'session' | null {
   if (schema !== null && /^pg_temp(_\d+)?$/.test(schema)) return 'session';

@@ -1,4 +1,4 @@
-import { builtinRole, relationOwner } from './builtins.ts';
+import { builtinRole, isCommandNumber, relationOwner } from './builtins.ts';
 import type { ParseNode } from './parser.ts';
 import type { Reason, ReasonCode } from './reasons.ts';
 import type { FunctionCall } from './statement.ts';
@@ -118,8 +118,7 @@ function note(findings: Findings, tag: string, node: ParseNode): void {
       findings.types.add(lastName(node, 'names'));
       return;
     case 'ColumnRef':
-      if (listField(node, 'fields').length > 1) findings.fields.add(lastName(node, 'fields'));
-      return;
+      return noteColumn(findings, node);
     case 'A_Indirection':
       for (const step of listField(node, 'indirection')) notePart(findings, stringNode(step));
       return;
@@ -150,6 +149,12 @@ const lastName = (node: ParseNode, field: string): string => stringNode(listFiel
 function noteOperator(findings: Findings, name: string): void {
   if (name.includes('BETWEEN')) for (const bound of ['<', '<=', '>', '>=']) findings.operators.add(bound);
   else findings.operators.add(name);
+}
+
+function noteColumn(findings: Findings, column: ParseNode): void {
+  const name = lastName(column, 'fields');
+  if (isCommandNumber(name)) findings.owned ??= { code: 'relation-of-primary', detail: name };
+  if (listField(column, 'fields').length > 1) findings.fields.add(name);
 }
 
 function notePart(findings: Findings, name: string): void {

@@ -203,6 +203,7 @@ export const askBuiltins = (names: readonly string[], leaving: readonly string[]
   SELECT json_agg(DISTINCT jsonb_build_array(node, name)) FROM (
     SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${leaving.join()}}')
     UNION ALL SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
+    UNION ALL SELECT node, 'cmin or cmax' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':varattno -[35] '
     UNION ALL SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
     UNION ALL SELECT node, '${SEQUENCE_STATE}' FROM calls WHERE id IN ('1575', '2559')
     UNION ALL SELECT node, '${STATEMENT_TIME}' FROM calls WHERE id = '2648'

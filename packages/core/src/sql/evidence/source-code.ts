@@ -1,4 +1,4 @@
-import { builtinRole, relationOwner } from '../builtins.ts';
+import { builtinRole, isCommandNumber, relationOwner } from '../builtins.ts';
 import { type Leftover, worse } from '../leftover.ts';
 import { actsOutside } from '../repeatable.ts';
 import { isOfServer } from '../server-settings.ts';
@@ -225,7 +225,7 @@ class Reading implements SourceFacts {
     this.asksTime ||= tellsTime(text);
     if (this.#language === 'plpgsql') this.#declaration(text, at);
     const owner = relationOwner(null, text);
-    if (owner !== null) this.#harmed(text);
+    if (owner !== null || isCommandNumber(text)) this.#harmed(text);
     // A rule of PostgreSQL's own makes a SET of an UPDATE of it.
     if (text === 'pg_settings' && this.words.has('update')) this.#leave('state', 'UPDATE');
     if (text === 'pg_temp') this.#leave('state', 'pg_temp');
