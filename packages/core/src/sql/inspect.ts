@@ -32,6 +32,10 @@ export interface Findings {
   readonly fields: Set<string>;
   /** `(value).name`: a part of it, or a function of a value of any type. */
   readonly parts: Set<string>;
+  /** What functions in FROM are called there: their rows may be values of any type. */
+  readonly valueRanges: Set<string>;
+  /** `range.name`, both. */
+  readonly qualified: (readonly [range: string, name: string])[];
 }
 
 export interface RelationName {
@@ -60,6 +64,8 @@ export function inspect(root: unknown): Findings {
     types: new Set(),
     fields: new Set(),
     parts: new Set(),
+    valueRanges: new Set(),
+    qualified: [],
   };
   const pending: unknown[] = [root];
   while (pending.length > 0) {
@@ -77,6 +83,9 @@ export function inspect(root: unknown): Findings {
       for (let i = below.length - 1; i >= 0; i--) pending.push(below[i]);
     }
   }
+  // Without an alias, a function in FROM goes by its own name.
+  if (findings.valueRanges.has('')) for (const { name } of findings.calls) findings.valueRanges.add(name);
+  for (const [range, name] of findings.qualified) if (findings.valueRanges.has(range)) notePart(findings, name);
   return findings;
 }
 
@@ -122,6 +131,9 @@ function note(findings: Findings, tag: string, node: ParseNode): void {
     case 'A_Indirection':
       for (const step of listField(node, 'indirection')) notePart(findings, stringNode(step));
       return;
+    case 'RangeFunction':
+      findings.valueRanges.add(textField(recordField(node, 'alias') ?? {}, 'aliasname'));
+      return;
     case 'RangeTableSample':
       return noteSampling(findings, lastName(node, 'method'));
     default:
@@ -154,7 +166,10 @@ function noteOperator(findings: Findings, name: string): void {
 function noteColumn(findings: Findings, column: ParseNode): void {
   const name = lastName(column, 'fields');
   if (isCommandNumber(name)) findings.owned ??= { code: 'relation-of-primary', detail: name };
-  if (listField(column, 'fields').length > 1) findings.fields.add(name);
+  const range = listField(column, 'fields').at(-2);
+  if (range === undefined) return;
+  findings.fields.add(name);
+  findings.qualified.push([stringNode(range), name]);
 }
 
 function notePart(findings: Findings, name: string): void {

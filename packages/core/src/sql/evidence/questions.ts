@@ -85,7 +85,7 @@ export const ASK_FUNCTIONS: string = `SELECT json_agg(json_build_array(p.oid::in
       WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
       WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${KEPT_VARIABLES}' THEN 'keeping'
       ELSE 'opaque' END,
-    p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND t.typtype IN ('c', 'p'), l.lanname, p.provolatile = 'i'))
+    p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0), l.lanname, p.provolatile = 'i'))
   FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
     LEFT JOIN pg_type t ON t.oid = p.proargtypes[0]
     LEFT JOIN (SELECT DISTINCT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e') e ON e.objid = p.oid
