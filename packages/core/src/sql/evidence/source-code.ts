@@ -5,6 +5,7 @@ import { isOfServer } from '../server-settings.ts';
 import { isSeenByParser } from '../parser-settings.ts';
 import { booleanSetting, settingName } from '../settings.ts';
 import { TELLING_TIME, tellsTime } from '../time.ts';
+import { operatorsOf } from './operators.ts';
 import { type Token, tokensOf } from './tokens.ts';
 
 /** What the source of a function shows. Anything of a user's that is named is looked up by name, in whatever schema it is. */
@@ -170,8 +171,8 @@ class Reading implements SourceFacts {
 
   run(): void {
     this.#tokens.forEach((token, at) => {
-      if (token.kind === 'operator') this.operators.add(token.text);
-      else if (token.kind === 'text') this.keepsTime ||= isTimeWord(token.text);
+      for (const name of operatorsOf(token)) this.operators.add(name);
+      if (token.kind === 'text') this.keepsTime ||= isTimeWord(token.text);
       else if (token.kind === 'name' || token.kind === 'word') this.#identifier(token, at);
     });
     if (this.#executes) for (const text of this.#strings()) this.#mayRun(text);
