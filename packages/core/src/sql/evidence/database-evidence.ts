@@ -207,7 +207,8 @@ class Names {
       if (onRow) add(this.fields, name, `f${id}`);
     }
     for (const [, name, functionId] of catalog.operators) add(this.operators, name, `f${functionId}`);
-    for (const [id, , name] of catalog.types) add(this.types, name, `t${id}`);
+    // The type of its arrays has a name, too.
+    for (const [id, , name] of catalog.types) for (const each of [name, `_${name}`]) add(this.types, each, `t${id}`);
   }
 
   /** What it means is for the search path to say. */

@@ -148,6 +148,7 @@ export const ASK_EDGES: readonly string[] = [
   `WITH used AS MATERIALIZED (SELECT DISTINCT refobjid FROM pg_depend WHERE refclassid = 'pg_type'::regclass AND refobjid >= 16384 AND deptype = 'n')
   SELECT json_agg(json_build_array(node, target)) FROM (
     SELECT 't' || unnest(ARRAY[castsource, casttarget]) AS node, 'f' || castfunc AS target FROM pg_cast WHERE castfunc >= 16384
+    UNION ALL SELECT 'r' || typrelid, 'f' || castfunc FROM pg_cast JOIN pg_type t ON t.oid = castsource WHERE castfunc >= 16384 AND typrelid <> 0 AND castcontext <> 'e'
     UNION ALL SELECT '*', 'f' || castfunc FROM pg_cast WHERE castfunc >= 16384 AND castsource < 16384 AND castcontext <> 'e'
     UNION ALL SELECT '*', 'f' || p.oid FROM pg_amproc JOIN pg_proc p ON p.oid = amproc JOIN pg_language l ON l.oid = prolang
       WHERE amproclefttype < 16384 AND lanname IN ('sql', 'plpgsql')
