@@ -103,6 +103,12 @@ export const MAY_DIFFER: readonly Exception[] = [
     allows: null,
   },
   {
+    what: 'A PL/pgSQL `record` whose field has another type from call to call',
+    how: "A call may fail with 42804, `type of parameter … does not match that when preparing the plan`, after another client's call. A server fails so only after a call of the same session. Use one variable for each type.",
+    why: 'PL/pgSQL plans an expression once for each connection.',
+    allows: null,
+  },
+  {
     what: 'Sequences with a cache',
     how: 'Cached values that one client has not used go to the next client on that connection. Each value is issued once, as on a server.',
     why: 'The cache belongs to the connection.',
