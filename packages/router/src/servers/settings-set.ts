@@ -17,7 +17,7 @@ export class SettingsSet {
   readonly values: ReadonlyMap<string, string>;
   /** Equal for equal sets. */
   readonly signature: string;
-  /** The part of the signature that matters to how a statement is parsed. */
+  /** The part of the signature that matters to how a statement is parsed and planned: a plan may hold what depends on the role. */
   readonly parseScope: string;
   /** The client is told what servers log, and with it by which messages a statement came. */
   readonly hearsLog: boolean;
@@ -27,7 +27,7 @@ export class SettingsSet {
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
-    this.parseScope = signatureOf([...values].filter(([name]) => isSeenByParser(name)));
+    this.parseScope = signatureOf([...values].filter(([name]) => isSeenByParser(name) || isIdentity(name)));
     this.hearsLog = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
     this.readScope = signatureOf([...values].filter(([name]) => isSeenByParser(name) || RESOLVING_NAMES.has(name)));
   }
