@@ -26,11 +26,12 @@ const SERVER_GONE = new Error('the server is no longer part of the cluster');
 const ASK_RULES =
   "SELECT 1 FROM pg_catalog.pg_rewrite WHERE ev_type OPERATOR(pg_catalog.<>) '1' AND oid OPERATOR(pg_catalog.>=) 16384 LIMIT 1";
 
-/** Relations of one name with a column that differs in its collation. Most columns have none or the default (OID 100), and need not be compared. */
+/** Collations of one name, or relations of one name with a column that differs in its collation. Most columns have none or the default (OID 100), and need not be compared. */
 const ASK_COLLATIONS = `WITH columns AS NOT MATERIALIZED (
     SELECT relname, attname, atttypid, attcollation FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
     WHERE attrelid >= 16384 AND attcollation <> 0 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't')
-  SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
+  SELECT 1 FROM pg_collation WHERE oid >= 16384 GROUP BY collname HAVING count(DISTINCT collnamespace) > 1
+  UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
 /** The same for domains, of which a description tells only the base type: a column has another one in each schema, or a name that a cast or a function may have for its result means several. */
