@@ -15,7 +15,7 @@ export * from './insert-with.ts';
 export { needsRoom } from './needs-room.ts';
 export * from './outcome.ts';
 export * from './parser.ts';
-export { isSeenByParser } from './parser-settings.ts';
+export { isIdentity, isSeenByParser } from './parser-settings.ts';
 export * from './reasons.ts';
 export * from './repeatable.ts';
 export * from './replica-transaction.ts';

@@ -26,3 +26,8 @@ export const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
 export function isSeenByParser(name: string): boolean {
   return SEEN_BY_PARSER.has(name);
 }
+
+/** Whether this setting says as whom statements run. A plan may hold what depends on that. */
+export function isIdentity(name: string): boolean {
+  return name === 'role' || name === 'session_authorization';
+}

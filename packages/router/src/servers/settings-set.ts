@@ -1,4 +1,4 @@
-import { isSeenByParser } from '@understudy/core/sql';
+import { isIdentity, isSeenByParser } from '@understudy/core/sql';
 
 /**
  * Settings that decide what a name in a text stands for. PostgreSQL looks at them again when a statement runs, but the types of its parameters stay as they were when
@@ -127,8 +127,4 @@ export function settingsPatch(applied: SettingsSet, wanted: SettingsSet, by: 'us
   });
   calls.splice(by === 'role' ? 0 : calls.length, 0, ...identity);
   return [...resets, ...(calls.length === 0 ? [] : [`SELECT ${calls.join(', ')}`])].join('; ');
-}
-
-function isIdentity(name: string): boolean {
-  return name === 'role' || name === 'session_authorization';
 }

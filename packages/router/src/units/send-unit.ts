@@ -1,4 +1,4 @@
-import { isSeenByParser, type SessionEffect } from '@understudy/core/sql';
+import { isIdentity, isSeenByParser, type SessionEffect } from '@understudy/core/sql';
 import { frontend, Frontend, HEADER_BYTES } from '@understudy/wire';
 import { type ClientMessage, type ClientUnit, forgetsAll, leftovers } from './client-unit.ts';
 import { insertInGroup, sendWithInserted } from './inserted.ts';
@@ -50,6 +50,7 @@ function noteEffects({ effects, statements }: ClientUnit, to: ServerConnection):
       prepared.inDoubt = true;
       to.hasOldPlans = true;
     }
+    if (changesRole(effect)) to.hasOldPlans = true;
     if (changesNames(effect)) prepared.ownNames = true;
     if (effect.kind === 'temporary-object') prepared.hasTemporary = true;
   }
@@ -69,6 +70,10 @@ export function changesNames(effect: SessionEffect): boolean {
     default:
       return false;
   }
+}
+
+function changesRole(effect: SessionEffect): boolean {
+  return (effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config') && isIdentity(effect.name ?? 'role');
 }
 
 /** After this effect texts may be read in another way than the connection's known settings say. */

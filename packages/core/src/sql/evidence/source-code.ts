@@ -2,7 +2,7 @@ import { builtinRole, isCommandNumber, relationOwner } from '../builtins.ts';
 import { type Leftover, worse } from '../leftover.ts';
 import { actsOutside } from '../repeatable.ts';
 import { isOfServer } from '../server-settings.ts';
-import { isSeenByParser } from '../parser-settings.ts';
+import { isIdentity, isSeenByParser } from '../parser-settings.ts';
 import { booleanSetting, settingName } from '../settings.ts';
 import { TELLING_TIME, tellsTime } from '../time.ts';
 import { operatorsOf } from './operators.ts';
@@ -36,7 +36,7 @@ export interface SourceFacts {
   readonly asksTime: boolean;
   /** It has a constant that is the time at which PostgreSQL read it, as long as it keeps the plan: `'today'::date`. */
   readonly keepsTime: boolean;
-  /** For as long as it runs, texts are read under other settings: the plans that are made meanwhile stay. */
+  /** For as long as it runs, texts are read under other settings, or as another role: the plans that are made meanwhile stay. */
   readonly readsOtherwise: boolean;
   /** Names by which it may declare variables: of tables, columns and types, which are looked up when the function is first called on a connection. */
   readonly declared: ReadonlySet<string>;
@@ -165,7 +165,7 @@ class Reading implements SourceFacts {
   }
 
   #setForNow(name: string | null): void {
-    this.readsOtherwise ||= name === null || isSeenByParser(name);
+    this.readsOtherwise ||= name === null || isSeenByParser(name) || isIdentity(name);
     if (name === 'seed') this.#set(name);
   }
 
