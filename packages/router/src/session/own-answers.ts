@@ -35,14 +35,15 @@ export class OwnAnswers {
       unit.sent = unit.messages.length;
       return null;
     }
+    // Ahead of a loss: drivers do not wait for the answer to a BEGIN, and without it their next statements would commit.
+    if (this.#state.isOfUnplaced(unit)) {
+      this.give(unit, [tagOnly(this.#state.moveUnplaced(unit))]);
+      return null;
+    }
     if (this.#state.hasLoss) {
       const { failure, status } = this.#state.answerLoss(unit);
       if (failure === null) this.give(unit, [tagOnly('ROLLBACK')]);
       else this.tell(unit, failure, status);
-      return null;
-    }
-    if (this.#state.isOfUnplaced(unit)) {
-      this.give(unit, [tagOnly(this.#state.moveUnplaced(unit))]);
       return null;
     }
     const { freshness, options } = this.#context;
@@ -83,7 +84,7 @@ export class OwnAnswers {
   fail(unit: ClientUnit, failure: RouterFailure): void {
     const { status } = this.#state;
     const end = status !== 'I' && unit.complete && unit.sent === 0 ? endsTransaction(unit) : null;
-    this.#state.refused();
+    this.#state.refused(unit);
     if (end === 'rollback' || (end === 'commit' && status === 'E')) return void this.answer(unit);
     if (end === 'commit') this.#state.lossTold('I');
     this.tell(unit, failure, this.#state.status);

@@ -14,7 +14,16 @@ import {
   type TransactionModes,
 } from '@understudy/core/sql';
 import { Frontend, type TransactionStatus } from '@understudy/wire';
-import { type ClientMessage, type ClientUnit, commits, endsTransaction, mayWrite, mayWriteUnseen, runsCode } from '../units/client-unit.ts';
+import {
+  type ClientMessage,
+  type ClientUnit,
+  commits,
+  endsTransaction,
+  mayWrite,
+  mayWriteUnseen,
+  opensTransaction,
+  runsCode,
+} from '../units/client-unit.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { inFailedTransaction, type RouterFailure, rolledBack, sessionStateLost } from '../errors.ts';
 import { doneBy, undoes } from './done.ts';
@@ -313,9 +322,9 @@ export class SessionState {
     this.#unsure = false;
   }
 
-  /** The router has refused a unit of the open transaction: with it the transaction has failed, as it would have on a server. */
-  refused(): void {
-    if (this.status !== 'I') this.lossTold('E');
+  /** The router has refused a unit: the transaction that it is of, or begins, has failed as on a server. What was sent behind it must not commit by itself. */
+  refused(unit: ClientUnit): void {
+    if (this.status !== 'I' || opensTransaction(unit)) this.lossTold('E');
   }
 
   /** The client was told that its unit failed with the primary; `status` is what it believes now. */
@@ -340,7 +349,9 @@ export class SessionState {
     if (this.#lostTransaction === null) {
       const what = this.#lostState;
       this.#lostState = '';
-      return { failure: sessionStateLost(what), status: 'I' };
+      this.refused(unit);
+      if (this.status === 'E' && endsTransaction(unit) !== null && !opensTransaction(unit)) this.lossTold('I');
+      return { failure: sessionStateLost(what), status: this.status };
     }
     const told = this.#lostTransaction === 'told';
     const end = endsTransaction(unit);

@@ -367,6 +367,12 @@ export const mustBeFirst = ({ effects, statements: [first] }: ClientUnit): boole
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
 
+/** True when the unit starts with a BEGIN, and its client counts on an open transaction behind it. */
+export function opensTransaction(unit: ClientUnit): boolean {
+  const [first] = unit.statements;
+  return first?.kind === 'transaction' && first.control.kind === 'begin' && statusAfter(unit, 'I') !== 'I';
+}
+
 /** True for COMMIT, whatever begins with it. */
 export function commits(statement: Statement): boolean {
   return statement.kind === 'transaction' && statement.control.kind === 'commit';

@@ -15,6 +15,8 @@ import {
   on,
   OPTIONS,
   rows,
+  run,
+  types,
   useClusterToLose,
   waitForNoReplica,
   withholdDefinitions,
@@ -339,4 +341,28 @@ describe('a commit that was on its way', () => {
     expect(await told).toEqual([expect.stringMatching(/^57P01 .* I$/)]);
     expect(await rows()).not.toContain(7);
   });
+});
+
+test('what was sent behind a BEGIN does not commit by itself when the router fails the start of its transaction', async () => {
+  const starts = [
+    [[frontend.query('begin'), frontend.query('insert into t values (7)')], 'CZEZ'],
+    [[run('begin'), run('insert into t values (7)'), frontend.SYNC], 'EZ'],
+  ] as const;
+  const clients = await Promise.all(starts.map(() => WireClient.login(on.port, 'postgres', CREDENTIALS.superuser)));
+  for (const c of clients) {
+    c.send(frontend.query('create temp table mine ()'));
+    await c.untilReady();
+    c.send(frontend.query('select 1'));
+    await c.untilReady();
+  }
+  await lose();
+  const rest = [run('insert into t values (8)'), frontend.SYNC, frontend.query('commit')];
+  for (const [i, [start, told]] of starts.entries()) {
+    const c = clients[i]!;
+    c.send(...start, ...rest);
+    expect(types(await c.untilReady(told.length / 2 + 2))).toBe(`${told}EZCZ`);
+    c.send(run('begin'), run("set understudy.route = 'nowhere'"), frontend.SYNC, ...rest);
+    expect(types(await c.untilReady(3))).toBe('EZEZCZ');
+  }
+  expect(await rows()).not.toContain(8);
 });
