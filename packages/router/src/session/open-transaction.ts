@@ -26,6 +26,8 @@ export interface DoneUnit {
   readonly digest: string;
   /** Of an INSERT, as far as they are kept; see given-numbers.ts. */
   readonly rows: readonly Buffer[];
+  /** The transaction had failed before it, perhaps by what is not done again: an error of the router's own, or a read. */
+  readonly followsFailure: boolean;
 }
 
 /**
@@ -114,12 +116,12 @@ export class OpenTransaction {
   }
 
   /** A unit of it was answered. `digest` null: the answer was too long. */
-  note(unit: ClientUnit, digest: string | null, rows: readonly Buffer[] = []): void {
+  note(unit: ClientUnit, digest: string | null, rows: readonly Buffer[] = [], followsFailure: boolean = false): void {
     if (this.#unrepeatable !== null) return;
     if (digest === null) return this.forget('one of its answers was too long');
     this.#bytes += rows.reduce((sum, { length }) => sum + length, unit.bytes);
     if (this.#done.length >= MAX_UNITS || this.#bytes > MAX_BYTES) return this.forget('it has done too much');
-    this.#done.push({ unit, digest, rows });
+    this.#done.push({ unit, digest, rows, followsFailure });
   }
 
   /** What these statements mean for its snapshot. In doubt it has none, and each read is checked for freshness. */

@@ -13,13 +13,11 @@ import type { HeadWait } from './head-wait.ts';
 import { haveLeftSomething, mayHaveWritten } from './hindsight.ts';
 import { tagOnly } from './local-answer.ts';
 import type { DoneUnit, OpenTransaction } from './open-transaction.ts';
-import { mayDoAgain, replay } from './replay.ts';
+import { failOn, mayDoAgain, replay } from './replay.ts';
 import type { SessionParts } from './session-parts.ts';
 
 /** A new primary is asked for its catalogue; as long as nobody has, what a transaction has done may reach anywhere. */
 const CATALOG_LOOK_MS = 200;
-
-const FAIL = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 
 /** What becomes of the head of a session's queue after the server that had it, or its transaction, was lost: its outcome is found out, or it is done again. */
 export class Recovery {
@@ -150,7 +148,7 @@ export class Recovery {
     const onlyEnds = !transaction.hasBeenOnPrimary && first !== undefined && unit.statements[0] === first && isEndOfTransaction(first);
     const outcome = await replay(transaction, on, sending, numbers, onlyEnds ? 'end' : 'go-on');
     // The read that had failed it may be among those that are not run again.
-    if (outcome.kind === 'same' && state.status === 'E' && on.status !== 'E') await on.ask(FAIL).catch(() => undefined);
+    if (outcome.kind === 'same' && state.status === 'E') await failOn(on);
     switch (outcome.kind) {
       case 'same':
         if (on.lost) return;

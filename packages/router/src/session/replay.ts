@@ -8,6 +8,13 @@ import { AnswerDigest, digestError } from './answer-digest.ts';
 import { withGivenNumbers } from './given-numbers.ts';
 import type { DoneUnit, OpenTransaction } from './open-transaction.ts';
 
+const FAIL = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
+
+/** Has the transaction that is open on the connection fail, unless it has. */
+export async function failOn(on: ServerConnection): Promise<void> {
+  if (on.status !== 'E') await on.ask(FAIL).catch(() => undefined);
+}
+
 /** Whether nothing of it reaches beyond its transaction, by what is known of the database now: then it can be done once more after a rollback. */
 export function mayDoAgain(done: readonly Pick<DoneUnit, 'unit'>[], classifier: SqlClassifier): boolean {
   return done.every(({ unit }) => {
@@ -58,17 +65,16 @@ export async function replay(
   const again = done.map(each => numbered.get(each) ?? each.unit);
   // Where the first begins the transaction, it may fail before it has: each of the others would then commit by itself.
   const alone = transaction.modes === null ? 1 : 0;
-  for (const [from, to] of [
-    [0, alone],
-    [alone, done.length],
-  ] as const) {
-    if (from === to) continue;
+  const starts = done.flatMap(({ followsFailure }, i) => (i <= alone || followsFailure ? [i] : []));
+  for (const [i, from] of starts.entries()) {
+    const to = starts[i + 1];
+    if (done[from]?.followsFailure && !on.lost) await failOn(on);
+    if (on.lost) break;
     const outcome = await redo(again.slice(from, to), done.slice(from, to), on, sending);
     if (outcome.kind === 'differs') return { kind: 'differs', at: transaction.done.indexOf(done[from + outcome.at] as DoneUnit) };
     if (outcome.kind === 'lost') return outcome;
-    if (on.lost) return { kind: 'lost', why: new Error('the connection was lost') };
   }
-  return { kind: 'same' };
+  return on.lost ? { kind: 'lost', why: new Error('the connection was lost') } : { kind: 'same' };
 }
 
 /** It may change what the transaction is: a BEGIN within it does, too. */

@@ -233,7 +233,7 @@ export class SessionState {
       if (isNext) this.transaction.forget('it began with the end of another one');
     }
     this.transaction.on = from;
-    this.transaction.note(unit, digest?.value ?? null, rows ?? []);
+    this.transaction.note(unit, digest?.value ?? null, rows ?? [], this.status === 'E');
     this.transaction.noteSnapshot(unit.statements, failed ? 'failed' : 'done');
   }
 

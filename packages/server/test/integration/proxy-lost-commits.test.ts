@@ -366,3 +366,12 @@ test('what was sent behind a BEGIN does not commit by itself when the router fai
   }
   expect(await rows()).not.toContain(8);
 });
+
+test('a transaction goes on that has come back to a savepoint from a failure in the router', async () => {
+  const c = await client(on);
+  await definitionsKnown(c);
+  const refused = ["set understudy.route = 'nowhere'", 'insert into t values (8)'];
+  await answersOf(c, ['begin', 'insert into t values (7)', 'savepoint a', ...refused, 'rollback to a']);
+  await lose();
+  expect([await answersOf(c, ['commit']), (await rows()).slice(0, 2)]).toEqual([['COMMIT [] I'], [7, 100]]);
+});
