@@ -76,6 +76,7 @@ export class Dispatcher {
       return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.clear(unit, unit.suspectedSince));
     if (unit.lostCommit !== null) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.findOut(unit, unit.lostCommit));
     if (unit.mayHaveOnlyRead) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.proveRead(unit));
+    if (unit.isLostBegin) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.proveRepeatable(unit));
     const behind = flights.last;
     if (unit.sent === 0 && behind?.from.expectations.isMidCopy === true) return this.#sender.send(unit, behind.from, 'behind a COPY');
     if (unit.sent === 0 && this.#pipelining.mustWait(unit, behind, state.settings)) return 'blocked';

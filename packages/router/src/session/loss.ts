@@ -1,6 +1,6 @@
 import { isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { type ClientUnit, isRepeatable, mayCommit, mayReachBeyond, statusAfter } from '../units/client-unit.ts';
+import { type ClientUnit, mayCommit, mayReachBeyond, opensTransaction, statusAfter } from '../units/client-unit.ts';
 import { outcomeUnknown, type RouterFailure, readInterrupted, rolledBack } from '../errors.ts';
 
 /** A unit that was sent to a server which is now gone. */
@@ -56,13 +56,12 @@ export function judgeLoss(
 }
 
 /**
- * Whether these units start with a BEGIN, and a rollback takes back all that they have done. Drivers that send BEGIN together with the first statement
- * have no transaction yet that could be replayed: the units are just sent again.
+ * Whether these units start with a BEGIN, and all of them are of its transaction. Drivers that send BEGIN together with the first statement
+ * have no transaction yet that could be replayed: the units are just sent again, if the definitions of the database allow it (`proveRepeatable` in recovery.ts).
  */
 export function onlyBegin(lost: readonly LostUnit[]): boolean {
-  const first = lost[0]?.unit.statements[0];
-  if (first?.kind !== 'transaction' || first.control.kind !== 'begin') return false;
-  return lost.every(({ unit }) => isRepeatable(unit) && !unit.statements.some(isEndOfTransaction));
+  const [first] = lost;
+  return first !== undefined && opensTransaction(first.unit) && lost.every(({ unit }) => !unit.statements.some(isEndOfTransaction));
 }
 
 /** Outside a transaction: reads, what is only prepared, settings. The session has them wherever they ran. */

@@ -319,6 +319,7 @@ export class Outcomes implements FlightObserver {
   #takeBack(lost: readonly Flight[], again: readonly ClientUnit[]): void {
     const { context, state, queue } = this.#parts;
     if (state.transaction !== null) state.transaction.on = null;
+    else if (lost[0]?.from.role === 'primary') lost[0].unit.isLostBegin = true;
     for (const { unit, from } of lost) {
       context.freshness.failed(from.member, 'started');
       noteLoss(unit, from.member, performance.now());

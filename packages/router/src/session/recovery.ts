@@ -91,6 +91,17 @@ export class Recovery {
     if (isUnknown) this.#wait.fail(unit, outcomeUnknown('it may have written by way of a view or a function'));
   }
 
+  /** A transaction that was lost whole, from its BEGIN on, is sent again only if all of it stays within the database. */
+  async proveRepeatable(begin: ClientUnit): Promise<void> {
+    const { context, queue } = this.#parts;
+    const sent = [...queue].filter(unit => unit === begin || unit.attempts > 0).map(unit => ({ unit }));
+    const obstacle = await this.#whyUnrepeatable(sent, this.#heldUntilMs(begin));
+    begin.isLostBegin = false;
+    if (obstacle === null) return;
+    context.stats.countRetry('given-up');
+    this.#wait.fail(begin, rolledBack(obstacle));
+  }
+
   /** A client waits for the catalogue as long as it would for a primary. */
   #heldUntilMs(unit: ClientUnit): number {
     return unit.arrivedAtMs + this.#parts.context.options.holdTimeoutMs;
@@ -109,7 +120,9 @@ export class Recovery {
   /** By the definitions of the database, which the lost primary may not have told yet. Null: all of it can be done again. */
   async #whyUnrepeatable(done: readonly Pick<DoneUnit, 'unit'>[], untilMs: number): Promise<string | null> {
     const { classifier, evidence } = this.#parts;
-    while (!mayDoAgain(done, classifier)) {
+    // What is known may be older than the definitions that they ran under.
+    const mayBeOutdated = evidence.facts.evidence !== null && done.some(({ unit }) => unit.isUnproven);
+    while (!mayDoAgain(done, classifier) || (mayBeOutdated && evidence.isInDoubt)) {
       const unknown = done.flatMap(({ unit }) => unknownNames(unit));
       if (evidence.lacks(unknown) && !evidence.isInDoubt) return 'it may have done what reaches beyond the database';
       if (performance.now() > untilMs) return 'it was not known in time where its statements lead';

@@ -91,6 +91,8 @@ export interface ClientUnit {
   lostCommit: LostCommit | null;
   /** It looks like a read, and was lost with a primary before it was known where its names lead. */
   mayHaveOnlyRead: boolean;
+  /** It begins a transaction, and was lost with a primary: whether that can be done again is asked first. */
+  isLostBegin: boolean;
   /** Commands that the router has to run right behind one of its statements; null: none. */
   inserts: ((statement: Statement) => readonly string[]) | null;
   /** It was sent in a transaction, where what fails cannot be run again. */
@@ -142,6 +144,7 @@ export function newUnit(kind: ClientUnit['kind'], arrivedAtMs: number): ClientUn
     suspectedSince: null,
     lostCommit: null,
     mayHaveOnlyRead: false,
+    isLostBegin: false,
     inserts: null,
     inTransaction: false,
     parsesAnew: false,

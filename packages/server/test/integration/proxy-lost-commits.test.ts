@@ -375,3 +375,25 @@ test('a transaction goes on that has come back to a savepoint from a failure in 
   await lose();
   expect([await answersOf(c, ['commit']), (await rows()).slice(0, 2)]).toEqual([['COMMIT [] I'], [7, 100]]);
 });
+
+test('what was lost while definitions were in doubt is done again only if the new ones allow it', async () => {
+  const define = (body: string): string => `CREATE OR REPLACE FUNCTION acts() RETURNS void LANGUAGE plpgsql AS $$ BEGIN ${body}; END $$`;
+  await sql(on.primary, define('NULL'));
+  const [open, begun, harmless] = [await client(on), await client(on), await client(on)];
+  await definitionsKnown(open);
+  await answersOf(open, ['select acts()']);
+  await definitionsKnown(open);
+  await withholdDefinitions();
+  await open.query(`${define("COPY t TO PROGRAM 'cat'")}; CREATE TABLE fresh (i int)`);
+  await replicasCaughtUp(on);
+  const slow = `select acts() from ${sleepOn(on.primary)}`;
+  const told = Promise.all([
+    answersOf(open, ['begin', slow]),
+    answersOf(begun, [`begin; ${slow}`]),
+    answersOf(harmless, [`begin; insert into fresh select 1 from ${sleepOn(on.primary)}`]),
+  ]);
+  await whenAsleep([on.primary], 3);
+  await failOverTo(on, n2, n3);
+  const rolledBack = expect.stringMatching(/^57P01 .* E$/);
+  expect((await told).map(each => each.at(-1))).toEqual([rolledBack, rolledBack, expect.stringMatching(/INSERT.* T$/)]);
+});
