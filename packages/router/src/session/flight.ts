@@ -57,21 +57,23 @@ export function newFlight(
   because: string,
   commit: PendingCommit | null = null,
 ): Flight {
+  const after = statusAfter(unit, before);
+  const isAlone = before === 'I' && after === 'I';
   return {
     unit,
     from,
     sentAtMs,
     because,
     before,
-    after: statusAfter(unit, before),
+    after,
     held: retry === 'may-retry' || commit !== null ? [] : null,
     replaced: null,
     again: false,
     answered: false,
     failed: false,
     bytes: 0,
-    digest: before === 'I' && statusAfter(unit, before) === 'I' ? null : new AnswerDigest(),
-    rows: before !== 'I' && drawsNumbers(unit) ? [] : null,
+    digest: isAlone ? null : new AnswerDigest(),
+    rows: !isAlone && drawsNumbers(unit) ? [] : null,
     completed: false,
     bound: 0,
     tags: 0,

@@ -15,11 +15,18 @@ import type { DoneUnit } from './open-transaction.ts';
  * that comes to the same is decided, as for every statement, by the answer.
  */
 
-/** Whether the unit is all of one INSERT, whose rows are worth keeping. */
+/** Whether the unit is all of one INSERT, whose rows are worth keeping. Drivers put their BEGIN ahead of the first one. */
 export function drawsNumbers({ complete, runs, runsUnknown, statements }: ClientUnit): boolean {
-  const [only] = statements;
+  const [first] = statements;
+  const count = first?.kind === 'transaction' && first.control.kind === 'begin' ? 2 : 1;
+  const last = statements[count - 1];
   return (
-    complete && !runsUnknown && runs.length === 1 && statements.length === 1 && only?.kind === 'write' && only.reason.code === 'insert'
+    complete &&
+    !runsUnknown &&
+    runs.length === count &&
+    statements.length === count &&
+    last?.kind === 'write' &&
+    last.reason.code === 'insert'
   );
 }
 
@@ -98,7 +105,7 @@ const NO_TYPES: Buffer = Buffer.alloc(2);
 
 /** As it stands in a Parse message behind the name. */
 function textOf({ kind, messages }: ClientUnit): Pick<KnownText, 'tail' | 'textBytes'> | null {
-  if (kind === 'extended') return messages.find(({ type }) => type === Frontend.execute)?.statement?.text ?? null;
+  if (kind === 'extended') return messages.findLast(({ type }) => type === Frontend.execute)?.statement?.text ?? null;
   const [only] = messages;
   if (only?.type !== Frontend.query) return null;
   const text = only.chunk.subarray(only.start + HEADER_BYTES, only.end);
@@ -166,7 +173,7 @@ function withText(unit: ClientUnit, tail: Buffer, textBytes: number): ClientUnit
     chunk.writeInt32BE(chunk.length - 1, 1);
     return { ...unit, messages: unit.messages.map(message => ({ ...message, chunk, start: 0, end: chunk.length })) };
   }
-  const before = unit.messages.find(({ type }) => type === Frontend.execute)?.statement;
+  const before = unit.messages.findLast(({ type }) => type === Frontend.execute)?.statement;
   if (before == null) return unit;
   const text: KnownText = { ...before.text, tail, textBytes, uses: 0, statements: [], readings: new Map() };
   const isParsed = unit.messages.some(({ type, statement }) => type === Frontend.parse && statement === before);

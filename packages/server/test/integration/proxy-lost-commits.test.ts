@@ -397,3 +397,14 @@ test('what was lost while definitions were in doubt is done again only if the ne
   const rolledBack = expect.stringMatching(/^57P01 .* E$/);
   expect((await told).map(each => each.at(-1))).toEqual([rolledBack, rolledBack, expect.stringMatching(/INSERT.* T$/)]);
 });
+
+test('a new row keeps its number also where its INSERT came in one group with the BEGIN', async () => {
+  await sql(on.primary, 'INSERT INTO post DEFAULT VALUES');
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  c.send(run('begin'), run("insert into post (title) values ('a') returning id"), frontend.SYNC);
+  await c.untilReady();
+  await replicasCaughtUp(on);
+  await lose();
+  c.send(frontend.query('commit'));
+  expect([types(await c.untilReady()), await sql(n2, 'SELECT max(id) AS id FROM post')]).toEqual(['CZ', [{ id: 2 }]]);
+});
