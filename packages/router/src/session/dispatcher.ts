@@ -72,6 +72,7 @@ export class Dispatcher {
       judgeAnew(unit, classifier);
       unit.parsesAnew ||= state.parsesAnew(performance.now());
     }
+    if (state.unaudited.length > 0 && flights.size === 0) return this.#wait.during(this.#recovery.auditInHindsight());
     if (unit.suspectedSince !== null)
       return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.clear(unit, unit.suspectedSince));
     if (unit.lostCommit !== null) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.findOut(unit, unit.lostCommit));

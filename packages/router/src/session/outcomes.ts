@@ -48,6 +48,8 @@ export class Outcomes implements FlightObserver {
   #replicaInDoubt = false;
   /** Of the transaction: those that may have left something in the session. */
   #suspects: ClientUnit[] = [];
+  /** So many of them are of transactions that are over, which their server has not been asked about. */
+  #endedSuspects = 0;
   /** A transaction that is over may have set something, and its server has been too busy since to be asked. */
   #isUnlearned = false;
   /** What is run again needs a connection that nobody has had. */
@@ -147,8 +149,10 @@ export class Outcomes implements FlightObserver {
   onSettled({ from, unit }: Flight, status: TransactionStatus): void {
     const { flights, state } = this.#parts;
     if (status === 'I' && flights.size === 0) this.#settle(from);
-    else if (status === 'I' || unit.statements.some(commits))
+    else if (status === 'I' || unit.statements.some(commits)) {
       this.#isUnlearned ||= state.settings.hasTouched || this.#suspects.some(isKnownToLeave);
+      this.#endedSuspects = this.#suspects.length;
+    }
     this.#loop.pump();
   }
 
@@ -157,6 +161,7 @@ export class Outcomes implements FlightObserver {
     if (on.role === 'primary') this.#settlePrimary(on);
     else this.#settleReplica(on);
     this.#suspects.length = 0;
+    this.#endedSuspects = 0;
   }
 
   /** A transaction is over: nothing is sent anywhere before it is known what it has made of the session. */
@@ -183,6 +188,7 @@ export class Outcomes implements FlightObserver {
     const { state } = this.#parts;
     const suspects = this.#suspects;
     this.#suspects = [];
+    this.#endedSuspects = 0;
     this.#isUnlearned = false;
     const hasSet = state.settings.hasTouched || suspects.length === MAX_SUSPECTS;
     try {
@@ -257,7 +263,10 @@ export class Outcomes implements FlightObserver {
     if (from.ending.isSilent && only !== undefined)
       only.unit.suspectedSince = { server: from.address, atMs: performance.now(), ledTerm: from.role === 'primary' ? from.term : null };
     const isUndone = only !== undefined && hasNotCommitted(only);
-    const hadSettings = this.#isUnlearned && (only !== undefined || state.transaction?.on === from);
+    const wasBusy = only !== undefined || state.transaction?.on === from;
+    const hadSettings = this.#isUnlearned && wasBusy;
+    if (wasBusy && !hadSettings) state.unaudited.push(...this.#suspects.splice(0, this.#endedSuspects));
+    if (wasBusy) this.#endedSuspects = 0;
     if (hadSettings) {
       this.#isUnlearned = false;
       state.settingsLost();

@@ -84,6 +84,12 @@ export class Recovery {
     return why === null || (commit.id !== null && evidence.facts.evidence?.hasForeignTables === false) ? fate : { kind: 'unknown', why };
   }
 
+  /** Nothing runs without what code may have set on the lost server, unless its client has been told. */
+  async auditInHindsight(): Promise<void> {
+    const { state } = this.#parts;
+    if (await haveLeftSomething(state.unaudited.splice(0), this.#parts)) state.settingsLost();
+  }
+
   /** The next primary's catalogue tells whether what looked like a read was one. */
   async proveRead(unit: ClientUnit): Promise<void> {
     const isUnknown = await mayHaveWritten(unit, this.#parts);

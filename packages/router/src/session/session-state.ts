@@ -61,6 +61,8 @@ export class SessionState {
   readonly pins: Pins = new Pins();
   /** Settings of an application's own that the client has used: a server would know their names. */
   readonly settingNames: Set<string> = new Set();
+  /** Units that were done on a server which was lost before anybody knew whether they leave something in the session. */
+  readonly unaudited: ClientUnit[] = [];
   causality: SessionCausality = newSessionCausality();
   readonly scopes: WishScopes;
   last: LastRoute | null = null;

@@ -408,3 +408,18 @@ test('a new row keeps its number also where its INSERT came in one group with th
   c.send(frontend.query('commit'));
   expect([types(await c.untilReady()), await sql(n2, 'SELECT max(id) AS id FROM post')]).toEqual(['CZ', [{ id: 2 }]]);
 });
+
+test('what a new function has set is not lost in silence with the transaction that was sent behind it', async () => {
+  await waitForNoReplica();
+  await definitionsKnown(await client(on));
+  await withholdDefinitions();
+  await sql(on.primary, "CREATE FUNCTION sets() RETURNS text LANGUAGE sql AS $$ SELECT set_config('geqo_effort', '7', false) $$");
+  await replicasCaughtUp(on);
+  const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  const insert = `insert into t select current_setting('geqo_effort')::int from ${sleepOn(on.primary)}`;
+  c.send(frontend.query('select sets()'), run('begin'), run(insert), frontend.SYNC);
+  await c.untilReady();
+  await whenAsleep([on.primary]);
+  await lose();
+  expect(types(await c.untilReady())).toBe('EZ');
+});
