@@ -236,6 +236,8 @@ class Names {
     for (const [, schema, name] of this.#labelled) {
       const owner = schema === 'pg_catalog' ? relationOwner(schema, name) : null;
       if (owner !== null) yield [`r${schema}.${name}`, { harm: `tells of the ${owner}`, leaves: 'nothing' }];
+      // A rule of PostgreSQL's own makes a SET of an UPDATE of it, through a view, too.
+      if (owner !== null && name === 'pg_settings') yield [`w${schema}.${name}`, { harm: 'UPDATE', leaves: 'state' }];
     }
     for (const [full, kind] of this.#kinds) {
       yield [`r${full}`, { harm: HARM_OF_KIND[kind], leaves: 'nothing' }];
@@ -249,7 +251,8 @@ class Names {
     for (const word of source.words) {
       for (const schema of this.schemas.get(word) ?? []) {
         yield `r${schema}.${word}`;
-        if (source.harm !== null) yield `w${schema}.${word}`;
+        // Whether it updates pg_settings, the source tells itself.
+        if (source.harm !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
       }
       yield* this.types.get(word) ?? [];
     }
