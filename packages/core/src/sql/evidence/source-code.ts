@@ -7,6 +7,7 @@ import { booleanSetting, settingName } from '../settings.ts';
 import { TELLING_TIME, tellsTime } from '../time.ts';
 import { operatorsOf } from './operators.ts';
 import { type Token, tokensOf } from './tokens.ts';
+import { valueRangesOf } from './value-ranges.ts';
 
 /** What the source of a function shows. Anything of a user's that is named is looked up by name, in whatever schema it is. */
 export interface SourceFacts {
@@ -130,6 +131,7 @@ export function builtinHarm(name: string): string | null {
 class Reading implements SourceFacts {
   readonly #tokens: readonly Token[];
   readonly #language: SourceLanguage | 'part';
+  readonly #valueRanges: ReadonlySet<string>;
   harm: string | null = null;
   leaves: Leftover = 'nothing';
   usesAnything = false;
@@ -152,6 +154,7 @@ class Reading implements SourceFacts {
   constructor(tokens: readonly Token[], language: SourceLanguage | 'part') {
     this.#tokens = tokens;
     this.#language = language;
+    this.#valueRanges = valueRangesOf(tokens);
   }
 
   runUnder(settings: readonly string[]): void {
@@ -221,7 +224,7 @@ class Reading implements SourceFacts {
     if (kind === 'name' && text.includes('\\') && this.#is(at - 1, '&')) return this.#unreadable();
     // `(value).f` calls f(value), whatever its type.
     if (this.#is(at + 1, '(') || (this.#is(at - 1, '.') && this.#is(at - 2, ')'))) this.#call(text, at);
-    else if (this.#is(at - 1, '.')) this.fields.add(text);
+    else if (this.#is(at - 1, '.')) this.#field(text, at);
     this.isOfMoment ||= OF_MOMENT.has(text) || NAMING.test(text);
     this.asksTime ||= tellsTime(text);
     if (this.#language === 'plpgsql') this.#declaration(text, at);
@@ -231,6 +234,14 @@ class Reading implements SourceFacts {
     if (text === 'pg_settings' && this.words.has('update')) this.#leave('state', 'UPDATE');
     if (text === 'pg_temp') this.#leave('state', 'pg_temp');
     if (kind === 'word' && this.#language !== 'part' && !this.#is(at - 1, '.')) this.#keyword(text, at);
+  }
+
+  /** `range.f` calls f(range): of any type, where the range is a function in FROM. */
+  #field(name: string, at: number): void {
+    this.fields.add(name);
+    if (!this.#valueRanges.has(this.#tokens[at - 2]?.text ?? '')) return;
+    if ((builtinRole(name) ?? 'plain') === 'plain') this.calls.add(name);
+    else this.#call(name, at);
   }
 
   #declaration(text: string, at: number): void {
