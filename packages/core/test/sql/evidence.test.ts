@@ -285,3 +285,11 @@ it.each([
 ])('the rows of %s are those of %s', (sql, query) => {
   expect(Buffer.concat(rowsQuery(Buffer.from(sql))).toString()).toBe(query);
 });
+
+describe('code that executes strings', () => {
+  it('has no command in a message', () => {
+    const executing = "execute format('select 1 from %I', t);";
+    expect(plpgsql(`begin raise notice 'it is empty; do not ask again'; ${executing} end`).leaves).toBe('nothing');
+    expect(plpgsql(`begin raise notice 'x'; q := 'select 1; reset all'; ${executing} end`).leaves).toBe('unknown');
+  });
+});

@@ -184,8 +184,13 @@ class Reading implements SourceFacts {
   /** The strings of each statement, put together: one may end within quotes that the next one closes. */
   *#strings(): IterableIterator<string> {
     let joined = '';
+    let isMessage = false;
     for (const [at, { kind, text }] of this.#tokens.entries()) {
-      if (kind === 'text') joined += this.#is(at - 1, '||') && this.#tokens[at - 2]?.kind === 'text' ? text : ` ${text}`;
+      if (this.#is(at, ';')) isMessage = false;
+      else if (this.#is(at, 'raise') && this.#begins(at)) isMessage = this.#language === 'plpgsql';
+      // The prose of a message has semicolons, too, and no command behind them.
+      if (kind === 'text' && isMessage) joined += ` ${text.replaceAll(';', ' ')}`;
+      else if (kind === 'text') joined += this.#is(at - 1, '||') && this.#tokens[at - 2]?.kind === 'text' ? text : ` ${text}`;
       if (joined === '' || !(this.#is(at, ';') || at === this.#tokens.length - 1)) continue;
       yield joined;
       joined = '';
