@@ -293,3 +293,11 @@ describe('code that executes strings', () => {
     expect(plpgsql(`begin raise notice 'x'; q := 'select 1; reset all'; ${executing} end`).leaves).toBe('unknown');
   });
 });
+
+describe('code that takes a role for its transaction', () => {
+  it('does not put the plans of the whole database in doubt', () => {
+    const functions = [[30, 'shop', 'f', 'source', '1', false, 'plpgsql', false] as const];
+    const sources = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
+    expect(new DatabaseEvidence({ ...SHOP, functions, sources })).toMatchObject({ keepsPast: false, leavesPlans: true });
+  });
+});

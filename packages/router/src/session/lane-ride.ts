@@ -7,6 +7,7 @@ import { learnRun, mayRide, type OpeningOutcome } from '../lanes/lanes.ts';
 import type { ServerRole } from '../servers/open-pooled.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { type ClientUnit, noteLoss } from '../units/client-unit.ts';
+import { leavesPlans } from '../units/send-unit.ts';
 import { answeredStatement } from './flight.ts';
 import type { HeadWait } from './head-wait.ts';
 import { noteRefusal } from './refused.ts';
@@ -51,7 +52,7 @@ export class LaneRide implements LaneRider {
     const { status, settings } = state;
     if (status !== 'I' || this.#pipelined !== 0 || !mayRide(unit, settings.current)) return false;
     const { keepsPast = false, namesRows = false } = evidence.facts.evidence ?? {};
-    if (keepsPast || namesRows) return false;
+    if (keepsPast || namesRows || leavesPlans(unit, evidence.facts)) return false;
     // The lane's connection knows the names of settings that are in force, and no others.
     return !hasNamesLeft(state) || !asksForSettings(unit, false, evidence.facts.evidence?.asksForSettings ?? false);
   }

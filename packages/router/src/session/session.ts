@@ -89,7 +89,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
       database,
       classifier,
       evidence,
-      sending: { texts, maxServerStatements: options.maxServerStatements },
+      sending: { texts, maxServerStatements: options.maxServerStatements, facts: evidence.facts },
       client,
       state,
       queue: new UnitQueue(),

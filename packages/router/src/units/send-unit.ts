@@ -1,4 +1,4 @@
-import { isIdentity, isSeenByParser, type SessionEffect } from '@understudy/core/sql';
+import { isIdentity, isSeenByParser, type LearnedFacts, type SessionEffect } from '@understudy/core/sql';
 import { frontend, Frontend, HEADER_BYTES } from '@understudy/wire';
 import { type ClientMessage, type ClientUnit, forgetsAll, leftovers } from './client-unit.ts';
 import { insertInGroup, sendWithInserted } from './inserted.ts';
@@ -13,6 +13,7 @@ import type { Texts } from '../servers/statements.ts';
 export interface SendContext {
   readonly texts: Texts;
   readonly maxServerStatements: number;
+  readonly facts: LearnedFacts;
 }
 
 /**
@@ -25,6 +26,7 @@ export function sendUnit(unit: ClientUnit, to: ServerConnection, context: SendCo
   if (unit.sent === 0) unit.isOutdated = false;
   if (unit.invalid?.on !== to) unit.invalid = null;
   noteEffects(unit, to);
+  if (leavesPlans(unit, context.facts)) to.hasOldPlans = true;
   if (leftovers(unit) !== 'nothing') to.prepared.forgetIdQuestion();
   const sending: Sending = { unit, to, texts: context.texts };
   if (beforeSync !== null && unit.kind === 'query') {
@@ -40,6 +42,11 @@ export function sendUnit(unit: ClientUnit, to: ServerConnection, context: SendCo
   unit.invalid = null;
   // Forgotten when it is sent, not when it is answered: what follows in the pipeline must be prepared anew.
   if (unit.effects.length > 0 && unit.texts.some(forgetsAll)) to.prepared.forgetAll();
+}
+
+/** Code that it runs may have plans made that are not for another client. */
+export function leavesPlans({ texts }: ClientUnit, { evidence }: LearnedFacts): boolean {
+  return evidence?.leavesPlans === true && texts.some(({ unit }) => unit.leaves !== 'nothing');
 }
 
 /** What the unit does to the way in which the server reads the texts that follow, as far as it shows. */

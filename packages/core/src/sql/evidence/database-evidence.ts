@@ -43,6 +43,8 @@ export class DatabaseEvidence implements DatabaseFacts {
    * on a shared connection it would be another client's.
    */
   readonly keepsPast: boolean;
+  /** What leaves anything may have left plans, too, that are nobody else's: as under a role that code takes for its transaction. */
+  readonly leavesPlans: boolean;
   /** Code declares variables by names of tables or types that several schemas have, which mean what the search path of the first caller on a connection says. */
   readonly namesRows: boolean;
   /** What any change of a definition may leave in the session. */
@@ -67,6 +69,7 @@ export class DatabaseEvidence implements DatabaseFacts {
     this.asksStatementTime =
       catalog.builtins.some(([, name]) => name === STATEMENT_TIME) || sources.some(({ calls }) => calls.has('statement_timestamp'));
     this.keepsPast = sources.some(({ keepsTime, readsOtherwise }) => keepsTime || readsOtherwise) || keepsMoment(catalog, names);
+    this.leavesPlans = sources.some(({ leavesPlans }) => leavesPlans);
     this.namesRows = sources.some(({ declared }) => [...declared].some(name => names.isAmbiguous(name)));
     for (const [from, name] of catalog.builtins) {
       if (name === 'current_setting' || name === SEQUENCE_STATE || name === STATEMENT_TIME) continue;

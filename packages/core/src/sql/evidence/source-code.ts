@@ -39,6 +39,8 @@ export interface SourceFacts {
   readonly keepsTime: boolean;
   /** For as long as it runs, texts are read under other settings, or as another role: the plans that are made meanwhile stay. */
   readonly readsOtherwise: boolean;
+  /** Plans that are made behind it are nobody else's, as under a role that it takes. That shows in what it leaves: only its callers' plans are in doubt. */
+  readonly leavesPlans: boolean;
   /** Names by which it may declare variables: of tables, columns and types, which are looked up when the function is first called on a connection. */
   readonly declared: ReadonlySet<string>;
 }
@@ -89,6 +91,7 @@ export function readSource(source: string, language: SourceLanguage, settings: r
     asksTime,
     keepsTime,
     readsOtherwise,
+    leavesPlans,
     declared,
     words,
     calls,
@@ -105,6 +108,7 @@ export function readSource(source: string, language: SourceLanguage, settings: r
     asksTime,
     keepsTime,
     readsOtherwise,
+    leavesPlans,
     declared,
     words,
     calls,
@@ -141,6 +145,7 @@ class Reading implements SourceFacts {
   asksTime = false;
   keepsTime = false;
   readsOtherwise = false;
+  leavesPlans = false;
   readonly declared: Set<string> = new Set();
   #declares = false;
   #executes = false;
@@ -161,6 +166,8 @@ class Reading implements SourceFacts {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#setForNow(name.toLowerCase());
+      // It leaves nothing by which its callers would be known.
+      this.readsOtherwise ||= isIdentity(name.toLowerCase());
       // What it makes without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#leave('state', 'pg_temp');
     }
@@ -168,7 +175,8 @@ class Reading implements SourceFacts {
   }
 
   #setForNow(name: string | null): void {
-    this.readsOtherwise ||= name === null || isSeenByParser(name) || isIdentity(name);
+    this.readsOtherwise ||= name === null || isSeenByParser(name);
+    this.leavesPlans ||= name !== null && isIdentity(name);
     if (name === 'seed') this.#set(name);
   }
 
