@@ -217,6 +217,7 @@ class Reading implements SourceFacts {
   #include(part: Reading): void {
     part.run();
     this.defines ||= part.defines;
+    this.leavesPlans ||= part.leavesPlans || part.readsOtherwise;
     this.leaves = worse(this.leaves, part.leaves);
     for (const names of ['words', 'calls', 'fields', 'operators', 'settings', 'resets'] as const)
       for (const name of part[names]) this[names].add(name);
