@@ -1,4 +1,4 @@
-import { isIdentity, isSeenByParser, type LearnedFacts, type SessionEffect } from '@understudy/core/sql';
+import { isIdentity, isSeenByParser, type LearnedFacts, type SessionEffect, type Statement } from '@understudy/core/sql';
 import { frontend, Frontend, HEADER_BYTES } from '@understudy/wire';
 import { type ClientMessage, type ClientUnit, forgetsAll, leftovers } from './client-unit.ts';
 import { insertInGroup, sendWithInserted } from './inserted.ts';
@@ -46,8 +46,11 @@ export function sendUnit(unit: ClientUnit, to: ServerConnection, context: SendCo
 
 /** Code that it runs may have plans made that are not for another client. */
 export function leavesPlans({ texts }: ClientUnit, { evidence }: LearnedFacts): boolean {
-  return evidence?.leavesPlans === true && texts.some(({ unit }) => unit.leaves !== 'nothing');
+  return texts.some(({ unit }) => unit.leaves !== 'nothing' && (evidence?.leavesPlans === true || unit.statements.some(isBlock)));
 }
+
+/** The database's definitions do not tell what a block sets. */
+const isBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
 /** What the unit does to the way in which the server reads the texts that follow, as far as it shows. */
 function noteEffects({ effects, statements }: ClientUnit, to: ServerConnection): void {
