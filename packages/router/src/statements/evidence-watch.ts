@@ -34,14 +34,19 @@ const ASK_COLLATIONS = `WITH columns AS NOT MATERIALIZED (
   UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
-/** The same for domains, of which a description tells only the base type: a column has another one in each schema, or a name that a cast or a function may have for its result means several. */
-const ASK_DOMAINS = `WITH domains AS MATERIALIZED (SELECT oid, typname FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
+/**
+ * The same for domains, of which a description tells only the base type: a column has another one in each schema, or a name that a cast or a function may have for its result means several.
+ * A column of another base type shows in the description.
+ */
+const ASK_DOMAINS = `WITH domains AS MATERIALIZED (SELECT oid, typname, typbasetype FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
   columns AS NOT MATERIALIZED (
     SELECT relname, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
     WHERE attrelid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't')
   SELECT 1 FROM domains GROUP BY typname HAVING count(*) > 1
-  UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE atttypid IN (SELECT oid FROM domains)) own JOIN columns other USING (relname, attname)
-  WHERE own.atttypid <> other.atttypid LIMIT 1`;
+  UNION ALL SELECT 1 FROM (SELECT DISTINCT columns.*, typbasetype FROM columns JOIN domains ON domains.oid = atttypid) own JOIN columns other USING (relname, attname)
+  WHERE own.atttypid <> other.atttypid
+    AND (other.atttypid = own.typbasetype OR other.atttypid IN (SELECT oid FROM domains) OR own.typbasetype IN (SELECT oid FROM pg_type WHERE typtype = 'd'))
+  LIMIT 1`;
 
 export interface EvidenceWatchOptions {
   /** Who can be asked, the primary first. */
