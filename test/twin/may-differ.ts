@@ -20,6 +20,8 @@ export interface Seen {
   readonly hasNewSnapshot?: boolean;
   /** The session has made a temporary table with the name of another. */
   readonly hidesTable?: boolean;
+  /** The session has sent UNLISTEN in an open transaction. */
+  readonly hasUnlistened?: boolean;
   /** Settings whose default for a role was changed before this step. */
   readonly altered?: readonly string[];
   readonly plain: readonly string[];
@@ -82,6 +84,10 @@ const isOfAnother = (router: string, plain: string): boolean =>
   router.startsWith('A from somebody:') &&
   !plain.startsWith('A from itself:') &&
   router.replace(/^A from somebody/, '') === plain.replace(/^A from \w+/, '');
+
+/** All of these notifications are among those, in their order. */
+const isAmong = (plain: readonly string[], router: readonly string[]): boolean =>
+  router.reduce((at, line) => at + Number(at < plain.length && (line === plain[at] || isOfAnother(line, plain[at]!))), 0) === plain.length;
 
 export const MAY_DIFFER: readonly Exception[] = [
   {
@@ -246,6 +252,13 @@ export const MAY_DIFFER: readonly Exception[] = [
     why: 'By the time a notification arrives, another client may be using the connection that sent it.',
     allows: ({ plain, router }) =>
       router.length === plain.length && router.every((line, i) => line === plain[i] || isOfAnother(line, plain[i]!)),
+  },
+  {
+    what: '`UNLISTEN` in a transaction',
+    how: 'A notification that was sent between BEGIN and the first statement still arrives when the transaction ends. A server drops it.',
+    why: 'The server hears of BEGIN with the first statement, and has delivered the notification by then.',
+    allows: ({ plain, router, step, hasUnlistened = false }) =>
+      hasUnlistened && step === '' && router.length > plain.length && isAmong(plain, router),
   },
   {
     what: 'Error context',

@@ -20,6 +20,7 @@ interface Pair {
   snapshot?: 'asked' | 'moved' | 'over';
   inTransaction?: boolean;
   hidesTable?: boolean;
+  hasUnlistened?: boolean;
 }
 
 type Side = 'plain' | 'router';
@@ -135,9 +136,10 @@ export class TwinRun {
     this.#statements += messages.filter(({ type }) => type === 'Q' || type === 'E').length;
     const ready = readyCount(messages);
     const sides = ['plain', 'router'] as const;
-    const asks = messages.some(message => 'sql' in message && message.sql.includes('repeatable read'));
-    if (pair.snapshot === 'over' || (asks && pair.snapshot === undefined)) pair.snapshot = 'asked';
-    pair.hidesTable ||= messages.some(message => 'sql' in message && message.sql.includes('create temp table item '));
+    const says = (words: string): boolean => messages.some(message => 'sql' in message && message.sql.includes(words));
+    if (pair.snapshot === 'over' || (says('repeatable read') && pair.snapshot === undefined)) pair.snapshot = 'asked';
+    pair.hidesTable ||= says('create temp table item ');
+    pair.hasUnlistened ||= pair.inTransaction === true && says('unlisten ');
     const moves = pair.snapshot === 'asked' ? await this.#servers.moves() : null;
     // A transaction that cannot leave its replica waits for it.
     const patience = pair.inTransaction ? setTimeout(() => this.#servers.release(), HELD_MS) : undefined;
@@ -146,7 +148,7 @@ export class TwinRun {
     pair.inTransaction = answers[0]!.at(-1)?.equals(backend.READY.I) === false;
     if (moves !== null && (await this.#servers.moves()) > moves) pair.snapshot = 'moved';
     if (pair.snapshot === 'moved' && answers[0]!.at(-1)?.equals(backend.READY.I)) pair.snapshot = 'over';
-    if (messages.some(message => 'sql' in message && message.sql.includes('pg_export_snapshot')))
+    if (says('pg_export_snapshot'))
       for (const [i, side] of sides.entries())
         this.#snapshots[side] = SNAPSHOT.exec(Buffer.concat(answers[i]!).toString('latin1'))?.[0] ?? '';
     return [answers[0]!, answers[1]!];
@@ -216,8 +218,10 @@ export class TwinRun {
     await this.#whenEvenlyNotified();
     for (const [session, pair] of this.#sessions) {
       const [plain, router] = [this.#notifications(pair, 'plain'), this.#notifications(pair, 'router')];
-      if (plain.join() !== router.join() && exceptionFor({ plain, router, step: '', setup: this.#setup }) === null)
-        return { at, step: `${session} is notified`, plain, router, route: '' };
+      if (plain.join() === router.join()) continue;
+      const exception = exceptionFor({ plain, router, step: '', setup: this.#setup, hasUnlistened: pair.hasUnlistened ?? false });
+      if (exception === null) return { at, step: `${session} is notified`, plain, router, route: '' };
+      this.allowed.push(exception.what);
     }
     return null;
   }

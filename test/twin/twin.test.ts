@@ -64,6 +64,17 @@ describe('the comparison', () => {
     expect([endingWith('D "1"')?.length, endingWith('D "2"')]).toEqual([2, null]);
   });
 
+  it('allows a notification more behind an UNLISTEN, and never one less', () => {
+    const [one, two] = ['A from somebody: c 1', 'A from somebody: c 2'];
+    const allows = (plain: string[], router: string[], hasUnlistened: boolean): boolean =>
+      exceptionFor({ step: '', setup: '', plain, router, hasUnlistened }) !== null;
+    expect([allows([one], [one, two], true), allows([one], [one, two], false), allows([one], [two, two], true)]).toEqual([
+      true,
+      false,
+      false,
+    ]);
+  });
+
   it('allows other rows behind a row limit only where that has stopped a write', () => {
     const seen = {
       setup: '',
