@@ -28,6 +28,7 @@ const project = (
     testTimeout,
     hookTimeout: testTimeout,
     pool: 'forks' as const,
+    setupFiles: ['test/support/file-setup.ts'],
     maxWorkers: WORKERS[files],
     isolate,
     sequence: { groupOrder: order },
@@ -39,7 +40,7 @@ const SERIAL = ['test/e2e/failover.test.ts', 'test/e2e/second-failure.test.ts', 
 
 export default defineConfig({
   test: {
-    globalSetup: ['test/support/templates.ts', 'test/support/orphan-segments.ts'],
+    globalSetup: ['test/support/global-setup.ts'],
     projects: [
       project(
         'unit',

@@ -3,13 +3,12 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import axe from 'axe-core';
 import { type Browser, chromium, type Page } from 'playwright-core';
+import { findPrograms, systemPath } from '../support/requirements.ts';
 
 /** Kept by CI, and looked at by people. */
 const ARTEFACTS = fileURLToPath(new URL('artefacts', import.meta.url));
-const CHROMIUM = process.env['CHROMIUM'] ?? '/usr/bin/chromium';
 /** Nothing may be asked of the network but what the page itself asks. */
 const FLAGS = [
-  '--no-sandbox',
   '--disable-gpu',
   '--disable-quic',
   '--no-first-run',
@@ -26,7 +25,10 @@ export interface Look {
 export const LOOKS: readonly Look[] = [1600, 360].flatMap(width => (['light', 'dark'] as const).map(scheme => ({ width, scheme })));
 
 export function launch(): Promise<Browser> {
-  return chromium.launch({ executablePath: CHROMIUM, args: FLAGS });
+  const [executablePath] = findPrograms('chromium');
+  if (executablePath === undefined) throw new Error('chromium is not on PATH');
+  // Debian's chromium is a shell script that calls other programs.
+  return chromium.launch({ executablePath, args: FLAGS, env: { ...process.env, PATH: systemPath() } });
 }
 
 /** The page of a cluster, with what went wrong on it and what it asked of whom. */

@@ -6,6 +6,7 @@ import { Cluster, primaryOf } from '../support/cluster.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { isSettled } from '../support/settled.ts';
 import { LOOKS, launch, openPage, screenshot, seriousFindings } from './browser.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
@@ -13,6 +14,7 @@ let cluster: Cluster;
 let browser: Browser;
 let url: string;
 
+describe.runIf(has('chromium'))('the dashboard in a browser', () => {
 beforeAll(async () => {
   cluster = await Cluster.start('--replicas', '2');
   const { token } = JSON.parse(readFileSync(join(cluster.data, 'run', 'supervisor.json'), 'utf8')) as { token: string };
@@ -153,4 +155,5 @@ describe('the guided tour', () => {
   async function tour(): Promise<{ chapters: { id: string; title: string; question: string; choices: string[]; right: number }[] }> {
     return (await (await fetch(`http://127.0.0.1:${cluster.httpPort}/tour`)).json()) as never;
   }
+});
 });

@@ -1,38 +1,27 @@
-import { execFileSync, spawn } from 'node:child_process';
+import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest';
 import { Cluster, primaryOf } from '../support/cluster.ts';
 import { usePatientClusters } from '../support/patient.ts';
-import { hasProgram, outcomeOf, run } from '../support/program.ts';
+import { outcomeOf, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import { here, installDrivers, onPg, throughRouter } from './drivers.ts';
+import { DEBIAN_BIN, findPython, has, JDBC_JAR } from '../support/requirements.ts';
 
 usePatientClusters();
 
 /** The programs of libpq dump servers of their own version and older ones: those of Debian go with Debian's server. */
-const BIN = '/usr/lib/postgresql/15/bin';
-const withServerPrograms = hasProgram(`${BIN}/pg_dump`);
-const JDBC = '/usr/share/java/postgresql.jar';
+const withServerPrograms = has('postgresql-15', 'pg_dump', 'pg_restore');
 /** These programs are over before an optimising compiler has paid. */
-const JAVA = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC', '-cp', JDBC];
-const withJava = hasProgram('java') && existsSync(JDBC);
-const withPsycopg = hasProgram('/usr/bin/python3') && spawnable('/usr/bin/python3', '-c', 'import psycopg2');
-const withAsyncpg = hasProgram('/usr/bin/python3') && spawnable('/usr/bin/python3', '-c', 'import asyncpg, psycopg, pyodbc, sqlalchemy');
+const JAVA = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC', '-cp', JDBC_JAR];
+const withJava = has('java', 'pgjdbc');
+const psycopg2Python = findPython('psycopg2');
+const asyncpgPython = findPython('asyncpg', 'psycopg', 'pyodbc', 'sqlalchemy');
 
-function spawnable(command: string, ...args: string[]): boolean {
-  try {
-    execFileSync(command, args, { stdio: 'ignore' });
-    return true;
-  } catch {
-    if (process.env['CI'] === 'true') throw new Error(`CI needs ${command} ${args.join(' ')}; see .ci/run`);
-    return false;
-  }
-}
-
-describe('real clients through the router', () => {
+describe.runIf(has('psql'))('real clients through the router', () => {
   let cluster: Cluster;
   let directory: string;
 
@@ -41,7 +30,7 @@ describe('real clients through the router', () => {
     // Where that is set, each driver reads all certificates at its start.
     vi.stubEnv('NODE_EXTRA_CA_CERTS', '');
     directory = mkdtempSync(join(tmpdir(), 'understudy-clients-'));
-    cluster = await Cluster.start('--replicas', '1', ...(withServerPrograms ? ['--bin-dir', BIN] : []));
+    cluster = await Cluster.start('--replicas', '1', ...(withServerPrograms ? ['--bin-dir', DEBIAN_BIN] : []));
   });
   afterAll(async () => {
     await cluster?.destroy();
@@ -106,8 +95,8 @@ describe('real clients through the router', () => {
     });
   });
 
-  it.runIf(withPsycopg)('psycopg2: named cursors, COPY, large objects, read-only transactions, LISTEN', async () => {
-    const outcome = await run('/usr/bin/python3', [join(here, 'psycopg2_client.py'), cluster.url]);
+  it.runIf(psycopg2Python !== null)('psycopg2: named cursors, COPY, large objects, read-only transactions, LISTEN', async () => {
+    const outcome = await run(psycopg2Python!, [join(here, 'psycopg2_client.py'), cluster.url]);
     expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
   });
 
@@ -140,8 +129,8 @@ describe('real clients through the router', () => {
       expect(router).toBe(primary);
     });
 
-    it.runIf(withAsyncpg)('asyncpg, SQLAlchemy, psycopg, ODBC', async () => {
-      const [router, primary] = await told('/usr/bin/python3', url => [program('remembering.py'), url.href]);
+    it.runIf(asyncpgPython !== null)('asyncpg, SQLAlchemy, psycopg, ODBC', async () => {
+      const [router, primary] = await told(asyncpgPython!, url => [program('remembering.py'), url.href]);
       expect(router).toBe(primary);
     });
 
@@ -164,27 +153,27 @@ describe('real clients through the router', () => {
          CREATE FUNCTION twice(int) RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT $1 * 2';
          SELECT lo_from_bytea(4711, 'large object')`,
       );
-      const piped = `${BIN}/pg_dump -Fc --table dumped --table long_ones | ${BIN}/pg_restore --dbname copy_of --exit-on-error`;
+      const piped = `${DEBIAN_BIN}/pg_dump -Fc --table dumped --table long_ones | ${DEBIAN_BIN}/pg_restore --dbname copy_of --exit-on-error`;
       await program('bash', '-o', 'pipefail', '-c', piped);
       const digest = "SELECT md5(string_agg(id || body || at, ',' ORDER BY id)) FROM dumped";
       expect(await program('psql', '-XAt', '-d', 'copy_of', '-c', digest)).toBe(await psql(digest));
       // In parallel each worker takes the snapshot of the first.
-      await program(`${BIN}/pg_dump`, '-Fd', '-j', '3', '-f', 'whole');
+      await program(`${DEBIAN_BIN}/pg_dump`, '-Fd', '-j', '3', '-f', 'whole');
       await psql('CREATE DATABASE whole');
-      await program(`${BIN}/pg_restore`, '-j', '3', '-d', 'whole', '--exit-on-error', 'whole');
+      await program(`${DEBIAN_BIN}/pg_restore`, '-j', '3', '-d', 'whole', '--exit-on-error', 'whole');
       expect(await program('psql', '-XAt', '-d', 'whole', '-c', digest)).toBe(await psql(digest));
       const large = "SELECT convert_from(lo_get(4711), 'UTF8')";
       expect(await program('psql', '-XAt', '-d', 'whole', '-c', large)).toBe('large object\n');
     });
 
     it('pg_basebackup takes a backup that pg_verifybackup accepts', async () => {
-      await program(`${BIN}/pg_basebackup`, '-D', 'backup', '-X', 'stream', '-c', 'fast');
-      expect(await program(`${BIN}/pg_verifybackup`, 'backup')).toContain('successfully verified');
+      await program(`${DEBIAN_BIN}/pg_basebackup`, '-D', 'backup', '-X', 'stream', '-c', 'fast');
+      expect(await program(`${DEBIAN_BIN}/pg_verifybackup`, 'backup')).toContain('successfully verified');
     });
 
     it('logical replication: a slot, a publication and changes as they are made', async () => {
       await psql('CREATE TABLE followed (i int PRIMARY KEY)');
-      const recvlogical = `${BIN}/pg_recvlogical`;
+      const recvlogical = `${DEBIAN_BIN}/pg_recvlogical`;
       await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--create-slot', '--plugin', 'test_decoding');
       await psql('INSERT INTO followed SELECT generate_series(1, 3)');
       const end = (await psql('/* understudy:primary */ SELECT pg_current_wal_flush_lsn()')).trim();
@@ -197,11 +186,11 @@ describe('real clients through the router', () => {
     });
 
     it('createdb, vacuumdb, reindexdb, pg_isready and psql by itself', async () => {
-      await program(`${BIN}/createdb`, 'made');
-      await program(`${BIN}/vacuumdb`, '--analyze', 'made');
-      await program(`${BIN}/reindexdb`, 'made');
-      await program(`${BIN}/dropdb`, 'made');
-      expect(await program(`${BIN}/pg_isready`)).toContain('accepting connections');
+      await program(`${DEBIAN_BIN}/createdb`, 'made');
+      await program(`${DEBIAN_BIN}/vacuumdb`, '--analyze', 'made');
+      await program(`${DEBIAN_BIN}/reindexdb`, 'made');
+      await program(`${DEBIAN_BIN}/dropdb`, 'made');
+      expect(await program(`${DEBIAN_BIN}/pg_isready`)).toContain('accepting connections');
       const script = ['\\d+', '\\df', '\\l', '\\du', '\\timing on', 'select 1;', '\\watch i=0.1 c=2'].slice(0, 6);
       expect((await run('psql', ['-XAt', '-v', 'ON_ERROR_STOP=1'], { env: libpq(), input: `${script.join('\n')}\n` })).code).toBe(0);
     });

@@ -2,14 +2,15 @@ import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, it, onTestFinished } from 'vitest';
 import { Cluster } from '../support/cluster.ts';
-import { DEBIAN_BIN, HandMadeCluster } from '../support/hand-made.ts';
+import { HandMadeCluster } from '../support/hand-made.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { expectDone } from '../support/program.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
 // Failovers, restarts and the other refusals are in test/long/adopt-one-machine.test.ts.
-it.skipIf(!existsSync(DEBIAN_BIN))('a local server is adopted without etcd, and outlives its cluster', async () => {
+it.runIf(has('postgresql-15'))('a local server is adopted without etcd, and outlives its cluster', async () => {
   const [own, cluster] = [await HandMadeCluster.prepare(), await Cluster.prepare()];
   const server = await own.primary('mine');
   onTestFinished(async () => {

@@ -1,22 +1,21 @@
-import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { PATRONI_PASSWORD } from '../../bench/failover/patroni-config.ts';
 import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
-import { DEBIAN_BIN } from '../support/hand-made.ts';
 import { type MemberService, MemberServices } from '../support/member-services.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { PatroniCluster } from '../support/patroni.ts';
-import { expectDone, hasProgram } from '../support/program.ts';
+import { expectDone } from '../support/program.ts';
+import { DEBIAN_BIN, has } from '../support/requirements.ts';
 
 usePatientClusters();
 
 const LOGIN = { host: '127.0.0.1', user: 'postgres', password: PATRONI_PASSWORD, database: 'postgres' };
 
 /** The sequence of docs/operating/adopting.md for a cluster that Patroni runs. */
-describe.skipIf(!hasProgram('etcd') || !hasProgram('patroni') || !existsSync(DEBIAN_BIN))('a cluster that Patroni runs', () => {
+describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni runs', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-adopt-'));
   let etcd: EtcdCluster;
   let patroni: PatroniCluster;

@@ -5,12 +5,13 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture.ts';
 import { BIN } from '../support/cluster.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
-import { DEBIAN_BIN, HandMadeCluster, type HandMadeServer, PASSWORD } from '../support/hand-made.ts';
+import { HandMadeCluster, type HandMadeServer, PASSWORD } from '../support/hand-made.ts';
 import { type MemberService, MemberServices } from '../support/member-services.ts';
 import { usePatientClusters } from '../support/patient.ts';
-import { expectDone, hasProgram, run } from '../support/program.ts';
+import { expectDone, run } from '../support/program.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
+import { DEBIAN_BIN, has } from '../support/requirements.ts';
 
 usePatientClusters();
 
@@ -19,7 +20,7 @@ const APP = { host: '127.0.0.1', user: 'app', password: PASSWORD, database: 'sho
 const STREAMS = "select application_name from pg_stat_replication where state = 'streaming' order by 1";
 
 /** docs/operating/adopting.md, on one machine: three servers set up by hand, with an application that writes all the time. */
-describe.skipIf(!hasProgram('etcd') || !existsSync(DEBIAN_BIN))('a cluster that people have set up by hand', () => {
+describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up by hand', () => {
   let etcd: EtcdCluster;
   let hand: HandMadeCluster;
   let servers: HandMadeServer[];

@@ -3,8 +3,9 @@ import postgres from 'postgres';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Cluster } from '../support/cluster.ts';
 import { usePatientClusters } from '../support/patient.ts';
-import { hasProgram, run } from '../support/program.ts';
+import { run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
@@ -86,7 +87,7 @@ describe('real clients through the endpoint', () => {
     await sql.end();
   });
 
-  it.runIf(hasProgram('psql'))('psql: \\d, \\copy both ways, errors', async () => {
+  it.runIf(has('psql'))('psql: \\d, \\copy both ways, errors', async () => {
     const script = [
       'create table cities(name text, people int);',
       '\\copy cities from stdin',
@@ -103,7 +104,7 @@ describe('real clients through the endpoint', () => {
     expect(outcome.stdout.trim().endsWith('2')).toBe(true);
   });
 
-  describe.runIf(hasProgram('pgbench'))('pgbench', () => {
+  describe.runIf(has('pgbench'))('pgbench', () => {
     const pgbench = (...args: string[]) => run('pgbench', [...args, cluster.url], { limitMs: 120_000 });
 
     it('initialises, and runs TPC-B and reads in every protocol mode', async () => {

@@ -8,6 +8,7 @@ import { Cluster, primaryOf } from '../support/cluster.ts';
 import { freeze } from '../support/freeze.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
+import { has } from '../support/requirements.ts';
 
 // For so long a disk must fail, which is waited for here; and within it both members must have seen that the one they share is full.
 usePatientClusters({ hangTimeoutMs: 3000 });
@@ -23,7 +24,7 @@ describe('what a commit rests on', () => {
 
   beforeAll(async () => {
     cluster = await Cluster.prepare();
-    hasOwnDisk = cluster.mountDisk(DISK_MB);
+    hasOwnDisk = has('root', 'mount', 'umount', 'fallocate') && cluster.mountDisk(DISK_MB);
     // Found by `up`, which runs beside it. Failovers follow each other here.
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  replicaTimeoutMs: 2000\n  flapBlockMs: 1\n');
     const outcome = await cluster.up('--replicas', '1');
@@ -88,8 +89,8 @@ describe('what a commit rests on', () => {
     expect(await cluster.status()).toMatchObject({ primary: before.primary, term: before.term });
   });
 
-  // Root alone may make devices; in CI it is root.
-  it.skipIf(process.getuid?.() !== 0 && process.env['CI'] !== 'true').each([
+  // Only root may create device files.
+  it.runIf(has('root', 'mknod')).each([
     ['is full', 'as /dev/full', 7, 'disk-full'],
     ['takes no fsync', 'as /dev/null', 3, 'fsync'],
   ])('a primary whose disk %s (%s) is replaced, and comes back when it is well', async (_, __, minor, fault) => {

@@ -7,9 +7,9 @@ import { parse } from 'yaml';
 import type { MemberStatus } from '../../packages/server/src/api/types.ts';
 import { Cluster, primaryOf } from '../support/cluster.ts';
 import { usePatientClusters } from '../support/patient.ts';
-import { hasProgram } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import { freePort } from '../support/free-port.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
@@ -30,7 +30,7 @@ const QUERIES = (JSON.parse(docs('monitoring/grafana.json')) as Dashboard).panel
 );
 
 /** What others than ourselves make of a cluster: Debian's Prometheus and HAProxy, with the files of docs/. */
-describe.skipIf(!hasProgram('prometheus') || !hasProgram('haproxy'))('programs that watch and that balance', () => {
+describe.runIf(has('prometheus', 'haproxy'))('programs that watch and that balance', () => {
   let cluster: Cluster;
   let load: Load;
   let prometheus: Prometheus;

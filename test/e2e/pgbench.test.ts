@@ -1,13 +1,14 @@
 import { spawn } from 'node:child_process';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { Cluster } from '../support/cluster.ts';
-import { hasProgram, outcomeOf, run } from '../support/program.ts';
+import { outcomeOf, run } from '../support/program.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
-describe.runIf(hasProgram('pgbench'))('pgbench TPC-B with 16 clients', () => {
+describe.runIf(has('pgbench'))('pgbench TPC-B with 16 clients', () => {
   let cluster: Cluster;
 
   beforeAll(async () => {

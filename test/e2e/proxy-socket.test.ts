@@ -11,8 +11,9 @@ import { createSecrets } from '../../packages/server/src/supervisor/secrets.ts';
 import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture.ts';
 import { threeMembers } from '../../packages/server/test/store/fixture.ts';
 import { BIN } from '../support/cluster.ts';
-import { hasProgram, type Outcome, outcomeOf } from '../support/program.ts';
+import { type Outcome, outcomeOf } from '../support/program.ts';
 import { freePort } from '../support/free-port.ts';
+import { has } from '../support/requirements.ts';
 
 const LIMIT_MS = 60_000;
 /** PostgreSQL's question whether TLS is spoken, and the answer that it is not. */
@@ -25,7 +26,7 @@ interface Service {
 }
 
 /** `understudy proxy --config` as a socket unit starts it. Its servers are not there: that it answers at all is what matters here. */
-describe.skipIf(!hasProgram('etcd'))('a proxy whose port is held open by somebody else', () => {
+describe.runIf(has('etcd'))('a proxy whose port is held open by somebody else', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-socket-'));
   let etcd: EtcdCluster;
 

@@ -7,12 +7,13 @@ import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture
 import { DirectWriter } from '../support/direct-writer.ts';
 import { type MemberService, MemberServices } from '../support/member-services.ts';
 import { usePatientClusters } from '../support/patient.ts';
-import { expectDone, hasProgram } from '../support/program.ts';
+import { expectDone } from '../support/program.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
 /** The embedded PostgreSQL 18, in a cluster that Understudy has made, with certificates between its members. */
-describe.skipIf(!hasProgram('etcd'))('a cluster that Understudy has made', () => {
+describe.runIf(has('etcd'))('a cluster that Understudy has made', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-release-'));
   let etcd: EtcdCluster;
   let members: MemberService[] = [];

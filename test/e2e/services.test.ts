@@ -13,11 +13,11 @@ import { serverProcesses } from '../../packages/server/src/postgres/processes.ts
 import { BIN, primaryOf } from '../support/cluster.ts';
 import { signalAll } from '../support/freeze.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../support/ledger.ts';
-import { hasProgram, run } from '../support/program.ts';
+import { run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
+import { DEBIAN_BIN, has } from '../support/requirements.ts';
 
 /** Debian's. */
-const PROGRAMS = '/usr/lib/postgresql/15/bin';
 
 /** Two machines as `understudy init` makes them, with all their certificates; here both are addresses of the loopback. */
 class TwoMachines {
@@ -51,7 +51,7 @@ class TwoMachines {
     for (const address of this.addresses)
       appendFileSync(
         join(this.#files(address), 'member.yaml'),
-        `durability: async\nbinDir: ${PROGRAMS}\nbackups: { to: ${this.archive} }\n`,
+        `durability: async\nbinDir: ${DEBIAN_BIN}\nbackups: { to: ${this.archive} }\n`,
       );
     this.#spawn('etcd', first, 'etcd', ['--config-file', 'etcd.yaml']);
     this.#spawn('proxy', first, process.execPath, [BIN, 'proxy', '--config', 'proxy.yaml']);
@@ -134,7 +134,7 @@ class TwoMachines {
   }
 }
 
-const isPossible = process.platform === 'linux' && hasProgram('etcd') && hasProgram(`${PROGRAMS}/postgres`);
+const isPossible = process.platform === 'linux' && has('etcd', 'postgresql-15');
 
 // Each test goes on with what the one before has left.
 describe.runIf(isPossible)('members as services, with durability async and TLS between them', () => {

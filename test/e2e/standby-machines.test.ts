@@ -6,14 +6,15 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { fenceServer } from '../../packages/server/src/postgres/fence.ts';
 import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture.ts';
 import { type MemberService, MemberServices } from '../support/member-services.ts';
-import { expectDone, hasProgram } from '../support/program.ts';
+import { expectDone } from '../support/program.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
 /** Two regions of services, each with an etcd of its own, that trust one authority; what differs from one machine are files, certificates and the way to the source. */
-describe.skipIf(!hasProgram('etcd'))('a standby cluster of services', () => {
+describe.runIf(has('etcd'))('a standby cluster of services', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-regions-'));
   const etcds: EtcdCluster[] = [];
   let east: MemberService[] = [];

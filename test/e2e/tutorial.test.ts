@@ -3,9 +3,10 @@ import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { BIN } from '../support/cluster.ts';
-import { hasProgram, type Outcome, run } from '../support/program.ts';
+import { type Outcome, run } from '../support/program.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { freePort } from '../support/free-port.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
@@ -31,7 +32,7 @@ function patternOf(output: string): RegExp {
   return new RegExp(`^${lines.join('')}$`);
 }
 
-describe.skipIf(!hasProgram('psql'))('the tutorial, command by command', () => {
+describe.runIf(has('psql'))('the tutorial, command by command', () => {
   let parent: string;
   let env: NodeJS.ProcessEnv;
 

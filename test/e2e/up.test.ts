@@ -2,7 +2,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { Cluster, primaryOf } from '../support/cluster.ts';
 import { usePatientClusters } from '../support/patient.ts';
-import { hasProgram } from '../support/program.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
@@ -88,7 +88,7 @@ describe('one command starts a cluster', () => {
     expect(text.stdout).toContain('n1 is the primary of term 1 with 2 replicas');
   });
 
-  it.runIf(hasProgram('psql'))('runs psql against the endpoint', async () => {
+  it.runIf(has('psql'))('runs psql against the endpoint', async () => {
     const outcome = await cluster.command('psql', '--', '-Atc', 'select 6 * 7');
     expect([outcome.code, outcome.stdout.trim()]).toEqual([0, '42']);
   });

@@ -3,13 +3,14 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Cluster } from '../support/cluster.ts';
-import { DEBIAN_BIN, HandMadeCluster, type HandMadeServer, PASSWORD } from '../support/hand-made.ts';
+import { HandMadeCluster, type HandMadeServer, PASSWORD } from '../support/hand-made.ts';
 import { usePatientClusters } from '../support/patient.ts';
 import { expectDone, type Outcome } from '../support/program.ts';
+import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
-describe.skipIf(!existsSync(DEBIAN_BIN)).each(['debian', 'plain'] as const)('one running server (%s layout), without etcd', layout => {
+describe.runIf(has('postgresql-15')).each(['debian', 'plain'] as const)('one running server (%s layout), without etcd', layout => {
   let own: HandMadeCluster;
   let server: HandMadeServer;
   let cluster: Cluster;

@@ -1,10 +1,11 @@
-import { afterAll, beforeAll, expect, it } from 'vitest';
+import { describe, afterAll, beforeAll, expect, it } from 'vitest';
 import { blockWith } from '../machines/page.ts';
-import { newReader } from '../machines/reader.ts';
+import { isPossible, newReader } from '../machines/reader.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
 import { expectDone } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
+describe.runIf(isPossible)('adopting servers on machines', () => {
 const { network, begin, type, typeOn, whenHealthy } = newReader();
 const [SERVERS, OTHERS] = [
   [1, 2, 3],
@@ -69,4 +70,5 @@ it('they are restarted under a writer, and released', async () => {
   await ask('understudy release');
   await psql(primary, 'insert into ledger values (0)');
   for (const n of SERVERS) await until(`the row on machine ${n}`, async () => (await psql(n, 'select min(n) from ledger')) === '0' || null);
+});
 });

@@ -1,10 +1,10 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterEach, beforeEach, expect, it, vi } from 'vitest';
+import { describe, afterEach, beforeEach, expect, it, vi } from 'vitest';
 import { Cluster } from '../support/cluster.ts';
 import { expectDone, run } from '../support/program.ts';
+import { findPrograms, has } from '../support/requirements.ts';
 
-// As root, with Debian's postgresql-15, pgbackrest, barman, barman-cli and rsync.
 const PAGE = readFileSync(new URL('../../docs/operating/backup-tools.md', import.meta.url), 'utf8');
 const settingsOf = (tool: string): string => new RegExp(`^## ${tool}$[^]*?^\`{3}yaml$([^]*?)^\`{3}`, 'm').exec(PAGE)![1]!;
 
@@ -24,6 +24,7 @@ async function sql(text: string): Promise<void> {
   expectDone(await run('psql', [cluster.url, '-c', text]));
 }
 
+describe.runIf(has('root', 'postgresql-15', 'psql', 'setpriv', 'pgbackrest', 'barman', 'barman-wal-archive', 'barman-wal-restore', 'rsync'))('external backup tools', () => {
 beforeEach(async () => {
   cluster = await Cluster.prepare();
   home = join(cluster.parent, 'tool');
@@ -67,7 +68,7 @@ it('pgBackRest', async () => {
   });
   const places = ['repo1', 'lock', 'spool'].map(name => `${name}-path=${home}/${name}`);
   writeFileSync(join(home, 'conf'), ['[global]', 'start-fast=y', 'log-level-file=off', ...places, '[main]', ...members].join('\n'));
-  program('pgbackrest', `exec /usr/bin/pgbackrest --config=${home}/conf "$@"`);
+  program('pgbackrest', `exec ${findPrograms('pgbackrest')[0]} --config=${home}/conf "$@"`);
   await asPostgres('pgbackrest --stanza=main stanza-create');
   await restartWith('pgBackRest');
   await asPostgres('pgbackrest --stanza=main backup');
@@ -79,10 +80,11 @@ it('Barman', async () => {
   const own = ['barman_user = postgres', `barman_home = ${home}`, `log_file = ${home}/log`];
   const main = [`conninfo = ${conninfo}`, 'archiver = on', 'backup_method = postgres', 'immediate_checkpoint = true'];
   writeFileSync(join(home, 'conf'), ['[barman]', ...own, '[main]', ...main].join('\n'));
-  program('barman', `exec /usr/bin/barman -c ${home}/conf "$@"`);
+  program('barman', `exec ${findPrograms('barman')[0]} -c ${home}/conf "$@"`);
   program('ssh', 'while :; do case $1 in *" "*) break;; -o) shift 2;; -*|*@*|"") shift;; *) break;; esac; done; exec sh -c "$*"');
   await restartWith('Barman');
   const collect = 'barman switch-wal --force --archive main';
   await asPostgres(`${collect} && barman backup --wait main`);
   await addReplicaAfterSwitchover(collect);
+});
 });

@@ -1,11 +1,12 @@
-import { afterAll, beforeAll, expect, it } from 'vitest';
+import { describe, afterAll, beforeAll, expect, it } from 'vitest';
 import { blockWith } from '../machines/page.ts';
-import { newReader, PATIENT } from '../machines/reader.ts';
+import { isPossible, newReader, PATIENT } from '../machines/reader.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
 import { expectDone } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
 // A cluster in two zones behind one address, by three-machines.md and topologies.md, loses the larger zone. Each test goes on with what the last has left.
+describe.runIf(isPossible)('a cluster in two zones', () => {
 const reader = newReader();
 const { network, machines, inSection, type, typeOn, operate, follow, whenStatus, whenHealthy, answerOf } = reader;
 const FLOATING = 100;
@@ -113,4 +114,5 @@ it('a replica becomes a cascading one, then a delayed one', async () => {
     );
   }
   await expectNothingLost();
+});
 });

@@ -3,13 +3,14 @@ import { expect, it, onTestFinished } from 'vitest';
 import { here } from '../clients/drivers.ts';
 import { Cluster } from '../support/cluster.ts';
 import { expectDone, run } from '../support/program.ts';
+import { DEBIAN_GOPATH, has } from '../support/requirements.ts';
 
 // Needs Debian's golang-go and golang-github-jackc-pgx-v4-dev.
-it('pgx sees the same as on the server itself, while tables change', async () => {
+it.runIf(has('go', 'pgx'))('pgx sees the same as on the server itself, while tables change', async () => {
   const cluster = await Cluster.start();
   onTestFinished(() => cluster.destroy());
   const [program, steps] = ['remembering.go', 'steps.txt'].map(name => join(here, 'migrations', name)) as [string, string];
-  const env = { GO111MODULE: 'off', GOPATH: '/usr/share/gocode', CGO_ENABLED: '0' };
+  const env = { GO111MODULE: 'off', GOPATH: DEBIAN_GOPATH, CGO_ENABLED: '0' };
   const told = async (url: string): Promise<string> => {
     const outcome = await run('go', ['run', program, url, steps], { env, limitMs: 400_000 });
     expectDone(outcome);

@@ -3,8 +3,9 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { parseAllDocuments } from 'yaml';
 import { isPossible, newReader } from '../machines/reader.ts';
-import { expectDone, hasProgram, run } from '../support/program.ts';
+import { expectDone, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
+import { has } from '../support/requirements.ts';
 
 const read = (path: string): string => readFileSync(new URL(`../../packaging/${path}`, import.meta.url), 'utf8');
 
@@ -28,7 +29,7 @@ const PODS = new Map([
 const MEMBERS = [1, 2, 3];
 
 /** There is no engine here: the Dockerfile's RUN lines prepare machines in namespaces, and this test does what a kubelet does with the manifests. */
-describe.skipIf(!isPossible || !hasProgram('micromamba'))('the image and the Kubernetes manifests', () => {
+describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes manifests', () => {
   const reader = newReader();
   const { network, machines, trusted, layer, typeOn } = reader;
   const machine = (n: number) => machines.get(network.address(n))!;

@@ -1,9 +1,10 @@
-import { afterAll, beforeAll, expect, it } from 'vitest';
+import { describe, afterAll, beforeAll, expect, it } from 'vitest';
 import { blockWith } from '../machines/page.ts';
-import { newReader } from '../machines/reader.ts';
+import { isPossible, newReader } from '../machines/reader.ts';
 import { expectDone } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
+describe.runIf(isPossible)('a standby cluster on machines', () => {
 const { network, machines, begin, boot, type, typeOn, operate, follow, whenHealthy, answerOf } = newReader();
 const page = (words: string): string => blockWith('standby-cluster.md', words);
 const whenSum = (n: number, sum: string): Promise<true> =>
@@ -49,4 +50,5 @@ it('three machines follow three, and the regions change places without a loss', 
   await answerOf(12, 'insert into kept values (4)');
   await whenSum(13, '7');
   await whenSum(2, '7');
+});
 });

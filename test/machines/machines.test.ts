@@ -1,10 +1,10 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { primaryOf } from '../support/cluster.ts';
-import { hasProgram } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import { isExpected } from './faults.ts';
 import { Machines } from './machines.ts';
 import { MachinesRun } from './run.ts';
+import { has } from '../support/requirements.ts';
 
 /** Faults of the short run, in this order; the rest are `npm run machines`. */
 const SHORT = ['primary-cut-from-etcd', 'etcd-majority-lost', 'primary-cut-from-replicas', 'primary-cut-off'] as const;
@@ -19,8 +19,7 @@ const PATIENT = {
 };
 
 // One cluster for all of it, in this order: to set it up is most of the time. Root alone may make namespaces; in CI it is root.
-const isPossible = ['etcd', 'nft', 'ip'].every(hasProgram) && (process.getuid?.() === 0 || process.env['CI'] === 'true');
-describe.skipIf(!isPossible)('three nodes of etcd, three members and two proxies, each on its own machine', () => {
+describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postgresql-15'))('three nodes of etcd, three members and two proxies, each on its own machine', () => {
   let machines: Machines;
   beforeAll(async () => {
     machines = await Machines.start(PATIENT);

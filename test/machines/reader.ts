@@ -5,11 +5,12 @@ import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { fetchTrusting } from '../../packages/server/src/cli/https-fetch.ts';
 import { readSecrets, type Secrets } from '../../packages/server/src/supervisor/secrets.ts';
-import { expectDone, hasProgram, type Outcome, run } from '../support/program.ts';
+import { expectDone, type Outcome, run } from '../support/program.ts';
 import { until, untilStatus } from '../support/wait.ts';
 import { DebianMachine } from './debian.ts';
 import { Network } from './network.ts';
 import { type Block, blocksOf } from './page.ts';
+import { has } from '../support/requirements.ts';
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url));
 const ANSWER_MS = 10_000;
@@ -28,8 +29,7 @@ mkdir -p "$root\${host#*:}" && cp -r "\${@:1:$#-1}" "$root\${host#*:}"
 `;
 
 /** Machines can be made here. */
-export const isPossible: boolean =
-  ['etcd', 'nft', 'ip', 'nsenter'].every(hasProgram) && (process.getuid?.() === 0 || process.env['CI'] === 'true');
+export const isPossible: boolean = has('root', 'etcd', 'nft', 'ip', 'nsenter', 'unshare', 'openssl');
 
 /** Somebody who types what the pages say. Machine n has the address that they call 10.0.0.n or 10.1.0.n; 10.2.0.n is machine 10 + n. Sections are those of three-machines.md. */
 export function newReader() {

@@ -8,6 +8,7 @@ import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { type Outcome, run } from './program.ts';
 import { untilStatus } from './wait.ts';
 import { freePort } from './free-port.ts';
+import { reportMissing } from './requirements.ts';
 
 export const BIN: string = fileURLToPath(new URL('../../packages/server/bin/understudy.mjs', import.meta.url));
 
@@ -50,7 +51,7 @@ export class Cluster {
     mkdirSync(this.data, { mode: 0o755 });
     const { status, stderr } = spawnSync('mount', ['-t', 'tmpfs', '-o', `size=${sizeMb}m,mode=755`, 'understudy-e2e', this.data]);
     this.#isMounted = status === 0;
-    if (!this.#isMounted && process.env['CI'] === 'true') throw new Error(`CI must be able to mount a disk: ${stderr}`);
+    if (!this.#isMounted) reportMissing([`permission to mount (${String(stderr).trim()})`]);
     return this.#isMounted;
   }
 

@@ -5,8 +5,8 @@ import { dirname, join } from 'node:path';
 import pg from 'pg';
 import { type Account, chooseAccount } from '../../packages/server/src/postgres/account.ts';
 import { freePort } from './free-port.ts';
+import { DEBIAN_BIN } from './requirements.ts';
 
-export const DEBIAN_BIN = '/usr/lib/postgresql/15/bin';
 export const PASSWORD = 'chosen by the operator';
 
 /** A server as people set it up: initdb or pg_basebackup, files to edit, pg_ctl. */

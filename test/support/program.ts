@@ -1,4 +1,4 @@
-import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
+import { type ChildProcess, spawn } from 'node:child_process';
 
 export interface Outcome {
   readonly code: number | null;
@@ -41,15 +41,4 @@ export function outcomeOf(child: ChildProcess, input: string | null | undefined,
     child.stdin?.on('error', () => undefined);
     if (input !== null) child.stdin?.end(input ?? '');
   });
-}
-
-/**
- * Whether a program of Debian's is here. Without it the tests that need it are skipped with one line; in CI it must be there.
- */
-export function hasProgram(name: string): boolean {
-  const found = spawnSync('sh', ['-c', `command -v ${name}`]).status === 0;
-  if (found) return true;
-  if (process.env['CI'] === 'true') throw new Error(`${name} is missing; CI installs it and may skip nothing`);
-  process.stderr.write(`skipped: the tests that need ${name}, which is not installed\n`);
-  return false;
 }

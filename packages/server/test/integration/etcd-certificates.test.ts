@@ -4,13 +4,13 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { hasProgram } from '../../../../test/support/program.ts';
 import { type CertifiedKey, createAuthority, issueMachineCertificate } from '../../src/certificates/authority.ts';
 import { etcdOptions, followEtcdCertificate } from '../../src/service/etcd-certificate.ts';
 import { openStore } from '../../src/service/open-store.ts';
 import type { EtcdStore } from '../../src/store/etcd/store.ts';
 import { reportOf, threeMembers, until } from '../store/fixture.ts';
 import { freePort } from '../../../../test/support/free-port.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 const LOOK_MS = 50;
 
@@ -89,7 +89,7 @@ afterAll(async () => {
   rmSync(directory, { recursive: true, force: true });
 });
 
-test.skipIf(!hasProgram('etcd'))(
+test.runIf(has('etcd'))(
   'a member whose certificate, and whose authority, is renewed goes on with etcd after the old ones are taken back',
   async () => {
     const [before, after] = [await createAuthority('before', Date.now()), await createAuthority('after', Date.now())];

@@ -1,5 +1,4 @@
 import type { Store } from '@understudy/core/cluster';
-import { hasProgram } from '../../../../test/support/program.ts';
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest';
 import { EtcdGateway } from '../../src/store/etcd/gateway.ts';
 import { EtcdStore, type EtcdStoreOptions } from '../../src/store/etcd/store.ts';
@@ -7,6 +6,7 @@ import { storeContract, Witness } from '../store/contract.ts';
 import { reportOf, threeMembers, until } from '../store/fixture.ts';
 import { EtcdCluster } from './etcd-fixture.ts';
 import { eventually } from './postgres-fixture.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 let etcd: EtcdCluster;
 let clusters = 0;
@@ -37,7 +37,7 @@ function anew(): void {
   clusters += 1;
 }
 
-describe.skipIf(!hasProgram('etcd'))('the store in etcd', () => {
+describe.runIf(has('etcd'))('the store in etcd', () => {
   storeContract((): Promise<Store> => {
     anew();
     return open();

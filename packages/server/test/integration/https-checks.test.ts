@@ -7,17 +7,17 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, onTestFinished, test } from 'vitest';
 import { createAuthority } from '../../src/certificates/authority.ts';
-import { hasPrograms } from '../support/programs.ts';
 import { HttpsApi } from '../support/https-api.ts';
 import { eventually } from './postgres-fixture.ts';
 import { freePort } from '../../../../test/support/free-port.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 const PAGE = fileURLToPath(new URL('../../../../docs/operating/three-machines.md', import.meta.url));
 /** A field of a line of `show stat`. */
 const CHECK_STATUS = 36;
 
 /** Debian's HAProxy with the configuration of docs/operating/three-machines.md, of which one server is there. */
-describe.skipIf(!(await hasPrograms('haproxy')))('HAProxy asks a member by HTTPS', () => {
+describe.runIf(has('haproxy'))('HAProxy asks a member by HTTPS', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-haproxy-'));
   let api: HttpsApi;
 

@@ -4,7 +4,6 @@ import type { Following, FollowWish } from '../../src/postgres/follow-source.ts'
 import { copyLogically } from '../../src/postgres/logical-copy/copy.ts';
 import { findDumpPrograms } from '../../src/postgres/logical-copy/dump-programs.ts';
 import {
-  availableProviders,
   type Bench,
   CREDENTIALS,
   connect,
@@ -14,6 +13,7 @@ import {
   sql,
   startPrimary,
 } from './postgres-fixture.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 const SHOP = "the shop's";
 const SCHEMA = `SET ROLE app;
@@ -43,7 +43,7 @@ const CONTENT = `SELECT ${['orders', 'audit', '"a*"', 'parts', 'cache', 'sums'].
 const LEFT =
   'SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication UNION SELECT subname FROM pg_subscription';
 
-describe.runIf(availableProviders().includes('system'))('a logical copy, into a newer major version', () => {
+describe.runIf(has('postgresql-15'))('a logical copy, into a newer major version', () => {
   let older: Bench;
   let newer: Bench;
   let old: Member;

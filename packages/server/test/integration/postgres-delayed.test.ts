@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { clone } from '../../src/postgres/index.ts';
-import { availableProviders, type Bench, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { type Bench, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
 
 const HOUR_MS = 3_600_000;
 
@@ -10,7 +10,7 @@ let n2: Member;
 
 /** n1 with a replica that is an hour behind on purpose, and a row that was deleted since. */
 beforeAll(async () => {
-  bench = await openBench(availableProviders()[0]!);
+  bench = await openBench('embedded');
   [n1, n2] = [await bench.member('n1'), await bench.member('n2', 30, { applyDelayMs: HOUR_MS })];
   await startPrimary(n1);
   await sql(n1, 'CREATE TABLE t AS SELECT generate_series(1, 3) AS i');

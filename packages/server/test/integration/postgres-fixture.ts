@@ -1,5 +1,5 @@
 import { execFile } from 'node:child_process';
-import { existsSync, readdirSync } from 'node:fs';
+import { existsSync } from 'node:fs';
 import { chmod, mkdtemp, rename, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -21,6 +21,7 @@ import {
   systemProvider,
 } from '../../src/postgres/index.ts';
 import { freePort } from '../../../../test/support/free-port.ts';
+import { DEBIAN_BIN, has } from '../../../../test/support/requirements.ts';
 
 /** A directory of real servers for one test file: fenced and removed at the end, whatever the tests did. */
 export interface Bench {
@@ -50,29 +51,14 @@ async function embedded(account: Account | null): Promise<Provider> {
   return await embeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
 }
 
-/** Bin directory of the newest PostgreSQL that the system's packages installed; null when there is none. */
-function systemBinDirectory(): string | null {
-  const root = '/usr/lib/postgresql';
-  if (!existsSync(root)) return null;
-  const majors = readdirSync(root)
-    .map(Number)
-    .filter(major => major >= 14 && major <= 19)
-    .sort((a, b) => b - a);
-  const found = majors.map(major => join(root, String(major), 'bin')).find(directory => existsSync(join(directory, 'pg_rewind')));
-  return found ?? null;
-}
-
-/** The embedded provider, and the system's where it is installed; CI must have it. */
+/** Returns the embedded provider, and the system's if Debian's PostgreSQL is installed. */
 export function availableProviders(): readonly Provider['kind'][] {
-  if (systemBinDirectory() !== null) return ['embedded', 'system'];
-  if (process.env['CI'] === 'true') throw new Error('CI needs an installed PostgreSQL (apt: postgresql)');
-  console.warn('skipped: tests of the system provider, no PostgreSQL is installed');
-  return ['embedded'];
+  return has('postgresql-15') ? ['embedded', 'system'] : ['embedded'];
 }
 
 export async function openBench(kind: 'embedded' | 'system'): Promise<Bench> {
   const account = await chooseAccount();
-  const provider = kind === 'embedded' ? await embedded(account) : await systemProvider(systemBinDirectory() as string, account);
+  const provider = kind === 'embedded' ? await embedded(account) : await systemProvider(DEBIAN_BIN, account);
   const directory = await mkdtemp(join(tmpdir(), 'understudy-test-'));
   await chmod(directory, 0o711);
   const members: Member[] = [];

@@ -15,6 +15,7 @@ import {
   sql,
   startPrimary,
 } from './postgres-fixture.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 describe.each(availableProviders())('one server of the %s provider', kind => {
   let bench: Bench;
@@ -154,14 +155,13 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await expect(other.start({ role: 'primary', synchronousNames: { kind: 'none' } })).rejects.toMatchObject({ code: 'already-running' });
   });
 
-  test("runs as the unprivileged account, its files are nobody else's", async () => {
-    if (!bench.account) return;
+  test.runIf(has('root', 'ps'))("runs as the unprivileged account, its files are nobody else's", async () => {
     const uid = execFileSync('ps', ['-o', 'uid=', '-p', String(member.server.pid)])
       .toString()
       .trim();
-    expect(Number(uid)).toBe(bench.account.uid);
+    expect(Number(uid)).toBe(bench.account!.uid);
     const conf = await stat(`${member.spec.paths.dataDirectory}/understudy.conf`);
-    expect([conf.uid, conf.mode & 0o777]).toEqual([bench.account.uid, 0o600]);
+    expect([conf.uid, conf.mode & 0o777]).toEqual([bench.account!.uid, 0o600]);
   });
 
   test('commits of a blocked server wait', async () => {

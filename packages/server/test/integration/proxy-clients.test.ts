@@ -7,21 +7,9 @@ import postgres from 'postgres';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS } from './postgres-fixture.ts';
 import { client, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 const run = promisify(execFile);
-
-/** The libpq programs come from a Debian package: CI must have them, elsewhere their tests are skipped with a line that says so. */
-async function hasProgram(name: string): Promise<boolean> {
-  const found = await run(name, ['--version']).then(
-    () => true,
-    () => false,
-  );
-  if (!found && process.env['CI'] === 'true') throw new Error(`CI needs ${name} (apt: postgresql-client, postgresql)`);
-  if (!found) console.warn(`skipped: tests with ${name}, which is not installed`);
-  return found;
-}
-
-const withPrograms = (await hasProgram('psql')) && (await hasProgram('pgbench'));
 
 describe('real clients through the proxy', () => {
   let on: ProxyBench;
@@ -117,7 +105,7 @@ describe('real clients through the proxy', () => {
     });
   });
 
-  describe.runIf(withPrograms)('the libpq programs', () => {
+  describe.runIf(has('psql', 'pgbench'))('the libpq programs', () => {
     beforeAll(() => program('pgbench', '-i', '-q', '-s', '1'));
 
     test('psql: meta commands, variables, \\copy both ways, several statements in one -c', async () => {

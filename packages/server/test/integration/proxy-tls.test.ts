@@ -9,13 +9,12 @@ import { cancelRequest, readErrorFields, startupMessage } from '@understudy/wire
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { type CertifiedKey, createAuthority, issueCertificate } from '../../src/certificates/authority.ts';
 import { ClientTls } from '../../src/proxy/door/client-tls.ts';
-import { hasPrograms } from '../support/programs.ts';
 import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS } from './postgres-fixture.ts';
 import { client, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 const run = promisify(execFile);
-const withPsql = await hasPrograms('psql');
 const PLAIN = { clientCa: null, required: false };
 
 function closed(socket: TLSSocket): Promise<void> {
@@ -92,7 +91,7 @@ describe('TLS at the proxy', () => {
     expect(rows.every(row => row.t.length === 1000)).toBe(true);
   });
 
-  describe.runIf(withPsql)('psql', () => {
+  describe.runIf(has('psql'))('psql', () => {
     const psql = (host: string, more: string): Promise<{ stdout: string }> =>
       run('psql', ['-At', `host=${host} port=${on.port} user=postgres dbname=postgres ${more}`, '-c', 'SELECT 1'], {
         env: { ...process.env, PGPASSWORD: CREDENTIALS.superuser },

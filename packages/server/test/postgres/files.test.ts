@@ -8,6 +8,7 @@ import { chooseClusterDirectory } from '../../src/postgres/layout.ts';
 import { limitLog, logTail } from '../../src/postgres/log-file.ts';
 import { grantStreaming, passfilePath, revokeStreaming } from '../../src/postgres/passfile.ts';
 import { dropUnusedTimelines, listHistoryFiles, reserveTimeline } from '../../src/postgres/timeline-files.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 let directory: string;
 
@@ -37,8 +38,7 @@ describe('canReach', () => {
     expect(await canReach(stranger, join(directory, 'a', 'b'), 'enter')).toBe(false);
   });
 
-  test('reads the bits of the owner', async () => {
-    if (process.getuid?.() !== 0) return;
+  test.runIf(has('root'))('reads the bits of the owner', async () => {
     await chmod(directory, 0o700);
     await chown(directory, stranger.uid, stranger.gid);
     expect(await canReach(stranger, directory, 'write')).toBe(true);

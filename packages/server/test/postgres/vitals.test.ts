@@ -2,6 +2,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { expect, test } from 'vitest';
 import { isStopped, parseRecoveryTitle, parseSchedstat, readVitals, waitedSince } from '../../src/postgres/vitals.ts';
+import { has } from '../../../../test/support/requirements.ts';
 
 test.each([
   ['1000000 2500000 7\n', 2.5],
@@ -32,7 +33,7 @@ test.runIf(process.platform === 'linux')('tells a stopped process from one that 
   expect([readVitals(pid), isStopped(pid)]).toEqual([null, false]);
 });
 
-test.runIf(process.platform === 'linux')('counts the waiting of children too', async () => {
+test.runIf(has('taskset'))('counts the waiting of children too', async () => {
   // Two busy children on one processor: each waits for the other.
   const child = spawn('taskset', ['-c', '0', 'sh', '-c', 'while :; do :; done & while :; do :; done & wait'], { detached: true });
   await once(child, 'spawn');

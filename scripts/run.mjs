@@ -1,0 +1,60 @@
+// Runs one of the project's benchmarks, checks or generators by name: `npm run bench -- failover --rounds 3`.
+// Arguments after the name go to the program. `--list` prints the names.
+
+import { spawnSync } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
+
+/** For each npm script: the names that it accepts, with the program and a description. */
+const PROGRAMS = {
+  bench: {
+    poolers: ['bench/main.ts', 'throughput and latency beside direct connections and other poolers (the default)'],
+    archive: ['bench/archive/main.ts', 'backup and restore beside pgBackRest'],
+    blog: ['examples/blog/src/measure.ts', 'the example blog with more and more replicas'],
+    client: ['bench/client/main.ts', "the in-process client beside pg's own pool"],
+    clone: ['bench/clone/main.ts', 'cloning and rewinding beside pg_basebackup and pg_rewind'],
+    continuity: ['bench/continuity.ts', 'the cost of being able to replay transactions'],
+    failover: ['bench/failover/main.ts', 'failover on one machine beside Patroni'],
+    fleet: ['bench/fleet/main.ts', 'load balancing over a simulated fleet of replicas'],
+    freshness: ['bench/freshness.ts', 'the cost of each consistency level'],
+    idle: ['bench/idle/main.ts', 'CPU time of an idle cluster'],
+    machines: ['bench/machines/main.ts', 'failover across machines beside Patroni'],
+    routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
+    scaling: ['bench/scaling/main.ts', 'reads and writes with 1, 2 and 4 replicas'],
+  },
+  check: {
+    chaos: ['test/chaos/main.ts', 'a cluster under random faults'],
+    consistency: ['test/consistency/main.ts', 'stale reads at each consistency level'],
+    machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],
+    node: ['scripts/test-node.mjs', 'the unit tests and one cluster on other versions of Node.js'],
+    regress: ['test/regress/main.ts', "PostgreSQL's regression suite through the router"],
+    sim: ['packages/core/test/sim/cli.ts', 'the failover simulator'],
+    soak: ['test/soak/main.ts', 'many clients on few backend connections'],
+    twin: ['test/twin/main.ts', 'random sessions through the router and on a plain server, compared'],
+  },
+  docs: {
+    reference: ['scripts/make-reference.ts', 'regenerates the reference pages from the catalogues'],
+    screenshot: ['scripts/screenshot.ts', "takes the README's screenshot"],
+  },
+};
+const DEFAULTS = { bench: 'poolers' };
+
+const [script, ...args] = process.argv.slice(2);
+const programs = PROGRAMS[script];
+const wantsList = args[0] === '--list';
+const name = args.length === 0 || args[0].startsWith('-') ? DEFAULTS[script] : args.shift();
+
+if (wantsList || !Object.hasOwn(programs, name)) {
+  const lines = Object.entries(programs).map(([each, [, description]]) => `  ${each.padEnd(12)} ${description}\n`);
+  (wantsList ? process.stdout : process.stderr).write(`usage: npm run ${script} -- NAME [OPTIONS]\n\n${lines.join('')}`);
+  process.exit(wantsList ? 0 : 2);
+}
+
+const root = fileURLToPath(new URL('..', import.meta.url));
+const node = (...argv) => spawnSync(process.execPath, argv, { cwd: root, stdio: 'inherit' }).status ?? 1;
+
+if (node('scripts/prepare.mjs') !== 0) process.exit(1);
+// The client's benchmark measures the built package, as an application would load it.
+const conditions = name === 'client' ? [] : ['--conditions=source'];
+// The terminal sends Ctrl-C to the program too. This process stays until the program has stopped its servers.
+process.on('SIGINT', () => undefined);
+process.exit(node('--import', 'tsx', ...conditions, programs[name][0], ...args));

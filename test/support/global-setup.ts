@@ -1,0 +1,50 @@
+// Vitest runs this once around a whole run. The run gets a temporary directory of its own, and fails if a process that
+// uses this directory is still alive at the end.
+
+import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { findProcessesUsing, trackSharedMemory } from './leaks.ts';
+import { until } from './wait.ts';
+
+/** Processes that were signalled by the last test get this long to exit. */
+const EXIT_TIMEOUT_MS = 5000;
+
+/** Returns the teardown. */
+export function setup(): () => Promise<void> {
+  // The name is short because the path of a Unix socket is limited to about 100 bytes.
+  const directory = mkdtempSync(join(tmpdir(), 'ut-'));
+  // Holds data directories that are initialized once and copied by many test files.
+  const templates = join(directory, 'templates');
+  mkdirSync(templates);
+  // PostgreSQL's account must be able to traverse both.
+  chmodSync(directory, 0o1777);
+  chmodSync(templates, 0o711);
+  process.env['TMPDIR'] = directory;
+  process.env['TEST_TEMPLATES'] = templates;
+  const removeOrphanedSegments = trackSharedMemory();
+
+  const waitForExits = (): Promise<unknown> =>
+    until('no process', async () => findProcessesUsing(directory).length === 0 || null, EXIT_TIMEOUT_MS).catch(() => null);
+
+  return async () => {
+    await waitForExits();
+    const leaked = findProcessesUsing(directory);
+    for (const { pid } of leaked) kill(pid);
+    await waitForExits();
+    removeOrphanedSegments();
+    rmSync(directory, { recursive: true, force: true });
+    if (leaked.length === 0) return;
+    // Vitest only logs an error that a teardown throws.
+    process.exitCode = 1;
+    process.stderr.write(`The tests left processes running:\n${leaked.map(p => `  ${p.pid} ${p.command}\n`).join('')}`);
+  };
+}
+
+function kill(pid: number): void {
+  try {
+    process.kill(pid, 'SIGKILL');
+  } catch {
+    // The process has exited with its parent.
+  }
+}
