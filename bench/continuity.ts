@@ -1,7 +1,7 @@
-/**
- * What it costs that a failover is only a pause: `understudy.continuity` on and off in turn, on one cluster, each round with both.
- * `npm run bench:continuity -- [--rounds 10] [--seconds 3] [--clients 32] [--only inserts]`
- */
+// Benchmarks the cost of transparent failover. Each round runs with `understudy.continuity` on and off, on the same cluster.
+//
+//     npm run bench:continuity -- [--rounds 10] [--seconds 3] [--clients 32] [--only inserts]
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -16,7 +16,7 @@ const { values } = parseArgs({
     rounds: { type: 'string', default: '10' },
     seconds: { type: 'string', default: '3' },
     clients: { type: 'string', default: '32' },
-    /** Loads whose name has this in it. */
+    /** Runs only the workloads whose name contains this text. */
     only: { type: 'string', default: '' },
   },
 });
@@ -28,21 +28,21 @@ const LOADS = {
   'single inserts, prepared': ['-M', 'prepared', '-f', INSERT],
   'single inserts, simple': ['-M', 'simple', '-f', INSERT],
 } as const;
-/** So many branches that clients hardly wait for each other's rows. */
+/** Enough branches that clients rarely wait for each other's row locks. */
 const SCALE = 32;
 
 const median = (numbers: readonly number[]): number => quantile(numbers, 0.5);
 
 interface Sample {
   readonly tps: number;
-  /** Of the cluster, for each transaction: unlike its number a second, others on the machine hardly change it. */
+  /** The cluster's CPU time per transaction. Unlike throughput, it hardly depends on other load on the machine. */
   readonly cpuMicroseconds: number;
 }
 
 async function measure(cluster: Cluster, work: readonly string[], continuity: 'on' | 'off'): Promise<Sample> {
   const { members } = await cluster.status();
   const { parent } = processTable().get(members[0]?.agentPid ?? -1) ?? { parent: -1 };
-  // PostgreSQL outlives its agent, and so is no child of the supervisor's once it was adopted.
+  // An adopted postmaster has outlived its agent, and is no longer a descendant of the supervisor.
   const roots = [parent, ...members.map(({ postmasterPid }) => postmasterPid ?? -1)];
   const args = ['-n', '-c', values.clients, '-j', '2', '-T', values.seconds, ...work, cluster.url];
   const before = cpuMicroseconds(processTable(), roots);
@@ -53,7 +53,7 @@ async function measure(cluster: Cluster, work: readonly string[], continuity: 'o
   return { tps: parseSummary(outcome.stdout).tps, cpuMicroseconds: used / done };
 }
 
-/** Both, one after the other: who comes first has it neither better nor worse in the end. */
+/** Measures both settings. The order alternates by round, so that neither benefits from running first. */
 async function measureBoth(cluster: Cluster, work: readonly string[], round: number): Promise<Readonly<Record<'on' | 'off', Sample>>> {
   const order = round % 2 === 0 ? (['on', 'off'] as const) : (['off', 'on'] as const);
   const first = await measure(cluster, work, order[0]);
@@ -75,7 +75,7 @@ try {
     for (let round = 0; round < Number(values.rounds); round++) seen.push(await measureBoth(cluster, work, round));
     for (const of of ['tps', 'cpuMicroseconds'] as const) {
       const [off, on] = [median(seen.map(each => each.off[of])), median(seen.map(each => each.on[of]))];
-      // Of each round, since the machine may have been another one in the next. Above 1 is better with it.
+      // Ratios are taken within each round, because the machine's load may change between rounds. Above 1 means better with continuity on.
       const ratio = median(seen.map(each => (of === 'tps' ? each.on.tps / each.off.tps : each.off[of] / each.on[of])));
       process.stdout.write(`${(of === 'tps' ? name : '').padEnd(26)}${cells(off.toFixed(0), on.toFixed(0), ratio.toFixed(3))}\n`);
     }

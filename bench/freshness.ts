@@ -1,7 +1,7 @@
-/**
- * What fresh reads cost: 16 clients on one cluster, 100 reads to a write, at level `strong`, at `eventual`, and with the primary answering everything.
- * `npm run bench:freshness -- [--seconds 10] [--clients 16] [--reads-per-write 100]`
- */
+// Benchmarks the cost of fresh reads: a read-heavy workload at consistency level `strong`, at `eventual`, and on the primary alone.
+//
+//     npm run bench:freshness -- [--seconds 10] [--clients 16] [--reads-per-write 100]
+
 import { parseArgs } from 'node:util';
 import pg from 'pg';
 import { Cluster } from '../test/support/cluster.ts';
@@ -46,7 +46,7 @@ async function measure(cluster: Cluster, set: string): Promise<Result> {
   const endMs = performance.now() + Number(values.seconds) * 1000;
   await Promise.all(
     clients.map(async (client, id) => {
-      // Spread, so that the clients do not all write at the same moment.
+      // Stagger the clients, so that they do not all write at the same time.
       for (let n = Math.floor((id * readsPerWrite) / clients.length); performance.now() < endMs; n++) {
         const key = (n * 7919 + id) % ROWS;
         if (n % (readsPerWrite + 1) === readsPerWrite) {

@@ -1,11 +1,9 @@
-/**
- * The bench: Understudy's proxy beside direct connections and other poolers, on one cluster, in one run, round by round.
- *
- *   npm run bench -- [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5] [--seconds 4] [--data DIR] [--out DIR]
- *
- * `--data` keeps the cluster for the next run; `--out` is where results.json, results.md and the picture go, together with what earlier runs
- * have left there. `--against CHECKOUT` and `--runtime PROGRAM` say what the peer `other` is.
- */
+// The main benchmark: compares Understudy's proxy with direct connections and other poolers on one cluster, in interleaved rounds.
+//
+//     npm run bench -- [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5] [--seconds 4] [--data DIR] [--out DIR]
+//
+// `--data` keeps the cluster for the next run. `--out` receives results.json, results.md and the chart, merged with earlier results there. `--against CHECKOUT` and `--runtime PROGRAM` define the peer `other`.
+
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';

@@ -1,3 +1,5 @@
+// Times full backups and restores with Understudy's archive and with pgBackRest.
+
 import { mkdir, rm, writeFile } from 'node:fs/promises';
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
@@ -21,13 +23,13 @@ import {
 } from '../../packages/server/test/integration/postgres-fixture.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
-/** What Understudy's archive works with is Node.js's pool of threads, which are four. */
+/** Process count for pgBackRest. It matches the four threads of Node's pool, which Understudy's archive uses. */
 const PROCESSES = 4;
 
 export interface CopyTimes {
-  /** Of the data directory. */
+  /** Size of the data. */
   readonly bytes: number;
-  /** Seconds by round. */
+  /** Duration of each round, in seconds. */
   readonly backup: Readonly<Record<'Understudy' | 'pgBackRest', number[]>>;
   readonly restore: Readonly<Record<'Understudy' | 'pgBackRest', number[]>>;
 }
@@ -40,7 +42,7 @@ async function secondsOf(work: () => Promise<unknown>): Promise<number> {
   return (performance.now() - beganAtMs) / 1000;
 }
 
-/** A full backup, and the newest state brought back from it until PostgreSQL takes queries: by Understudy's archive and by pgBackRest, in turns, both with gzip at its first level. */
+/** Times a full backup, and a restore of the latest state until PostgreSQL accepts queries. The two tools alternate, and both use gzip level 1. */
 export async function measureCopies(scale: number, rounds: number, note: (text: string) => void): Promise<CopyTimes> {
   const bench = await openBench('system');
   try {
@@ -133,7 +135,7 @@ class Own {
 
 class BackRest {
   readonly name = 'pgBackRest';
-  /** What the server archives with; until `begin` it only says that all is well. */
+  /** The script that `archive_command` runs. Until `begin` is called, it only reports success. */
   readonly push: string;
   readonly #directory: string;
   readonly #account: Account | null;
@@ -186,7 +188,7 @@ pg1-port=${settings.port}
 
   async restore(): Promise<void> {
     await this.#run(`--pg1-path=${this.#restored}`, 'restore');
-    // Without queries during the recovery pg_ctl waits for its end.
+    // With hot_standby off, pg_ctl waits for the end of recovery.
     const options = `-p ${await freePort()} -k ${this.#directory} -c hot_standby=off -c archive_mode=off -c ssl=off`;
     await this.#asAccount(join(this.#binDirectory, 'pg_ctl'), [
       '-D',

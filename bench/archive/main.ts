@@ -1,10 +1,9 @@
-/**
- * What an archive costs, and how long it takes to be back: full backups and restores beside pgBackRest, and writes with the archive on and off, in turns on one machine.
- *
- *   npm run bench:archive -- [--scale 340] [--rounds 3] [--seconds 10] [--only copies|writes] [--out DIR]
- *
- * Needs PostgreSQL and pgBackRest of Debian. Scale 340 of pgbench is 5 GB.
- */
+// Benchmarks the archive on one machine: full backups and restores against pgBackRest, and write throughput with archiving on and off.
+//
+//     npm run bench:archive -- [--scale 340] [--rounds 3] [--seconds 10] [--only copies|writes] [--out DIR]
+//
+// Requires Debian's PostgreSQL and pgBackRest. pgbench scale 340 is 5 GB.
+
 import { parseArgs } from 'node:util';
 import { markdownTable, publish } from '../lib/publish.ts';
 import { median, ratioOfRounds } from '../lib/stats.ts';

@@ -1,3 +1,5 @@
+// Measures how much archiving reduces write throughput.
+
 import { join } from 'node:path';
 import { Cluster } from '../../test/support/cluster.ts';
 import { expectDone, run } from '../../test/support/program.ts';
@@ -6,13 +8,13 @@ import { parseSummary } from '../lib/pgbench.ts';
 const SCALE = 32;
 const CLIENTS = 32;
 
-/** Transactions a second, by round. */
+/** Transactions per second for each round. */
 export interface WriteRates {
   readonly withArchive: number[];
   readonly without: number[];
 }
 
-/** TPC-B on two clusters in turns, one with an archive and one without; the other one is idle meanwhile. */
+/** Runs TPC-B alternately on a cluster with an archive and one without. The other cluster is idle meanwhile. */
 export async function measureWrites(seconds: number, rounds: number, note: (text: string) => void): Promise<WriteRates> {
   const withArchive = await Cluster.prepare();
   const without = await Cluster.prepare();
@@ -21,7 +23,7 @@ export async function measureWrites(seconds: number, rounds: number, note: (text
     expectDone(await without.up());
     for (const { url } of [withArchive, without])
       expectDone(await run('pgbench', ['-i', '-s', String(SCALE), '-q', url], { limitMs: 300_000 }));
-    // The first base backup is not what is measured.
+    // Keep the first base backup out of the measurement.
     await withArchive.whenStatus('a base backup', ({ archive }) => (archive?.backups ?? 0) > 0, 600_000);
     const rates: WriteRates = { withArchive: [], without: [] };
     const measure = async (which: keyof WriteRates, { url, parent }: Cluster): Promise<void> => {

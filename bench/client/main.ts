@@ -1,11 +1,9 @@
-/**
- * The cost of the in-process door: point reads through a routed pool beside pg's own pool on one server, and beside pg through PgBouncer. All of them have the same
- * settings: as many connections as there are readers.
- *
- *   npm run bench:client -- [--readers 16] [--rounds 5] [--seconds 2] [--url postgres://user:password@host:5432/db] [--out DIR]
- *
- * Without `--url` it starts a server of its own, and PgBouncer where that is installed.
- */
+// Benchmarks the overhead of the in-process client: point reads through its pool, compared with pg's own pool, directly and through PgBouncer. Each pool has one connection per reader.
+//
+//     npm run bench:client -- [--readers 16] [--rounds 5] [--seconds 2] [--url postgres://user:password@host:5432/db] [--out DIR]
+//
+// Without `--url` it starts its own server, and PgBouncer if that is installed.
+
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -34,7 +32,7 @@ const WARM_UP_MS = 1_000;
 
 type AnyPool = Pick<pg.Pool, 'query' | 'end' | 'on'>;
 
-/** Point reads a second, `READERS` at a time. */
+/** Returns point reads per second with `READERS` concurrent readers. */
 async function readsPerSecond(pool: AnyPool, durationMs: number): Promise<number> {
   const start = performance.now();
   let done = 0;
@@ -62,14 +60,14 @@ async function fill(url: string): Promise<void> {
 
 async function measure(direct: string, bouncer: string | null): Promise<void> {
   await fill(direct);
-  // With one server there is no replica: the same server answers all, so that only the client's own cost differs.
+  // There is no replica, so the same server runs every read and only the client's overhead differs.
   const routed = new Pool({ connectionString: direct, max: READERS });
   const pools: Record<string, AnyPool> = {
     'pg, direct': new pg.Pool({ connectionString: direct, max: READERS }),
     '@understudy/client, the same server': routed,
     ...(bouncer === null ? {} : { 'pg, through PgBouncer': new pg.Pool({ connectionString: bouncer, max: READERS }) }),
   };
-  // Idle connections end with their server; a read that fails rejects.
+  // Idle connections fail when their server stops. A failed read still rejects.
   for (const pool of Object.values(pools)) pool.on('error', () => undefined);
   const results: Record<string, number[]> = {};
   for (const pool of Object.values(pools)) await readsPerSecond(pool, WARM_UP_MS);

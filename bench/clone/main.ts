@@ -1,10 +1,9 @@
-/**
- * How long a new replica's copy of a running server takes, beside pg_basebackup, and the rewind of a diverged primary, beside pg_rewind: in turns on one machine. All sync what they have written.
- *
- *   npm run bench:clone -- [--scale 100] [--rounds 3] [--out DIR]
- *
- * Needs PostgreSQL of Debian, whose programs are on both sides. Scale 100 of pgbench is 1.5 GB.
- */
+// Benchmarks cloning a replica against pg_basebackup, and rewinding a diverged primary against pg_rewind. The tools alternate on one machine, and all fsync what they write.
+//
+//     npm run bench:clone -- [--scale 100] [--rounds 3] [--out DIR]
+//
+// Requires Debian's PostgreSQL, whose binaries both sides use. pgbench scale 100 is 1.5 GB.
+
 import { execFile } from 'node:child_process';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';

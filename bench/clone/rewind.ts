@@ -1,3 +1,5 @@
+// Times the rewind of a diverged primary with Understudy and with pg_rewind.
+
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
@@ -6,7 +8,7 @@ import { clone, rewind } from '../../packages/server/src/postgres/index.ts';
 import { type Bench, CREDENTIALS, eventually, type Member, sql } from '../../packages/server/test/integration/postgres-fixture.ts';
 
 const DEADLINE_MS = 600_000;
-/** Transactions of TPC-B between the last checkpoint and the fork, and on each side after it. */
+/** Number of TPC-B transactions between the last checkpoint and the fork, and on each side after the fork. */
 const [BEFORE, AFTER] = [5000, 500];
 
 const addressOf = ({ spec }: Member) => ({ host: '127.0.0.1', port: spec.settings.port });
@@ -21,7 +23,7 @@ async function follow(primary: Member, replica: Member): Promise<void> {
   await replica.server.waitUntilReady(DEADLINE_MS);
 }
 
-/** Two servers with the tables of pgbench take over from each other, and the one that diverged is rewound, in turns by each. Seconds, by name of the row. */
+/** Fails over repeatedly between two servers with pgbench tables, and rewinds the diverged one with each tool in turn. Returns the durations in seconds, by table row. */
 export async function measureRewinds(bench: Bench, first: Member, rounds: number): Promise<Record<string, number[]>> {
   const ways: Record<string, (old: Member, next: Member) => Promise<unknown>> = {
     Understudy: (old, next) => rewind(old.spec, { source: addressOf(next), slotName: 'rewound' }),

@@ -1,6 +1,8 @@
+// The interface that a high-availability system implements to take part in the failover benchmarks.
+
 import type pg from 'pg';
 
-/** What is done to the primary. */
+/** The faults that can be injected into the primary. */
 export const FAULTS = ['crash', 'loss', 'hang'] as const;
 export type Fault = (typeof FAULTS)[number];
 
@@ -10,29 +12,29 @@ export const FAULT_TEXTS: Readonly<Record<Fault, string>> = {
   hang: 'all of PostgreSQL stopped (SIGSTOP), continued later',
 };
 
-/** The milliseconds of one failover's steps, as its own records tell them; empty for a system that keeps none. */
+/** The duration of each failover phase in milliseconds, from the system's own records. Empty if the system keeps none. */
 export type Phases = Readonly<Record<string, number>>;
 
-/** A fault that has been done to a cluster. */
+/** A fault that has been injected into a cluster. */
 export interface Inflicted {
-  /** Wall clock, right before the first signal. */
+  /** Wall-clock time just before the first signal. */
   readonly atMs: number;
-  /** What a machine that comes back does: stopped processes go on, a killed agent is started again. */
+  /** Simulates the machine's return: resumes stopped processes and restarts a killed agent. */
   undo(): Promise<void>;
 }
 
-/** One high-availability system under test: three members, synchronous replication, made and removed by itself. */
+/** A high-availability system under test. It creates and removes its own three-member cluster with synchronous replication. */
 export interface Contender<F extends string = Fault> {
   readonly name: string;
   start(): Promise<void>;
-  /** One primary, and both replicas back in the set that acknowledges. */
+  /** Resolves when there is one primary and both replicas are replicating again. */
   whenReady(): Promise<void>;
-  /** A session on which writes work now; rejects while there is no primary. */
+  /** Opens a connection that accepts writes. Rejects while there is no primary. */
   connect(): Promise<pg.Client>;
-  /** A session with the member that is primary now, past every router: a client that never notices a failover. */
+  /** Connects directly to the current primary, bypassing any router. This models a client that never notices a failover. */
   connectToPrimary(): Promise<pg.Client>;
   inflict(fault: F): Promise<Inflicted>;
-  /** Steps of the last failover. `writableAtMs`: wall clock of the first write that was acknowledged after the fault. */
+  /** Returns the phases of the last failover. `writableAtMs` is the wall-clock time of the first write acknowledged after the fault. */
   phases(faultAtMs: number, writableAtMs: number): Promise<Phases>;
   stop(): Promise<void>;
 }

@@ -1,4 +1,8 @@
-// npm run bench:failover -- [--rounds 20] [--faults crash,loss,hang] [--patroni-rounds 2] [--only understudy|patroni] [--against CHECKOUT] [--out DIR]
+// Measures how long writes are unavailable after a fault of the primary on one machine, for Understudy and for Patroni.
+//
+//     npm run bench:failover -- [--rounds 20] [--faults crash,loss,hang] [--patroni-rounds 2]
+//       [--only understudy|patroni] [--against CHECKOUT] [--out DIR]
+
 import { existsSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { FAULT_TEXTS, FAULTS } from './contender.ts';

@@ -1,9 +1,11 @@
+// Injects faults into one system while clients write, and records the write outage and any lost commits.
+
 import type { Contender, Phases } from './contender.ts';
 import { OutageWriter, TABLE } from './writer.ts';
 
 export interface Round {
   readonly fault: string;
-  /** The longest time between two acknowledged writes; infinite when none came within OUTAGE_LIMIT_MS. */
+  /** The longest gap between two acknowledged writes, or Infinity if no write succeeded within OUTAGE_LIMIT_MS. */
   readonly outageMs: number;
   readonly phases: Phases;
 }
@@ -12,10 +14,7 @@ export interface Measurement {
   readonly contender: string;
   readonly rounds: readonly Round[];
   readonly acknowledged: number;
-  /**
-   * Acknowledged rows that are missing in the end: of the writer behind the router, and of one that never leaves its primary. Null when it could not be
-   * asked: it did not come back.
-   */
+  /** Acknowledged rows missing at the end, for the writer that uses the router (`lost`) and for those that stay connected to their primary (`lostPastTheRouter`). Null if the cluster did not recover. */
   readonly lost: number | null;
   readonly lostPastTheRouter: number | null;
 }
@@ -26,7 +25,7 @@ export interface Plan<F extends string> {
   readonly onRound: (contender: string, round: Round) => void;
 }
 
-/** Writes have to flow for so long before a fault, and after its end before the next one. */
+/** Number of rows that must be written before a fault, and again after it is undone. */
 const STEADY_ROWS = 50;
 export const OUTAGE_LIMIT_MS = 120_000;
 
@@ -34,7 +33,7 @@ class NoWrite extends Error {
   override readonly name = 'NoWrite';
 }
 
-/** All rounds of all faults on one fresh cluster; a cluster that takes no more writes ends its measurement with that round. */
+/** Runs all rounds of all faults on one new cluster. If the cluster stops accepting writes, the measurement ends with that round. */
 export async function measure<F extends string>(contender: Contender<F>, plan: Plan<F>): Promise<Measurement> {
   await contender.start();
   const writer = new OutageWriter(1, () => contender.connect());
@@ -68,7 +67,7 @@ export async function measure<F extends string>(contender: Contender<F>, plan: P
     await auditor.end();
     return { contender: contender.name, rounds, acknowledged: acknowledged(), lost, lostPastTheRouter };
   } finally {
-    // Not waited for: one may be in the middle of looking for a primary that never comes.
+    // Do not await this: a writer may still be waiting for a primary that never appears.
     for (const each of [writer, ...loyal]) void each.stop();
     await contender.stop();
   }
@@ -100,7 +99,7 @@ async function moreRows(writer: OutageWriter): Promise<void> {
   await until(() => writer.acknowledged.length >= aim);
 }
 
-/** Waits until a row is acknowledged that was not before this moment. */
+/** Waits until a row is acknowledged after `afterMs`. */
 async function writes(writer: OutageWriter, afterMs: number): Promise<void> {
   await until(() => (writer.acknowledged.at(-1)?.atMs ?? 0) > afterMs);
 }

@@ -1,20 +1,22 @@
+// Connects to the primary of a Patroni cluster by trying all members, like libpq's target_session_attrs.
+
 import pg from 'pg';
 import { PATRONI_PASSWORD } from './patroni-config.ts';
 
 const CONNECT_TIMEOUT_MS = 300;
 
-/** A server that a client may be sent to. */
+/** The address of a candidate server. */
 export interface ServerPlace {
   readonly host: string;
   readonly port: number;
 }
 
-/** The session with whichever server takes writes, as libpq's target_session_attrs finds it; rejects when there is none. */
+/** Connects to whichever server accepts writes. Rejects if none does. */
 export async function connectToWritable<Place extends ServerPlace>(places: readonly Place[]): Promise<{ place: Place; client: pg.Client }> {
   return await Promise.any(places.map(async place => ({ place, client: await writableAt(place) })));
 }
 
-/** One primary with two replicas that stream, one of them synchronous; null when it is not so. */
+/** Returns true if the primary has two streaming replicas and at least one is synchronous. Returns null otherwise. */
 export async function isComplete(places: readonly ServerPlace[]): Promise<true | null> {
   const { client } = await connectToWritable(places);
   try {
@@ -25,7 +27,7 @@ export async function isComplete(places: readonly ServerPlace[]): Promise<true |
   }
 }
 
-/** Rejects when this server does not answer soon, or takes no writes. */
+/** Rejects if the server does not respond quickly or is a standby. */
 async function writableAt({ host, port }: ServerPlace): Promise<pg.Client> {
   const client = new pg.Client({
     host,

@@ -1,6 +1,8 @@
+// The Patroni configurations that the failover benchmarks compare against.
+
 import { join } from 'node:path';
 
-/** Patroni's three times, and how long a primary may take to start, in seconds. */
+/** Patroni's ttl, loop_wait, retry_timeout and primary_start_timeout, in seconds. */
 export interface PatroniTimes {
   readonly ttl: number;
   readonly loopWait: number;
@@ -9,19 +11,16 @@ export interface PatroniTimes {
 }
 
 export const PATRONI_DEFAULTS: PatroniTimes = { ttl: 30, loopWait: 10, retryTimeout: 10, primaryStartTimeout: 300 };
-/** As low as its rule loopWait + 2 × retryTimeout ≤ ttl goes; its documentation advises against a ttl below 20. */
+/** The lowest values that satisfy loop_wait + 2 × retry_timeout ≤ ttl. Patroni's documentation advises against a ttl below 20. */
 export const PATRONI_FLOOR: PatroniTimes = { ttl: 3, loopWait: 1, retryTimeout: 1, primaryStartTimeout: 0 };
 
-/**
- * The same where a machine may be silent: its members ask each other by HTTP before one takes the lock, and wait two seconds for one that does not answer. With
- * a retryTimeout below that nobody is ever elected (`DCS is not accessible`, over and over; seen with 3.0.2).
- */
+/** The lowest values that work when a machine can be unreachable. Members query each other over HTTP before taking the leader lock and wait two seconds for an unresponsive one. With a shorter retry_timeout no leader is ever elected (`DCS is not accessible` is logged repeatedly; seen with 3.0.2). */
 export const PATRONI_MACHINES_FLOOR: PatroniTimes = { ttl: 7, loopWait: 1, retryTimeout: 3, primaryStartTimeout: 0 };
 
 export const PATRONI_PASSWORD = 'bench';
 const BIN_DIRECTORY = '/usr/lib/postgresql/15/bin';
 
-/** One member, and where it lies. */
+/** The address and directory of one member. */
 export interface PatroniNode {
   readonly name: string;
   readonly host: string;
@@ -30,7 +29,7 @@ export interface PatroniNode {
   readonly directory: string;
 }
 
-/** The configuration file of one member: three of them, synchronous mode, replicas that rewind. `etcd`: host:port of each node. */
+/** Returns one member's configuration, with synchronous mode and pg_rewind enabled. `etcd` lists the `host:port` of each etcd node. */
 export function patroniConfig(node: PatroniNode, etcd: readonly string[], times: PatroniTimes): object {
   const { name, host, port, restPort, directory } = node;
   const { ttl, loopWait, retryTimeout, primaryStartTimeout } = times;

@@ -1,3 +1,5 @@
+// Runs Patroni as a contender in the single-machine failover benchmark.
+
 import { type ChildProcess, spawn } from 'node:child_process';
 import { closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -16,7 +18,7 @@ interface Node extends PatroniNode {
   agent: ChildProcess;
 }
 
-/** Three Patroni members over one etcd, synchronous mode; clients look for the primary themselves, as libpq's target_session_attrs does. */
+/** Three Patroni members in synchronous mode with one etcd node. Clients find the primary themselves, like libpq's target_session_attrs. */
 export class Patroni implements Contender {
   readonly name: string;
   readonly #times: PatroniTimes;

@@ -1,7 +1,9 @@
+// Splits an Understudy failover into phases, using the timestamps in the cluster's term history.
+
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
 import type { Phases } from './contender.ts';
 
-/** The steps of the failover after a fault, from the cluster's own record of its last term; none when that is of before the fault, or not whole. */
+/** Returns the phase durations of the last term's failover. The result is empty if that term began before the fault or its record is incomplete. */
 export function phasesOf(last: TermRecord | undefined, faultAtMs: number, writableAtMs: number): Phases {
   if (!last || last.promotedAtMs === null || last.establishedAtMs === null || last.raisedAtMs < faultAtMs) return {};
   return {

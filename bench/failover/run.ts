@@ -1,3 +1,5 @@
+// Runs the failover measurements and publishes their results. Shared by the single-machine and multi-machine benchmarks.
+
 import { spawnSync } from 'node:child_process';
 import { resolve } from 'node:path';
 import { BIN } from '../../test/support/cluster.ts';
@@ -6,7 +8,7 @@ import type { Contender } from './contender.ts';
 import { type Measurement, measure } from './measure.ts';
 import { tables } from './table.ts';
 
-/** Measures one contender, and tells each round as it ends. */
+/** Measures one contender and logs each round as it ends. */
 export async function measured<F extends string>(contender: Contender<F>, faults: readonly F[], rounds: number): Promise<Measurement> {
   note(`${contender.name}: starting`);
   return await measure(contender, {
@@ -21,7 +23,7 @@ export async function measured<F extends string>(contender: Contender<F>, faults
 
 const ROUNDS_A_TURN = 3;
 
-/** Measures this build, in turns with that of the checkout `against`. Each turn has a fresh cluster: two at once would disturb each other. */
+/** Measures this build, alternating with the build in the checkout `against` if given. Each turn uses a new cluster, because two running at once would disturb each other. */
 export async function measuredBuilds<F extends string>(
   Build: new (name: string, bin: string) => Contender<F>,
   against: string | undefined,
@@ -47,7 +49,7 @@ const together = (a: Measurement, b: Measurement): Measurement => ({
   lostPastTheRouter: sum(a.lostPastTheRouter, b.lostPastTheRouter),
 });
 
-/** Leaves every round and the tables in a directory, and prints the tables. `faults`: the words for each. */
+/** Writes the raw rounds and the tables to a directory, and prints the tables. `faults` maps each fault to its description. */
 export function report(
   directory: string,
   section: Section,

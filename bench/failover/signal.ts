@@ -1,10 +1,12 @@
-/** Sends a signal to each process that is still there. */
+// Sends signals to benchmark processes that may already have exited.
+
+/** Sends a signal to each process, ignoring those that no longer exist. */
 export function signal(name: NodeJS.Signals, pids: readonly number[]): void {
   for (const pid of pids) {
     try {
       process.kill(pid, name);
     } catch {
-      // It is gone already.
+      // The process has already exited.
     }
   }
 }

@@ -1,3 +1,5 @@
+// Formats failover measurements as Markdown tables.
+
 import { markdownTable } from '../lib/publish.ts';
 import { type Measurement, OUTAGE_LIMIT_MS } from './measure.ts';
 
@@ -10,7 +12,7 @@ export function median(values: readonly number[]): number {
 const ms = (value: number): string => (Number.isFinite(value) ? String(Math.round(value)) : `over ${OUTAGE_LIMIT_MS}`);
 const count = (value: number | null): string => (value === null ? 'unknown' : String(value));
 
-/** Outages and the steps of which they consist, as Markdown; `faults`: the words for each, in the order of the table. */
+/** Returns the tables of outages, phases and lost rows. `faults` maps each fault to its description, in table order. */
 export function tables(measurements: readonly Measurement[], faults: Readonly<Record<string, string>>): string {
   const outages = [['fault of the primary', 'system', 'rounds', 'outage, median ms', 'worst ms']];
   const steps = [['fault of the primary', 'system', 'step', 'median ms', 'worst ms']];

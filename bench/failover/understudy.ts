@@ -1,3 +1,5 @@
+// Runs Understudy as a contender in the single-machine failover benchmark.
+
 import { join } from 'node:path';
 import pg from 'pg';
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
@@ -8,7 +10,7 @@ import type { Contender, Fault, Inflicted, Phases } from './contender.ts';
 import { phasesOf } from './phases.ts';
 import { signal } from './signal.ts';
 
-/** Understudy as it comes: durability quorum, two replicas; clients go through its router. */
+/** Understudy with its defaults: quorum durability and two replicas. Clients connect through its router. */
 export class Understudy implements Contender {
   readonly name: string;
   readonly #bin: string;

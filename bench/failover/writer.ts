@@ -1,25 +1,24 @@
+// The client that writes continuously during a failover benchmark, to measure the outage and detect lost commits.
+
 import type pg from 'pg';
 
 const RETRY_MS = 10;
-/** After so long without an answer a client gives its connection up and looks for another. */
+/** A client that gets no response for this long drops its connection and opens another. */
 const PATIENCE_MS = 1000;
 
-/** What the writer noted of one acknowledged row. */
+/** One acknowledged row. */
 interface Acknowledged {
   readonly n: number;
-  /** Wall clock. */
+  /** When the row was acknowledged (wall clock). */
   readonly atMs: number;
 }
 
 export const TABLE = 'create table if not exists outage(writer int, n int)';
 
-/**
- * One client that inserts row after row, a commit each, and notes when each was acknowledged. It gives up a connection that fails or stays
- * silent, and connects anew: the time without a writable primary is the longest time between two acknowledgements.
- */
+/** Inserts rows one commit at a time and records when each is acknowledged. It reconnects when its connection fails or times out, so the longest gap between acknowledgements is the time without a writable primary. */
 export class OutageWriter {
   readonly acknowledged: Acknowledged[] = [];
-  /** Errors by SQLSTATE, or `lost` for a connection that went. */
+  /** Error counts by SQLSTATE, or under `lost` for a lost connection. */
   readonly errors = new Map<string, number>();
   readonly #id: number;
   readonly #connect: () => Promise<pg.Client>;
@@ -27,7 +26,7 @@ export class OutageWriter {
   #stopped = false;
   #done: Promise<void> | null = null;
 
-  /** `keeps`: it stays with its connection, however long that is silent. */
+  /** @param keepsConnection If true, the writer never times out and never reconnects. */
   constructor(id: number, connect: () => Promise<pg.Client>, keeps = false) {
     this.#id = id;
     this.#connect = connect;
@@ -38,7 +37,7 @@ export class OutageWriter {
     this.#done = this.#run();
   }
 
-  /** A connection that is silent is dropped. */
+  /** Stops writing without waiting for an unresponsive connection. */
   async stop(): Promise<void> {
     this.#stopped = true;
     this.#stop();
@@ -47,7 +46,7 @@ export class OutageWriter {
 
   #stop: () => void = () => undefined;
 
-  /** Milliseconds between the last acknowledgement before `atMs` and the first one after it that came from a working primary. */
+  /** Returns the longest gap between two acknowledgements that ends at or after `atMs`, and when it ended. */
   outage(atMs: number): { readonly ms: number; readonly writableAtMs: number } {
     let worst = { ms: 0, writableAtMs: atMs };
     for (let i = 1; i < this.acknowledged.length; i++) {
@@ -57,7 +56,7 @@ export class OutageWriter {
     return worst;
   }
 
-  /** Acknowledged rows that are not there. */
+  /** Counts the acknowledged rows that are missing from the table. */
   async lost(client: pg.Client): Promise<number> {
     const { rows } = await client.query<{ n: number }>('/* understudy:primary */ select n from outage where writer = $1', [this.#id]);
     const there = new Set(rows.map(row => row.n));
@@ -99,7 +98,7 @@ function silence(ms: number | null): Promise<'silent'> {
   });
 }
 
-/** Without a goodbye, which a stopped server would never take. */
+/** Destroys the socket instead of closing it gracefully, which would hang on a stopped server. */
 function drop(client: pg.Client | null): void {
   if (client === null) return;
   const { stream } = (client as unknown as { connection: { stream: { destroy(): void } } }).connection;

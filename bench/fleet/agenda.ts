@@ -1,4 +1,6 @@
-/** What happens when, earliest first: a binary heap of times with a value each. */
+// The event queue of the fleet simulation.
+
+/** A binary min-heap of values ordered by time. */
 export class Agenda<T> {
   readonly #times: number[] = [];
   readonly #values: T[] = [];

@@ -1,3 +1,5 @@
+// A discrete-event simulation of many replicas and clients behind one router. Only the routing code is real.
+
 import {
   DEFAULT_READ_POLICY,
   newReplica,
@@ -27,17 +29,17 @@ export interface FleetPlan {
   readonly replicas: number;
   readonly clients: number;
   readonly reads: number;
-  /** Share of what all replicas together could bear. */
+  /** The offered load as a fraction of the replicas' total capacity. */
   readonly load: number;
-  /** Statements that a replica works on at a time; more wait in its queue. */
+  /** Number of statements that a replica runs concurrently. Further ones queue. */
   readonly slots: number;
-  /** Mean of a read's work, and how many times slower a slow replica is. */
+  /** Mean service time of a read. A `slowShare` of the replicas is `slowFactor` times slower. */
   readonly serviceMs: number;
   readonly slowShare: number;
   readonly slowFactor: number;
-  /** One write for so many reads. */
+  /** Number of reads per write. */
   readonly readsPerWrite: number;
-  /** A replica is so far behind, and at times a tenth of them stop replaying for a while. */
+  /** The replicas' normal lag. Every `burstEveryMs`, a tenth of them also stop replaying for `burstMs`. */
   readonly lagMs: number;
   readonly burstEveryMs: number;
   readonly burstMs: number;
@@ -61,16 +63,16 @@ export const DEFAULT_PLAN: FleetPlan = {
 };
 
 export interface FleetOutcome {
-  /** From arrival to the answer. */
+  /** Latency of each read, from arrival to response. */
   readonly latenciesMs: Float64Array;
-  /** Reads that saw less than their session had written or read before. Must be none. */
+  /** Number of reads that missed something their session had written or read. Must be 0. */
   readonly stale: number;
   readonly onPrimary: number;
-  /** Reads by replica, and which of them are slow. */
+  /** Number of reads per replica. `slow` marks the slow replicas. */
   readonly served: Uint32Array;
   readonly slow: readonly boolean[];
   readonly decisions: number;
-  /** Median of the time that one took. */
+  /** Median time per routing decision. */
   readonly decisionNs: number;
 }
 
@@ -80,7 +82,7 @@ interface Server {
   readonly meanMs: number;
   busy: number;
   readonly queue: Read[];
-  /** What it has replayed, in truth. */
+  /** The actual replay position, which may be ahead of what the router has observed. */
   replayed: bigint;
   stoppedUntilMs: number;
 }
@@ -90,14 +92,14 @@ interface Read {
   readonly session: Session;
   readonly arrivedMs: number;
   sentMs: number;
-  /** What its server had replayed when the read took its snapshot. */
+  /** The server's replay position when the read took its snapshot. */
   sees: bigint;
 }
 
-/** A connection of a client; it does one thing at a time. */
+/** A client connection, which runs one statement at a time. */
 interface Session {
   readonly causality: SessionCausality;
-  /** The newest position that it has written or seen: what no later read of its may be older than. */
+  /** The newest position that the session has written or read. Its later reads must not be older. */
   seen: bigint;
 }
 
@@ -108,27 +110,27 @@ type Happening =
   | { readonly kind: 'poll' }
   | { readonly kind: 'burst' };
 
-/** A way to the primary and back. */
+/** Round-trip time to the primary. */
 const ROUND_TRIP_MS = 0.5;
-/** Replicas are asked where they are this often, and one that was waited for as often. */
+/** Interval at which the replicas' positions are probed. */
 const POLL_MS = 2;
-/** A read that waits for freshness asks again after this. */
+/** A read that waits for freshness is routed again after this long. */
 const AGAIN_MS = 0.5;
-/** Every so many decisions one is timed: reading the clock costs as much as a decision. */
+/** Only every nth decision is timed, because reading the clock costs as much as a decision. */
 const TIMED = 16;
 
-/** A fleet, its clients and one router, run to the end of all reads. Only the seed decides what happens. */
+/** Simulates a fleet, its clients and one router until all reads complete. A run is determined by its seed. */
 export class Fleet {
   readonly #plan: FleetPlan;
   readonly #random: () => number;
   readonly #policy: Policy;
   readonly #servers: Server[];
   readonly #byState = new Map<ReplicaState, Server>();
-  /** Connections of each client that have nothing to do. */
+  /** Each client's idle connections. */
   readonly #idle = new Map<number, Session[]>();
   readonly #view: RouterView;
   readonly #agenda = new Agenda<Happening>();
-  /** The primary's position, and where it was at past moments: what a replica replays. */
+  /** The primary's position. `#written` holds its history, which the replicas replay. */
   #lsn = 1n;
   readonly #written: { readonly atMs: number; readonly lsn: bigint }[] = [];
   #nowMs = 0;
@@ -304,7 +306,7 @@ export class Fleet {
     this.#answered += 1;
   }
 
-  /** Replicas replay what was written before, and tell where they are. */
+  /** Advances each replica's replay and reports its position to the router. */
   #poll(): void {
     const { lagMs } = this.#plan;
     const replayable = this.#writtenBefore(this.#nowMs - lagMs);

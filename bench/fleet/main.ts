@@ -1,8 +1,7 @@
-/**
- * A large fleet, simulated: 1,000 replicas, some of them slow, some at times behind; 100,000 clients, few of which do most. Only core/routing is real.
- *
- *   npm run bench:fleet -- [--replicas 1000] [--reads 400000] [--load 0.7] [--seed 1] [--out DIR]
- */
+// Compares load-balancing policies on a simulated fleet: 1,000 replicas, some slow and some intermittently lagging, and 100,000 clients with a skewed load.
+//
+//     npm run bench:fleet -- [--replicas 1000] [--reads 400000] [--load 0.7] [--seed 1] [--out DIR]
+
 import { parseArgs } from 'node:util';
 import { markdownTable, publish } from '../lib/publish.ts';
 import { quantile } from '../lib/stats.ts';
@@ -29,7 +28,7 @@ const plan: FleetPlan = {
   seed: Number(values.seed),
 };
 
-/** Reads of the busiest of the replicas that are not slow, against their mean: 1 is a perfect balance. */
+/** Returns the read count of the busiest normal-speed replica divided by their mean. 1 is a perfect balance. */
 function imbalance({ served, slow }: FleetOutcome): number {
   const counts = [...served].filter((_, i) => !slow[i]);
   return Math.max(...counts) / (counts.reduce((sum, count) => sum + count, 0) / counts.length);

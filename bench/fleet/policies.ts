@@ -1,3 +1,5 @@
+// The load-balancing policies that the fleet simulation compares.
+
 import { choose, type ReplicaState, type RouterView, type SessionCausality } from '@understudy/core/routing';
 
 export type Chosen =
@@ -5,7 +7,7 @@ export type Chosen =
   | { readonly kind: 'primary' }
   | { readonly kind: 'wait'; readonly for: 'probe' | 'replay' };
 
-/** Chooses a server for a read of a session that must not see less than `seen`. */
+/** Chooses a server for a read whose session has already seen the position `seen`. */
 export interface Policy {
   choose(session: SessionCausality, seen: bigint, waitedMs: number, nowMs: number): Chosen;
 }
@@ -13,10 +15,7 @@ export interface Policy {
 export const POLICY_NAMES = ['understudy', 'random', 'round-robin', 'least-connections'] as const;
 export type PolicyName = (typeof POLICY_NAMES)[number];
 
-/**
- * The others are told, for nothing, what Understudy must find out: which replicas are fresh enough for the session, so that only the balance is compared.
- * They wait as long as it takes.
- */
+/** The baseline policies are given the session's required position for free, whereas Understudy has to probe for it, so that only the balancing is compared. They wait indefinitely for a fresh replica. */
 export const POLICIES: Readonly<Record<PolicyName, (view: RouterView, random: () => number) => Policy>> = {
   understudy: (view, random) => ({
     choose(session, _seen, waitedMs, nowMs): Chosen {
@@ -54,7 +53,7 @@ export const POLICIES: Readonly<Record<PolicyName, (view: RouterView, random: ()
   }),
 };
 
-/** The first fresh one among those that are proposed. */
+/** Returns a policy that uses the first fresh replica among those that `propose` suggests. */
 function firstFresh({ candidates }: RouterView, propose: () => number): Policy {
   return {
     choose(_session, seen): Chosen {

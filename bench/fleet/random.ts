@@ -1,4 +1,6 @@
-/** Numbers from 0 up to but not including 1, the same for the same seed (mulberry32). */
+// Seeded random number generators and distributions for the fleet simulation.
+
+/** Returns a deterministic generator of numbers in [0, 1) (mulberry32). */
 export function seededRandom(seed: number): () => number {
   let state = seed >>> 0;
   return () => {
@@ -9,10 +11,10 @@ export function seededRandom(seed: number): () => number {
   };
 }
 
-/** Exponentially distributed with this mean. */
+/** Draws from the exponential distribution with this mean. */
 export const exponential = (mean: number, random: () => number): number => -mean * Math.log(1 - random());
 
-/** Draws numbers from 0 to `count` - 1 by Zipf's law: the k-th is drawn in proportion to 1 / (k + 1)^exponent. */
+/** Returns a sampler of the numbers 0 to `count - 1` under Zipf's law: k is drawn in proportion to 1 / (k + 1)^exponent. */
 export function zipf(count: number, exponent: number): (random: () => number) => number {
   const sums = new Float64Array(count);
   let sum = 0;

@@ -1,11 +1,9 @@
-/**
- * What a cluster costs that nobody uses: the CPU time of its processes while it has nothing to do, in percent of one core.
- *
- *   npm run bench:idle -- [--seconds 30] [--settle 15] [--rounds 3] [--against CHECKOUT] [--out DIR]
- *
- * `--settle`: seconds before the measurement. From the second minute on, for some minutes, the agents verify every page of the data, as they do once a day.
- * `--against`: a checkout of another build, which is measured in turn on the same machine.
- */
+// Measures the CPU use of an idle cluster's processes, in percent of one core.
+//
+//     npm run bench:idle -- [--seconds 30] [--settle 15] [--rounds 3] [--against CHECKOUT] [--out DIR]
+//
+// `--settle` is the delay before measuring, in seconds. From the second minute on, the agents spend a few minutes on their daily verification of every data page. `--against` names a checkout of another build to measure alternately.
+
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -34,7 +32,7 @@ type Shares = Readonly<Record<'agents' | 'servers' | 'router' | 'supervisor' | '
 
 async function measure(bin: string): Promise<Shares> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-idle-'));
-  // The account of PostgreSQL must be able to pass through.
+  // PostgreSQL's system account must be able to traverse the directory.
   chmodSync(directory, 0o755);
   const data = join(directory, 'data');
   const command = async (...args: string[]): Promise<void> => {
@@ -84,7 +82,7 @@ async function watch({ members, router }: StatusDocument, supervisor: number): P
   return { agents: all - ofServers - ofRouter - ofSupervisor, servers: ofServers, router: ofRouter, supervisor: ofSupervisor, all };
 }
 
-/** Without what is below it. */
+/** Returns a process's CPU time without that of its descendants. */
 function own(table: ReturnType<typeof processTable>, pid: number): number {
   const children = [...table].flatMap(([child, { parent }]) => (parent === pid ? [child] : []));
   return cpuMicroseconds(table, [pid]) - cpuMicroseconds(table, children);

@@ -1,40 +1,42 @@
+// Defines a benchmark scenario, and runs it against all peers in interleaved rounds.
+
 import type { Peer, PeerName, PeerSetting } from '../peers/peer.ts';
 import { median, type Ratio, ratioOfRounds, rotated } from './stats.ts';
 
-/** What one run of one peer gives; more is better or less is better as the cell says. All but `value` for those who ask why. */
+/** The result of one run against one peer. `value` is the headline number, and the other fields help to explain it. */
 export interface Measurement {
   readonly value: number;
   readonly [detail: string]: number;
 }
 
-/** One line of the report: the same work for every peer. */
+/** One row of the report: the same workload for every peer. */
 export interface Cell {
   readonly id: string;
   readonly title: string;
-  /** Of `value`: `tps`, `MB/s`, `logins/s`, `KiB`. */
+  /** Unit of `value`: `tps`, `MB/s`, `logins/s` or `KiB`. */
   readonly unit: string;
   readonly better: 'more' | 'less';
-  /** The most clients that it connects. */
+  /** Maximum number of clients that the scenario connects. */
   readonly clients: number;
-  /** Peers that take no part, with the reason. */
+  /** Peers that do not take part, each with the reason. */
   readonly without?: Partial<Record<PeerName, string>>;
-  /** More rounds than this tell nothing new. */
+  /** Limit for scenarios where more rounds add no information. */
   readonly maxRounds?: number;
   measure(peer: Peer, world: World): Promise<Measurement>;
 }
 
 export interface World {
   readonly setting: PeerSetting;
-  /** Processes whose CPU is that of the servers. */
+  /** The processes whose CPU time counts as the servers'. */
   readonly postmasters: readonly number[];
   readonly seconds: number;
 }
 
 export interface PeerResult {
   readonly version: string;
-  /** One for each round; null: that round failed. */
+  /** One entry per round. Null means that the round failed. */
   readonly rounds: readonly (Measurement | null)[];
-  /** Why it has no numbers, or too few. */
+  /** Why the peer has no measurements, or too few. */
   readonly error: string | null;
 }
 
@@ -47,10 +49,10 @@ export interface CellResult {
   readonly peers: Partial<Record<PeerName, PeerResult>>;
 }
 
-/** After so many failures a peer is left out of the cell's other rounds. */
+/** After this many failures a peer is left out of the scenario's remaining rounds. */
 const MAX_FAILURES = 2;
 
-/** Runs a cell: each round all peers, one after the other, in another order each time. */
+/** Runs a scenario. Each round measures all peers in turn, starting with a different one. */
 export async function runCell(
   cell: Cell,
   peers: readonly Peer[],
@@ -85,13 +87,13 @@ export async function runCell(
   return { id, title, unit, better, takenAt: new Date().toISOString(), peers: results };
 }
 
-/** Median of a cell's value for a peer; null when it has none. */
+/** Returns a peer's median value in a scenario, or null if it has none. */
 export function valueOf(result: CellResult, peer: PeerName): number | null {
   const values = (result.peers[peer]?.rounds ?? []).flatMap(round => round?.value ?? []);
   return values.length === 0 ? null : median(values);
 }
 
-/** How many times Understudy's value is the peer's, by rounds. */
+/** Returns the ratio of Understudy's value to the peer's, computed per round. */
 export function ratioTo(result: CellResult, peer: PeerName): Ratio | null {
   const values = (name: PeerName): (number | null)[] => (result.peers[name]?.rounds ?? []).map(round => round?.value ?? null);
   return ratioOfRounds(values('understudy'), values(peer));

@@ -1,3 +1,5 @@
+// Draws the report's line charts as SVG.
+
 import { PEERS, type PeerName } from '../peers/peer.ts';
 import { valueOf } from './cell.ts';
 import type { Report } from './report.ts';
@@ -17,7 +19,7 @@ const COLOURS: Readonly<Record<PeerName, string>> = {
 export interface Series {
   readonly name: string;
   readonly colour: string;
-  /** y for each x of the panel; null where there is none. */
+  /** The y value for each x of the panel. Null where there is none. */
   readonly values: readonly (number | null)[];
 }
 
@@ -32,7 +34,7 @@ const HEIGHT = 200;
 const LEFT = 50;
 const TOP = 40;
 
-/** Panels of lines side by side with one legend, as SVG. `ys` names what is drawn upwards. */
+/** Returns an SVG with line chart panels side by side and one shared legend. */
 export function lineChart(heading: string, below: string, panels: readonly Panel[]): string {
   const width = panels.length * (WIDTH + LEFT + 10) + 10;
   const height = TOP + HEIGHT + 80;
@@ -76,13 +78,13 @@ function drawPanel({ title, xs, series }: Panel): string {
   return parts.join('');
 }
 
-/** The next of 1, 2, 2.5, 3, 4, 5 times a power of ten; a hundredth above one of them still counts as that. */
+/** Rounds up to 1, 2, 2.5, 3, 4 or 5 times a power of ten. A value up to 1% above a step counts as that step. */
 export function niceCeiling(value: number): number {
   const power = 10 ** Math.floor(Math.log10(value));
   return ([1, 2, 2.5, 3, 4, 5, 10].find(step => step * power * 1.01 >= value) ?? 10) * power;
 }
 
-/** Steps whose values are short numbers. */
+/** Returns a number of ticks that gives round labels. */
 function ticksUpTo(top: number): number {
   const leading = Number((top / 10 ** Math.floor(Math.log10(top))).toFixed(1));
   return leading === 3 ? 3 : leading === 2 || leading === 4 ? 4 : 5;
@@ -92,7 +94,7 @@ const short = (value: number): string => (value >= 1000 ? `${Number((value / 100
 
 const escapeXml = (text: string): string => text.replace(/&/g, '&amp;').replace(/</g, '&lt;').replace(/>/g, '&gt;');
 
-/** Point reads by number of clients, a panel for each mode. */
+/** Charts point reads by number of clients, with one panel per protocol mode. */
 export function pointsChart(report: Report): string {
   const clients = [1, 8, 32, 128, 512];
   const panels = (['simple', 'extended', 'prepared'] as const).map(mode => ({

@@ -1,3 +1,5 @@
+// Starts a real cluster with pgbench data for the benchmarks.
+
 import { chmodSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -10,11 +12,11 @@ import type { Endpoint } from '../peers/peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import { pgbench } from './pgbench.ts';
 
-/** pgbench's scale: 100,000 accounts each. All of it fits into memory, so that routers are measured and not disks. */
+/** pgbench scale factor, 100,000 accounts each. The data fits in memory, so that the benchmark measures routers and not disks. */
 const SCALE = 10;
 const WARM_UP_SECONDS = 2;
 const START_LIMIT_MS = 120_000;
-/** Servers are loaded to the brim or capped on purpose: that they are slow must not look like a failure. Routing does not depend on these. */
+/** The servers are saturated or CPU-capped on purpose, and their slowness must not trigger a failover. These settings do not affect routing. */
 const PATIENCE = {
   UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS: '60000',
   UNDERSTUDY_FAILOVER_LEASE_MS: '60000',
@@ -22,16 +24,16 @@ const PATIENCE = {
   UNDERSTUDY_FAILOVER_REPLICA_TIMEOUT_MS: '60000',
 };
 
-/** One for each client of the largest part, for several peers that keep theirs. The one setting of the cluster that is not the default. */
+/** The cluster's only non-default PostgreSQL setting: enough connections for the largest scenario, while several peers keep theirs open. */
 export const BENCH_SETTINGS: ClusterPlan['postgres'] = { max_connections: 2500 };
 
 export interface ClusterPlan {
-  /** A directory that is kept for the next run; null: a new one, which is removed. */
+  /** A directory that is kept for the next run. Null uses a temporary one. */
   readonly kept: string | null;
   readonly replicas: number;
-  /** Settings of PostgreSQL that are not the product's defaults. */
+  /** PostgreSQL settings that differ from Understudy's defaults. */
   readonly postgres: Readonly<Record<string, string | number>>;
-  /** Absent: this checkout, on this Node.js. */
+  /** Defaults to this checkout on the current Node.js. */
   readonly program?: readonly [runtime: string, bin: string];
 }
 
@@ -41,7 +43,7 @@ interface Ports {
   readonly members: number;
 }
 
-/** A real cluster, filled for pgbench. The servers of every peer. */
+/** The cluster whose servers all peers connect to. */
 export class BenchCluster {
   readonly directory: string;
   readonly #ports: Ports;
@@ -58,7 +60,7 @@ export class BenchCluster {
   static async start(plan: ClusterPlan): Promise<BenchCluster> {
     const directory = plan.kept ?? mkdtempSync(join(tmpdir(), 'understudy-bench-'));
     mkdirSync(directory, { recursive: true });
-    // The accounts of PostgreSQL and of PgBouncer must be able to pass through.
+    // The system accounts of PostgreSQL and PgBouncer must be able to traverse the directory.
     chmodSync(directory, 0o755);
     const cluster = new BenchCluster(directory, await portsOf(directory), plan);
     try {
@@ -84,7 +86,7 @@ export class BenchCluster {
     return this.#members('replica').map(member => this.#endpoint(member.port));
   }
 
-  /** Pid of the proxy's process. */
+  /** Process ID of the proxy. */
   get routerPid(): number {
     return this.#known.router.pid ?? 0;
   }
@@ -97,7 +99,7 @@ export class BenchCluster {
     return this.#members('replica').flatMap(member => member.postmasterPid ?? []);
   }
 
-  /** Adds replicas, or removes them, while the cluster works, until there are so many. */
+  /** Adds or removes replicas while the cluster runs, until it has this many. */
   async resizeTo(replicas: number): Promise<void> {
     for (let there = this.replicas.length; there !== replicas; there = this.replicas.length) {
       if (there < replicas) await this.#command('replica', 'add', '--json');
@@ -108,7 +110,7 @@ export class BenchCluster {
     await this.#caughtUp();
   }
 
-  /** Node compiles what runs often, and a router that carries load has done so long ago. */
+  /** Warms up the JIT compiler, as it would be in a router under production load. */
   async warmUp(): Promise<void> {
     for (const mode of ['simple', 'extended', 'prepared'] as const)
       await pgbench({ to: this.router, mode, clients: 8, seconds: WARM_UP_SECONDS, work: ['-S'] }, () => undefined);
@@ -132,7 +134,7 @@ export class BenchCluster {
     return { host: '127.0.0.1', port, user: 'postgres', password: this.#password, database: 'postgres' };
   }
 
-  /** Found by `up`, which runs beside it. */
+  /** Writes the configuration file into the directory in which `up` runs. */
   #configure(): void {
     const settings = Object.entries(this.#plan.postgres).map(([name, value]) => `  ${name}: ${value}\n`);
     if (settings.length > 0) writeFileSync(join(this.directory, 'understudy.yaml'), `postgres:\n${settings.join('')}`);
@@ -160,7 +162,7 @@ export class BenchCluster {
       const args = ['-i', '-q', '-s', String(SCALE), '-h', host, '-p', String(port), '-U', user, database];
       const outcome = await run('pgbench', args, { env: { PGPASSWORD: password } });
       if (outcome.code !== 0) throw new Error(`pgbench -i: ${outcome.stderr}`);
-      // Otherwise one runs beside the first minutes of what is measured.
+      // Otherwise a checkpoint would run during the first minutes of the measurement.
       await this.query(this.primary, 'CHECKPOINT');
     }
     await this.#caughtUp();
@@ -174,7 +176,7 @@ export class BenchCluster {
     }
   }
 
-  /** Asks a server something, on a connection of its own. */
+  /** Runs a query on a new connection. */
   async query(server: Endpoint, sql: string): Promise<readonly Record<string, unknown>[]> {
     const client = new pg.Client(server);
     await client.connect();
@@ -194,7 +196,7 @@ export class BenchCluster {
   }
 }
 
-/** Ports of the cluster, the same for each start of one directory. */
+/** Returns the cluster's ports, which stay the same across starts in one directory. */
 async function portsOf(directory: string): Promise<Ports> {
   const file = join(directory, 'ports.json');
   if (existsSync(file)) return JSON.parse(readFileSync(file, 'utf8')) as Ports;

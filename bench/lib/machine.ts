@@ -1,3 +1,5 @@
+// Describes the hardware and software on which a benchmark ran.
+
 import { readFileSync } from 'node:fs';
 import { cpus, release, totalmem } from 'node:os';
 

@@ -1,19 +1,21 @@
+// Measures the CPU time of the router, the servers and the load generator separately.
+
 import { cpuMicroseconds, processTable } from './process-times.ts';
 
-/** Whose CPU time is told apart. */
+/** The process IDs whose CPU time is measured separately. */
 export interface Meters {
   readonly router: readonly number[];
   readonly servers: readonly number[];
 }
 
 export interface CpuUse {
-  /** Microseconds of CPU. */
+  /** CPU time in microseconds. */
   readonly router: number;
   readonly servers: number;
   readonly load: number;
 }
 
-/** CPU time between two moments. */
+/** Measures the CPU time used since its construction. */
 export class CpuMeter {
   readonly #meters: Meters;
   readonly #load: readonly number[];

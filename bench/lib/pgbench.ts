@@ -1,3 +1,5 @@
+// Runs pgbench and parses its progress lines, summary and latency log.
+
 import { spawn } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -12,11 +14,11 @@ export interface PgbenchRun {
   readonly mode: QueryMode;
   readonly clients: number;
   readonly seconds: number;
-  /** What is run: `-S`, `-b tpcb-like`, `-f file`, `-C`. */
+  /** Arguments that select the workload: `-S`, `-b tpcb-like`, `-f file`, `-C`. */
   readonly work: readonly string[];
 }
 
-/** A second of a run. */
+/** One progress report, which covers one second. */
 export interface Progress {
   readonly atSeconds: number;
   readonly tps: number;
@@ -29,12 +31,12 @@ export interface PgbenchOutcome {
   readonly failed: number;
 }
 
-/** Share of the transactions whose latency is written down. */
+/** Fraction of transactions whose latency is logged. */
 const SAMPLED = 0.2;
-/** A run that takes so much longer than it should is ended. */
+/** A run that exceeds its planned duration by this much is killed. */
 const PATIENCE_MS = 60_000;
 
-/** Runs pgbench to its end. `onSecond` is called as it reports. Rejects with pgbench's own words when it fails. */
+/** Runs pgbench to completion, and calls `onSecond` for each progress report. Rejects with pgbench's error message if it fails. */
 export async function pgbench(run: PgbenchRun, onSecond: (progress: Progress, pid: number) => void): Promise<PgbenchOutcome> {
   const logs = mkdtempSync(join(tmpdir(), 'understudy-bench-log-'));
   try {
@@ -47,12 +49,12 @@ export async function pgbench(run: PgbenchRun, onSecond: (progress: Progress, pi
   }
 }
 
-/** pgbench's clock runs while its clients log in, one after the other: so many more seconds for them. */
+/** Returns the extra seconds to allow for logins. pgbench's clock runs while its clients connect one after another. */
 export function loginSeconds(clients: number): number {
   return Math.ceil(clients / 100);
 }
 
-/** Threads of the load: one is enough for one client, and more than there are cores help nobody. */
+/** Returns the number of pgbench threads. One client needs only one, and more threads than cores do not help. */
 export function threadsFor(clients: number): number {
   return Math.min(clients, 2);
 }
@@ -104,13 +106,13 @@ function spawnPgbench(
   });
 }
 
-/** `progress: 1.0 s, 3563.3 tps, lat 2.2 ms stddev 0.3, 0 failed`; null for any other line. */
+/** Parses `progress: 1.0 s, 3563.3 tps, lat 2.2 ms stddev 0.3, 0 failed`. Returns null for any other line. */
 export function parseProgress(line: string): Progress | null {
   const match = /^progress: ([\d.]+) s, ([\d.]+) tps/.exec(line);
   return match === null ? null : { atSeconds: Number(match[1]), tps: Number(match[2]) };
 }
 
-/** The closing report. Throws when it is not one. */
+/** Parses the final summary. Throws if it has no tps line. */
 export function parseSummary(text: string): { tps: number; failed: number } {
   const tps = /^tps = ([\d.]+) /m.exec(text);
   if (tps === null) throw new Error('no transaction ended in time (pgbench reported no tps)');
@@ -118,7 +120,7 @@ export function parseSummary(text: string): { tps: number; failed: number } {
   return { tps: Number(tps[1]), failed: Number(failed?.[1] ?? 0) };
 }
 
-/** Latencies of a transaction log in milliseconds: its third column is microseconds, or `failed`. */
+/** Returns the latencies in a transaction log, in milliseconds. The log's third column is microseconds, or `failed`. */
 export function parseLatencies(log: string): number[] {
   const latencies: number[] = [];
   for (const line of log.split('\n')) {
@@ -128,7 +130,7 @@ export function parseLatencies(log: string): number[] {
   return latencies;
 }
 
-/** The line of pgbench's complaints that says what was wrong. */
+/** Returns the line of pgbench's stderr that states the cause of a failure. */
 function firstError(stderr: string): string {
   const lines = stderr.trim().split('\n');
   const complaint = lines.find(line => /error|fatal|panic/i.test(line)) ?? lines.at(-1) ?? '';

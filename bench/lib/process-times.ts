@@ -1,17 +1,19 @@
+// Reads the CPU time and memory of process trees from /proc.
+
 import { readdirSync, readFileSync } from 'node:fs';
 
-/** Unit of the times in /proc: USER_HZ, which Linux fixes at 100 for programs. */
+/** The unit of times in /proc is USER_HZ, which Linux fixes at 100 for user space. */
 const MICROSECONDS_A_TICK = 10_000;
 
 interface ProcessTimes {
   readonly parent: number;
-  /** Own time and that of children that have ended and were waited for, in ticks. */
+  /** CPU time of the process and its reaped children, in ticks. */
   readonly ticks: number;
 }
 
-/** Parent and CPU time of one line of /proc/PID/stat (proc(5)). Null when it is none. */
+/** Parses the parent and CPU time from /proc/PID/stat (proc(5)). Returns null for a malformed line. */
 export function parseStat(line: string): ProcessTimes | null {
-  // The name in parentheses may hold anything, a parenthesis too.
+  // The name in parentheses may contain any character, including a parenthesis.
   const fields = line.slice(line.lastIndexOf(')') + 2).split(' ');
   const at = (index: number): number => Number(fields[index]);
   const ticks = at(11) + at(12) + at(13) + at(14);
@@ -20,13 +22,10 @@ export function parseStat(line: string): ProcessTimes | null {
 
 export type ProcessTable = ReadonlyMap<number, ProcessTimes>;
 
-/** Reads of the table before one is taken although processes ended meanwhile. */
+/** After this many attempts, a snapshot is accepted even if processes exited while it was read. */
 const MAX_READS = 20;
 
-/**
- * All processes of the machine as they are now. The time of one that ends goes over to its parent: when that was read before, it would be missing, so the
- * table is read again until none has ended meanwhile.
- */
+/** Returns a snapshot of all processes. An exiting process's time passes to its parent, and would be missed if the parent was read earlier. The table is therefore read again until no process exited meanwhile. */
 export function processTable(): ProcessTable {
   let table = readTable();
   for (let reads = 1; reads < MAX_READS; reads++) {
@@ -41,7 +40,7 @@ function pidsNow(): number[] {
   return readdirSync('/proc').map(Number).filter(Number.isInteger);
 }
 
-/** One reading; `hasGaps`: a process that was listed had ended when its turn came. */
+/** One pass over /proc. `hasGaps` means that a listed process exited before it was read. */
 class Reading extends Map<number, ProcessTimes> {
   hasGaps = false;
 }
@@ -56,7 +55,7 @@ function readTable(): Reading {
   return table;
 }
 
-/** These processes and all below them. */
+/** Returns these processes and all their descendants. */
 export function familyOf(table: ProcessTable, roots: readonly number[]): Set<number> {
   const family = new Set(roots.filter(pid => table.has(pid)));
   const children = new Map<number, number[]>();
@@ -65,14 +64,14 @@ export function familyOf(table: ProcessTable, roots: readonly number[]): Set<num
   return family;
 }
 
-/** CPU time of the processes and all below them, those that have ended since included, in microseconds. */
+/** Returns the CPU time of these processes and their descendants, including exited ones, in microseconds. */
 export function cpuMicroseconds(table: ProcessTable, roots: readonly number[]): number {
   let ticks = 0;
   for (const pid of familyOf(table, roots)) ticks += table.get(pid)?.ticks ?? 0;
   return ticks * MICROSECONDS_A_TICK;
 }
 
-/** Memory of the processes and all below them, shared pages divided among their users (PSS), in bytes. */
+/** Returns the proportional set size (PSS) of these processes and their descendants, in bytes. */
 export function memoryBytes(roots: readonly number[]): number {
   let kilobytes = 0;
   for (const pid of familyOf(processTable(), roots)) {

@@ -1,8 +1,10 @@
+// Writes each benchmark's results to the output directory, and combines them into one report.
+
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { thisMachine } from './machine.ts';
 
-/** Everything that is measured, in the order in which the report tells it. */
+/** All benchmarks, in the order in which the report lists them. */
 const SECTIONS = {
   results: 'One load, through each way',
   scaling: 'More replicas',
@@ -19,7 +21,7 @@ export type Section = keyof typeof SECTIONS;
 
 const REPORT = 'report.md';
 
-/** Leaves the numbers and the words of one bench, and makes the report anew out of all that have run so far. */
+/** Writes one benchmark's JSON and Markdown, and rebuilds the report from all results in the directory. */
 export function publish(directory: string, section: Section, numbers: object, markdown: string): void {
   mkdirSync(directory, { recursive: true });
   const takenAt = new Date().toISOString();
@@ -32,7 +34,7 @@ export function publish(directory: string, section: Section, numbers: object, ma
   writeFileSync(join(directory, REPORT), `# What was measured\n\n${parts.join('\n')}`);
 }
 
-/** A table in Markdown; the first row is its head. */
+/** Formats a Markdown table. The first row is the header. */
 export function markdownTable([head = [], ...rows]: readonly (readonly string[])[]): string {
   const line = (cells: readonly string[]): string => `| ${cells.join(' | ')} |\n`;
   return line(head) + line(head.map(() => '---')) + rows.map(line).join('');

@@ -1,7 +1,5 @@
-/**
- * A TCP relay that delays what passes through it, as a network would: `relay.ts TARGET_PORT DELAY_MS`, each direction by half of it. It tells its port
- * on its first line. A program of its own, so that its work is not that of the bench.
- */
+// A TCP relay that simulates network latency: `relay.ts TARGET_PORT DELAY_MS`. Each direction gets half the delay. The relay prints its port on the first line, and runs as a separate process so that its work does not count as the benchmark's.
+
 import { connect, createServer, type Socket } from 'node:net';
 import type { AddressInfo } from 'node:net';
 
@@ -11,7 +9,7 @@ interface Parcel {
   readonly bytes: Buffer | null;
 }
 
-/** Timers of Node are whole milliseconds; shorter waits are slept through in steps of this. */
+/** Node's timers have millisecond resolution. Shorter waits block in steps of this length. */
 const STEP_MS = 0.1;
 const sleeper = new Int32Array(new SharedArrayBuffer(4));
 
@@ -27,7 +25,7 @@ function send(to: Socket, bytes: Buffer | null): void {
   setImmediate(deliver);
 }
 
-/** Delivers what is due, in the order of its arrival. */
+/** Delivers the chunks that are due, in order of arrival. */
 function deliver(): void {
   const now = performance.now();
   let next = parcels[first];

@@ -1,3 +1,5 @@
+// Stores the results of the main benchmark, and formats them as Markdown tables.
+
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { PEERS, type PeerName } from '../peers/peer.ts';
@@ -7,7 +9,7 @@ import type { Machine } from './machine.ts';
 import { publish } from './publish.ts';
 import { median } from './stats.ts';
 
-/** All that was measured, over several runs: cells that are measured again replace the older ones. */
+/** The accumulated results of several runs. A scenario that is measured again replaces its older result. */
 export interface Report {
   readonly schema: 1;
   readonly machine: Machine;
@@ -24,19 +26,19 @@ export function readReport(directory: string): Report | null {
   return existsSync(path) ? (JSON.parse(readFileSync(path, 'utf8')) as Report) : null;
 }
 
-/** Writes numbers, table and picture. */
+/** Writes the JSON results, the Markdown table and the chart. */
 export function writeReport(directory: string, report: Report): void {
   publish(directory, 'results', report, tableOf(report));
   writeFileSync(join(directory, PICTURE), pointsChart(report));
 }
 
-/** Median of one detail. */
+/** Returns the median of one detail field, or null if no round has it. */
 function detailOf(result: CellResult, peer: PeerName, detail: string): number | null {
   const values = (result.peers[peer]?.rounds ?? []).flatMap(round => round?.[detail] ?? []);
   return values.length === 0 ? null : median(values);
 }
 
-/** The report for people, in Markdown. */
+/** Formats the report as Markdown. */
 export function tableOf({ machine, postgres, versions, cells }: Report): string {
   const there = PEERS.filter(peer => Object.values(cells).some(cell => cell.peers[peer] !== undefined));
   const lines = [
@@ -70,7 +72,7 @@ function ratioText(cell: CellResult, peer: PeerName): string {
   return ratio === null ? '–' : `${ratio.median.toFixed(2)} (${ratio.least.toFixed(2)}–${ratio.greatest.toFixed(2)})`;
 }
 
-/** CPU for one transaction: router / servers, in microseconds, and the 99th percentile of the latency. */
+/** Formats the CPU time per transaction of router and servers, in microseconds, and the p50 and p99 latency. */
 function cpuTable(cells: Report['cells'], there: readonly PeerName[]): string[] {
   const measured = Object.values(cells).filter(cell => there.some(peer => detailOf(cell, peer, 'routerUs') !== null));
   if (measured.length === 0) return [];

@@ -1,10 +1,12 @@
+// Starts and stops the external programs that the benchmark compares with, such as PgBouncer.
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { closeSync, openSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
 import { until } from '../../test/support/wait.ts';
 
-/** A program of a peer, with what it says in a file. */
+/** A peer's running process, whose output goes to a log file. */
 export interface RunningServer {
   readonly pid: number;
   stop(): Promise<void>;
@@ -13,7 +15,7 @@ export interface RunningServer {
 const START_LIMIT_MS = 20_000;
 const STOP_LIMIT_MS = 5_000;
 
-/** Starts a program and waits until it takes connections on the port. Rejects with the end of its log when it does not. */
+/** Starts a program and waits until it accepts connections on the port. If it does not, rejects with the end of its log. */
 export async function startServer(command: string, args: readonly string[], port: number, log: string): Promise<RunningServer> {
   const out = openSync(log, 'a');
   const child = spawn(command, args, { stdio: ['ignore', out, out] });
@@ -53,7 +55,7 @@ function accepts(port: number): Promise<true | null> {
   });
 }
 
-/** The version that a program tells of itself; null when it is not installed. */
+/** Returns the version that a program prints, or null if it is not installed. */
 export function versionOf(command: string, argument = '--version'): string | null {
   const asked = spawnSync(command, [argument], { encoding: 'utf8' });
   if (asked.error) return null;

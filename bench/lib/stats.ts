@@ -1,4 +1,6 @@
-/** Statistics of rounds. A round that failed is not among the numbers given. */
+// Statistics over benchmark rounds.
+
+/** Returns the interpolated quantile, or NaN for no values. Callers leave out failed rounds. */
 
 export function quantile(values: readonly number[], share: number): number {
   if (values.length === 0) return Number.NaN;
@@ -18,10 +20,7 @@ export interface Ratio {
   readonly greatest: number;
 }
 
-/**
- * How many times `ours` is `theirs`, round by round: both of one round ran within seconds of each other, so what disturbed the machine
- * disturbed both. Null when no round has both.
- */
+/** Returns the ratio of `ours` to `theirs`, computed per round. Both runs of a round happen within seconds, so noise on the machine affects both. Returns null if no round has both values. */
 export function ratioOfRounds(ours: readonly (number | null)[], theirs: readonly (number | null)[]): Ratio | null {
   const ratios: number[] = [];
   for (const [round, our] of ours.entries()) {
@@ -32,7 +31,7 @@ export function ratioOfRounds(ours: readonly (number | null)[], theirs: readonly
   return { median: median(ratios), least: Math.min(...ratios), greatest: Math.max(...ratios) };
 }
 
-/** The order of the peers in a round: each round begins with another, so that none always runs after the same neighbour. */
+/** Returns the order of the peers in a round. Each round starts with a different peer. */
 export function rotated<T>(items: readonly T[], round: number): readonly T[] {
   const from = items.length === 0 ? 0 : round % items.length;
   return [...items.slice(from), ...items.slice(0, from)];

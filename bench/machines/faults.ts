@@ -1,6 +1,8 @@
+// The machine and network faults of the multi-machine failover benchmark.
+
 import type { Network } from '../../test/machines/network.ts';
 
-/** What becomes of the primary's machine, by name and in the words of the table. */
+/** The faults of the primary's machine, with their descriptions for the results table. */
 export const FAULT_TEXTS = {
   lost: "the primary's machine is gone: no process, no packet",
   'lost-with-store': "the primary's machine is gone, and the leader of etcd with it",
@@ -16,21 +18,21 @@ export function isMachineFault(name: string): name is MachineFault {
   return Object.hasOwn(FAULT_TEXTS, name);
 }
 
-/** Where the machines are on which a fault works. */
+/** The addresses of the machines that a fault can affect. */
 export interface Scene {
   readonly primary: string;
-  /** The other members. */
+  /** The members other than the primary. */
   readonly replicas: readonly string[];
   readonly etcdLeader: string;
 }
 
-/** Whose processes are gone then, and have to be started again. */
+/** Returns the hosts whose processes the fault kills, which must be restarted afterwards. */
 export function lostBy(fault: MachineFault, { primary, etcdLeader }: Scene): readonly string[] {
   if (fault === 'lost') return [primary];
   return fault === 'lost-with-store' ? [primary, etcdLeader] : [];
 }
 
-/** Packets vanish without a trace, also those of open connections. */
+/** Injects a fault. Packets are dropped silently, including those of open connections. */
 export function inflict(network: Network, fault: MachineFault, scene: Scene): void {
   const { primary, replicas } = scene;
   switch (fault) {

@@ -1,5 +1,8 @@
-// npm run bench:machines -- [--rounds 10] [--faults lost,cut-off] [--patroni-rounds 2] [--only understudy|patroni-defaults|patroni-floor] [--against CHECKOUT] [--out DIR]
-// As root: each "machine" is a network namespace.
+// Measures failover across several machines, for Understudy and for Patroni. It must run as root, because each machine is a network namespace.
+//
+//     npm run bench:machines -- [--rounds 10] [--faults lost,cut-off] [--patroni-rounds 2]
+//       [--only understudy|patroni-defaults|patroni-floor] [--against CHECKOUT] [--out DIR]
+
 import { existsSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import type { Measurement } from '../failover/measure.ts';

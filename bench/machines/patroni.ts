@@ -1,3 +1,5 @@
+// Runs Patroni as a contender in the multi-machine failover benchmark.
+
 import { mkdirSync, openSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type pg from 'pg';
@@ -10,7 +12,7 @@ import { close, connectToWritable, isComplete } from '../failover/patroni-client
 import { patroniConfig, type PatroniNode, type PatroniTimes } from '../failover/patroni-config.ts';
 import { inflict, lostBy, type MachineFault, type Scene } from './faults.ts';
 
-/** Three nodes of etcd and three members of Patroni, each on a machine of its own, synchronous mode; clients look for the primary themselves. */
+/** Three etcd nodes and three Patroni members in synchronous mode, each on its own machine. Clients find the primary themselves. */
 export class PatroniMachines implements Contender<MachineFault> {
   readonly name: string;
   readonly #times: PatroniTimes;
@@ -23,7 +25,7 @@ export class PatroniMachines implements Contender<MachineFault> {
     restPort: 8008,
     directory: join(this.#network.directory, `p${n - 20}`),
   }));
-  /** What a program is started with so that it is not root's. */
+  /** The command prefix that runs a program as a non-root account. */
   #asAccount: readonly string[] = [];
 
   constructor(name: string, times: PatroniTimes) {
@@ -58,7 +60,7 @@ export class PatroniMachines implements Contender<MachineFault> {
     await until('a synchronous replica in the store', () => this.#hasSuccessor().catch(() => null), 300_000);
   }
 
-  /** PostgreSQL waits for a replica before etcd says that it may be promoted: a primary that is lost in between is replaced by nobody. */
+  /** PostgreSQL uses a synchronous standby before Patroni records it in etcd as promotable. A primary lost in between would not be replaced. */
   async #hasSuccessor(): Promise<true | null> {
     const asked = this.#nodes.map(({ host, restPort }) =>
       fetch(`http://${host}:${restPort}/cluster`, { signal: AbortSignal.timeout(2000) }),

@@ -1,3 +1,5 @@
+// Runs Understudy as a contender in the multi-machine failover benchmark.
+
 import pg from 'pg';
 import { Machines } from '../../test/machines/machines.ts';
 import { primaryOf } from '../../test/support/cluster.ts';
@@ -5,7 +7,7 @@ import type { Contender, Inflicted, Phases } from '../failover/contender.ts';
 import { phasesOf } from '../failover/phases.ts';
 import { inflict, lostBy, type MachineFault, type Scene } from './faults.ts';
 
-/** Three nodes of etcd, three members and two proxies, each on a machine of its own, with the settings that it comes with. */
+/** Three etcd nodes, three members and two proxies, each on its own machine, with default settings. */
 export class UnderstudyMachines implements Contender<MachineFault> {
   readonly name: string;
   readonly #bin: string;
@@ -63,7 +65,7 @@ export class UnderstudyMachines implements Contender<MachineFault> {
     };
   }
 
-  /** From the records of any member that answers. */
+  /** Reads the term history from any member that responds. */
   async phases(faultAtMs: number, writableAtMs: number): Promise<Phases> {
     return phasesOf((await this.#machines.history()).at(-1), faultAtMs, writableAtMs);
   }

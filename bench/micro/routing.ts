@@ -1,7 +1,7 @@
-/**
- * What routing costs one statement, in nanoseconds: `npx tsx --conditions=source bench/micro/routing.ts`.
- * Each line is the best of several rounds, so that a neighbour on the machine is not measured as well.
- */
+// Microbenchmarks the cost of routing one statement, in nanoseconds. Each line is the best of several rounds, to exclude noise from other processes.
+//
+//     npx tsx --conditions=source bench/micro/routing.ts
+
 import { createRequire } from 'node:module';
 import {
   choose,
@@ -23,7 +23,7 @@ import { Fingerprinter, type ParseTree, SqlClassifier, type SqlParser } from '@u
 
 const ROUNDS = 7;
 
-/** Nanoseconds a call; `run` does `times` of them. */
+/** Prints the nanoseconds per call. `run` makes `times` calls. */
 function measure(name: string, times: number, run: (times: number) => void): void {
   run(times);
   let best = Number.POSITIVE_INFINITY;

@@ -1,3 +1,5 @@
+// Scenarios for COPY throughput in both directions.
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import type { Cell, Measurement, World } from '../lib/cell.ts';
@@ -8,7 +10,7 @@ import { addressOf } from './pgbench-cell.ts';
 const ROW = `${'x'.repeat(99)}\n`;
 const ROWS = 500_000;
 const MEGABYTES = (ROW.length * ROWS) / 1e6;
-/** Handed to psql at a time. */
+/** The amount written to psql at a time. */
 const CHUNK = Buffer.from(ROW.repeat(1000));
 
 const OUT = `COPY (SELECT repeat('x', 99) FROM generate_series(1, ${ROWS})) TO STDOUT`;

@@ -1,3 +1,5 @@
+// A scenario in which many clients start at once against empty pools.
+
 import pg from 'pg';
 import { expectDone, run } from '../../test/support/program.ts';
 import type { Cell } from '../lib/cell.ts';
@@ -6,7 +8,6 @@ import type { Endpoint } from '../peers/peer.ts';
 import { addressOf } from './pgbench-cell.ts';
 
 const CLIENTS = 512;
-/** Of each client. */
 const READS = 100;
 
 async function endPooledConnections(server: Endpoint): Promise<void> {
@@ -18,7 +19,7 @@ async function endPooledConnections(server: Endpoint): Promise<void> {
   await client.end();
 }
 
-/** Without the clients' own logins. */
+/** Returns the duration of the reads, without the clients' logins. */
 async function readingMs({ host, port, user, password, database }: Endpoint): Promise<number> {
   const args = `-n -S -M extended -j 2 -c ${CLIENTS} -t ${READS} -h ${host} -p ${port} -U ${user} ${database}`.split(' ');
   const outcome = await run('pgbench', args, { env: { PGPASSWORD: password } });
@@ -26,7 +27,7 @@ async function readingMs({ host, port, user, password, database }: Endpoint): Pr
   return ((CLIENTS * READS) / parseSummary(outcome.stdout).tps) * 1000;
 }
 
-/** How much longer the same reads take on empty pools than right afterwards. */
+/** Measures how much longer the same reads take with empty pools than right afterwards. */
 export const crowd: readonly Cell[] = [
   {
     id: 'crowd',

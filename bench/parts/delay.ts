@@ -1,3 +1,5 @@
+// Scenarios with network latency between the clients and the peer.
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { fileURLToPath } from 'node:url';
@@ -8,10 +10,7 @@ import { addressOf, measurePgbench } from './pgbench-cell.ts';
 const RELAY = fileURLToPath(new URL('../lib/relay.ts', import.meta.url));
 const CLIENTS = 32;
 
-/**
- * The way from the clients is so much longer, there and back together. Not made with netem: on the loopback device that would delay every hop, and
- * many kernels of containers and small machines do not have it.
- */
+/** A relay adds this much round-trip time. netem is not used: on the loopback device it would delay every hop, and many container and small-machine kernels lack it. */
 export const delay: readonly Cell[] = [0.5, 2].map(delayMs => ({
   id: `delay-${delayMs}`,
   title: `point reads, extended, ${CLIENTS} clients ${delayMs} ms away`,

@@ -1,3 +1,5 @@
+// A scenario that measures the memory used per idle client.
+
 import { connect, type Socket } from 'node:net';
 import { FrameScanner, startupMessage } from '@understudy/wire';
 import { ServerLogin } from '@understudy/router/servers/server-login';
@@ -7,12 +9,10 @@ import type { Endpoint, Peer } from '../peers/peer.ts';
 import { addressOf } from './pgbench-cell.ts';
 
 const CLIENTS = 10_000;
-/** For those that have a process for each client: enough to tell the memory of one. */
+/** For peers that need a process per client. This is enough to measure the memory of one. */
 const FEW_CLIENTS = 400;
-/** Logins under way at a time. */
 const AT_ONCE = 32;
 
-/** Memory of clients that are connected and do nothing. */
 export const idle: readonly Cell[] = [
   {
     id: 'idle-10000',

@@ -1,3 +1,5 @@
+// The list of all scenarios, and their selection by name.
+
 import type { Cell } from '../lib/cell.ts';
 import { copy } from './copy.ts';
 import { crowd } from './crowd.ts';
@@ -10,7 +12,7 @@ import { storm } from './storm.ts';
 
 export const CELLS: readonly Cell[] = [...points, ...writes, ...mix, ...results, ...copy, ...storm, ...crowd, ...delay, ...idle];
 
-/** Cells whose names begin with one of the words; all when there are none. Throws on a word that fits nothing. */
+/** Returns the scenarios whose ID starts with one of the prefixes, or all if there are none. Throws if a prefix matches nothing. */
 export function cellsFor(words: readonly string[]): readonly Cell[] {
   for (const word of words) {
     if (!CELLS.some(cell => cell.id.startsWith(word))) {
@@ -20,7 +22,7 @@ export function cellsFor(words: readonly string[]): readonly Cell[] {
   return words.length === 0 ? CELLS : CELLS.filter(cell => words.some(word => isOrBegins(cell.id, word)));
 }
 
-/** `points-extended-1` is not `points-extended-128`. */
+/** Matches whole segments only, so that `points-extended-1` does not select `points-extended-128`. */
 function isOrBegins(id: string, word: string): boolean {
   return id === word || id.startsWith(`${word}-`);
 }

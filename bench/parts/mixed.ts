@@ -1,3 +1,5 @@
+// Scenarios with writes: TPC-B alone, and mixed with point reads.
+
 import type { Cell } from '../lib/cell.ts';
 import { pgbenchCell } from './pgbench-cell.ts';
 

@@ -1,3 +1,5 @@
+// Helpers for scenarios whose load generator is pgbench.
+
 import { CpuMeter } from '../lib/meter.ts';
 import type { Cell, Measurement, World } from '../lib/cell.ts';
 import { pgbench, type QueryMode, threadsFor } from '../lib/pgbench.ts';
@@ -8,23 +10,23 @@ export interface PgbenchWork {
   readonly clients: number;
   readonly work: Work;
   readonly args: readonly string[];
-  /** Bytes of result for each transaction, for those that are measured in MB/s. */
+  /** Result bytes per transaction, for scenarios measured in MB/s. */
   readonly resultBytes?: number;
 }
 
-/** A cell whose load is pgbench. */
+/** Creates a scenario that runs pgbench with this workload. */
 export function pgbenchCell(cell: Omit<Cell, 'measure' | 'better' | 'clients' | 'unit'> & { unit?: string }, work: PgbenchWork): Cell {
   return { unit: 'tps', ...cell, better: 'more', clients: work.clients, measure: (peer, world) => measurePgbench(work, peer, world) };
 }
 
-/** The address of a peer, or an error that says why it has none. */
+/** Returns the peer's endpoint for this workload. Throws with the reason if it has none. */
 export function addressOf(peer: Peer, work: Work, mode: QueryMode): Endpoint {
   const endpoint = peer.endpoint(work, mode);
   if ('cannot' in endpoint) throw new Error(endpoint.cannot);
   return endpoint;
 }
 
-/** Throughput, latency, and the CPU of each side for one transaction between the first and the last second that pgbench reports. */
+/** Measures throughput, latency, and each side's CPU time per transaction. CPU is measured between pgbench's first and last progress report. */
 export async function measurePgbench(load: PgbenchWork, peer: Peer, world: World, to?: Endpoint): Promise<Measurement> {
   const { mode, clients, work, args, resultBytes } = load;
   let meter: CpuMeter | null = null;
@@ -44,7 +46,7 @@ export async function measurePgbench(load: PgbenchWork, peer: Peer, world: World
     }
     at = progress.atSeconds;
   });
-  // A run that reported only once has no span to measure over: it says nothing of CPU, rather than that there was none.
+  // With only one report there is no interval to measure. Omit the CPU fields instead of reporting zero.
   const cpu =
     done === 0
       ? {}
@@ -52,7 +54,7 @@ export async function measurePgbench(load: PgbenchWork, peer: Peer, world: World
           routerUs: used.router / done,
           serverUs: used.servers / done,
           loadUs: used.load / done,
-          // Near 1, pgbench itself is what limits the run.
+          // A value near 1 means that pgbench itself is the bottleneck.
           loadBusy: used.load / ((at - from) * 1e6 * threadsFor(clients)),
         };
   return {

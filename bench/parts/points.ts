@@ -1,3 +1,5 @@
+// Point read scenarios for each protocol mode and number of clients.
+
 import type { Cell } from '../lib/cell.ts';
 import type { QueryMode } from '../lib/pgbench.ts';
 import { measurePgbench } from './pgbench-cell.ts';
@@ -5,7 +7,7 @@ import { measurePgbench } from './pgbench-cell.ts';
 const MODES: readonly QueryMode[] = ['extended', 'simple', 'prepared'];
 const CLIENTS = [1, 8, 32, 128, 512];
 
-/** Reads of one row by its key: `pgbench -S`; for the in-process client the same statement, from as many callers. */
+/** Single-row reads by key (`pgbench -S`). The in-process client runs the same statement from the same number of callers. */
 export const points: readonly Cell[] = MODES.flatMap(mode => CLIENTS.map(clients => pointReads(mode, clients)));
 
 function pointReads(mode: QueryMode, clients: number): Cell {

@@ -1,3 +1,5 @@
+// Scenarios that measure how fast results of different sizes pass through a peer.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Cell } from '../lib/cell.ts';
@@ -17,7 +19,6 @@ const SIZES: readonly Size[] = [
   { id: 'results-100m', title: 'results of 100 MB, 2 clients', rows: 100_000, rowBytes: 1000, clients: 2 },
 ];
 
-/** Rows that only pass through. */
 export const results: readonly Cell[] = SIZES.map(({ id, title, rows, rowBytes, clients }) => ({
   id,
   title,

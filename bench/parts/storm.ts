@@ -1,3 +1,5 @@
+// A scenario that opens a new connection, with SCRAM authentication, for every statement.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Cell } from '../lib/cell.ts';
@@ -5,7 +7,6 @@ import { measurePgbench } from './pgbench-cell.ts';
 
 const CLIENTS = 16;
 
-/** A new connection with SCRAM for every statement. */
 export const storm: readonly Cell[] = [
   {
     id: 'storm',

@@ -1,4 +1,5 @@
-/** Point reads through the in-process client, as `pgbench -S` makes them: `client-load.ts URL CALLERS SECONDS`. Writes one measurement as JSON. */
+// Runs point reads like those of `pgbench -S` through the in-process client, and prints one measurement as JSON. Usage: `client-load.ts URL CALLERS SECONDS`.
+
 import type { Measurement } from '../lib/cell.ts';
 import { quantile } from '../lib/stats.ts';
 import { Pool } from '@understudy/client';
@@ -7,7 +8,7 @@ const [url = '', callers = '1', seconds = '1'] = process.argv.slice(2);
 const ACCOUNTS = 1_000_000;
 const READ = 'SELECT abalance FROM pgbench_accounts WHERE aid = $1';
 const WARM_UP_MS = 500;
-/** Every fifth latency is kept, as of pgbench's. */
+/** Every fifth latency is kept, as for pgbench. */
 const SAMPLED = 5;
 
 interface Load {

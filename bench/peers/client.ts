@@ -1,3 +1,5 @@
+// The in-process client as a benchmark peer.
+
 import { once } from 'node:events';
 import { spawn } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
@@ -6,7 +8,7 @@ import type { Endpoint, Peer, PeerSetting } from './peer.ts';
 
 const LOAD = fileURLToPath(new URL('./client-load.ts', import.meta.url));
 
-/** The in-process client on the same servers: no router stands between, but the load is a Node process and not pgbench. */
+/** Uses the same servers with no proxy in between. The load generator is a Node process instead of pgbench. */
 export function startClient(setting: PeerSetting): Promise<Peer> {
   return Promise.resolve({
     name: 'client',

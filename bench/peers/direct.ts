@@ -1,6 +1,7 @@
+// The baseline peer: each client connects directly to the primary.
+
 import type { Peer, PeerSetting } from './peer.ts';
 
-/** No router at all: every client has a connection to the primary of its own. */
 export function startDirect(setting: PeerSetting): Promise<Peer> {
   return Promise.resolve({
     name: 'direct',

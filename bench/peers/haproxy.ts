@@ -1,10 +1,12 @@
+// HAProxy as a benchmark peer.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer, versionOf } from '../lib/servers.ts';
 import type { Endpoint, MissingPeer, Peer, PeerSetting } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
-/** TCP mode with two ports, as it is set up beside Patroni: one for the primary, one that balances connections over the replicas. */
+/** Starts HAProxy in TCP mode, as it is usually set up with Patroni: one port for the primary, and one that balances connections over the replicas. */
 export async function startHaproxy(setting: PeerSetting): Promise<Peer | MissingPeer> {
   const version = versionOf('haproxy', '-v');
   if (version === null) return { name: 'haproxy', missing: 'apt-get install haproxy' };

@@ -1,3 +1,5 @@
+// Maps each peer's name to the function that starts it.
+
 import { startClient } from './client.ts';
 import { startDirect } from './direct.ts';
 import { startHaproxy } from './haproxy.ts';

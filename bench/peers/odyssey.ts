@@ -1,10 +1,12 @@
+// Odyssey as a benchmark peer.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer, versionOf } from '../lib/servers.ts';
 import type { MissingPeer, Peer, PeerSetting } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
-/** Transaction pooling with reserved prepared statements, one worker thread a core. It does not split reads from writes. */
+/** Starts Odyssey with transaction pooling, reserved prepared statements and one worker thread per core. It does not split reads from writes. */
 export async function startOdyssey(setting: PeerSetting): Promise<Peer | MissingPeer> {
   const version = versionOf('odyssey');
   if (version === null) return { name: 'odyssey', missing: 'build it from github.com/yandex/odyssey; it must be on the PATH' };

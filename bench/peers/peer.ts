@@ -1,3 +1,5 @@
+// The interface of a peer: one of the ways to reach the cluster that the benchmark compares, such as a direct connection or a pooler.
+
 import type { Measurement } from '../lib/cell.ts';
 import type { QueryMode } from '../lib/pgbench.ts';
 
@@ -9,18 +11,18 @@ export interface Endpoint {
   readonly database: string;
 }
 
-/** What a load does: decides to which address of a peer that cannot tell reads from writes it goes. */
+/** The kind of workload. It selects the address for peers that cannot distinguish reads from writes. */
 export type Work = 'read' | 'write' | 'mixed';
 
 /** One way for an application to reach the cluster. */
 export interface Peer {
   readonly name: PeerName;
   readonly version: string;
-  /** Where the load goes, or why the peer cannot take it. */
+  /** Returns the address for this workload, or the reason why the peer cannot run it. */
   endpoint(work: Work, mode: QueryMode): Endpoint | { readonly cannot: string };
-  /** A way that is no address: it brings its own load of point reads, in a process of its own, and takes part in nothing else. */
+  /** Set for a peer that has no address. It runs point reads in its own process, and takes part in no other scenario. */
   readonly pointReads?: (clients: number, seconds: number) => Promise<Measurement>;
-  /** Processes whose CPU and memory are the router's. */
+  /** The processes whose CPU time and memory count as the router's. */
   pids(): readonly number[];
   stop(): Promise<void>;
 }
@@ -28,23 +30,23 @@ export interface Peer {
 export const PEERS = ['direct', 'understudy', 'other', 'client', 'pgbouncer', 'pgpool', 'haproxy', 'odyssey', 'pgcat'] as const;
 export type PeerName = (typeof PEERS)[number];
 
-/** A peer that is not installed, with how to get it. */
+/** A peer that is not installed, with instructions for getting it. */
 export interface MissingPeer {
   readonly name: PeerName;
   readonly missing: string;
 }
 
-/** What every peer is configured with: the same servers, the same role, room for the same clients. */
+/** The configuration common to all peers: the same servers, role and client capacity. */
 export interface PeerSetting {
   readonly directory: string;
   readonly primary: Endpoint;
   readonly replicas: readonly Endpoint[];
   readonly router: Endpoint;
-  /** Pid of the proxy's process. */
+  /** Process ID of the proxy. */
   readonly routerPid: number;
-  /** Node.js, or another runtime, and the program of the build that is the peer `other`; null: there is none. */
+  /** The runtime and program of the peer `other`. Null if there is none. */
   readonly other: readonly [runtime: string, bin: string] | null;
-  /** The most clients that a part of this run connects. */
+  /** Maximum number of clients that any scenario of this run connects. */
   readonly maxClients: number;
 }
 

@@ -1,18 +1,17 @@
+// PgBouncer as a benchmark peer.
+
 import { chmodSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer, versionOf } from '../lib/servers.ts';
 import type { MissingPeer, Peer, PeerSetting } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
-/** Connections to the server that all clients share. Larger pools were slower: two cores do not run more statements at a time. */
+/** Server connections shared by all clients. Larger pools were slower, because two cores cannot run more statements at once. */
 const POOL = 20;
-/** Since 1.21 a prepared statement survives in transaction mode. */
+/** The first version that supports prepared statements in transaction mode. */
 const PREPARED_SINCE = [1, 21];
 
-/**
- * Transaction mode, SCRAM on both sides, one pool for all clients. It does not split reads from writes, so it stands before the primary. Versions without
- * prepared statements in transaction mode get a session pool for them.
- */
+/** Starts PgBouncer in transaction mode, with SCRAM on both sides and one pool. It does not split reads from writes, so it connects only to the primary. Older versions get a session pool for prepared statements. */
 export async function startPgbouncer(setting: PeerSetting): Promise<Peer | MissingPeer> {
   const version = versionOf('pgbouncer');
   if (version === null) return { name: 'pgbouncer', missing: 'apt-get install pgbouncer' };

@@ -1,10 +1,12 @@
+// PgCat as a benchmark peer.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer, versionOf } from '../lib/servers.ts';
 import type { Endpoint, MissingPeer, Peer, PeerSetting } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
-/** Transaction pooling with its parser on, so that reads go to the replicas. */
+/** Starts PgCat with transaction pooling and its query parser enabled, so that reads go to the replicas. */
 export async function startPgcat(setting: PeerSetting): Promise<Peer | MissingPeer> {
   const version = versionOf('pgcat');
   if (version === null) return { name: 'pgcat', missing: 'build it from github.com/postgresml/pgcat; it must be on the PATH' };

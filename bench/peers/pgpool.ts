@@ -1,13 +1,15 @@
+// Pgpool-II as a benchmark peer.
+
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { startServer, versionOf } from '../lib/servers.ts';
 import type { MissingPeer, Peer, PeerSetting } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
-/** Pgpool has one process for each client; more than these are not started. */
+/** Pgpool needs one process per client. At most this many are started. */
 const MAX_PROCESSES = 600;
 
-/** Streaming-replication mode: reads are balanced over the replicas statement by statement, writes go to the primary. */
+/** Starts Pgpool in streaming replication mode. Reads are balanced over the replicas per statement, and writes go to the primary. */
 export async function startPgpool(setting: PeerSetting): Promise<Peer | MissingPeer> {
   const version = versionOf('pgpool');
   if (version === null) return { name: 'pgpool', missing: 'apt-get install pgpool2' };

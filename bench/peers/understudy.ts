@@ -1,6 +1,7 @@
+// Understudy's proxy as a benchmark peer, as `understudy up` starts it.
+
 import type { Peer, PeerSetting } from './peer.ts';
 
-/** The proxy as `understudy up` starts it. */
 export function startUnderstudy(setting: PeerSetting): Promise<Peer> {
   return Promise.resolve({
     name: 'understudy',

@@ -1,13 +1,15 @@
+// Limits the CPU of each server with cgroups, so that one machine can imitate several small ones.
+
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { familyOf, processTable } from '../lib/process-times.ts';
 
 const V1 = '/sys/fs/cgroup/cpu';
 const V2 = '/sys/fs/cgroup';
-/** Long enough that the quota of a period is more than the slices in which the scheduler hands it out (5 ms), short beside what a client waits for anyway. */
+/** Long enough that one period's quota exceeds the scheduler's 5 ms slices, and short compared with a client's normal wait. */
 const PERIOD_US = 50_000;
 
-/** A control group whose processes together get so much of one core and no more. */
+/** A cgroup whose processes together get a fixed share of one core. */
 export class CpuCap {
   readonly #path: string;
 
@@ -15,7 +17,7 @@ export class CpuCap {
     this.#path = path;
   }
 
-  /** `share` of one core. Throws with what is missing when the machine does not let us. */
+  /** `share` is a fraction of one core. Throws an error that names the missing requirement if the cgroup cannot be created. */
   static create(name: string, share: number): CpuCap {
     const quotaUs = Math.round(PERIOD_US * share);
     const root = rootOfControlGroups();
@@ -36,18 +38,18 @@ export class CpuCap {
     return new CpuCap(path);
   }
 
-  /** Takes in a process and all below it; what they start later is in as well. */
+  /** Adds a process and its descendants. Processes that they start later are included too. */
   take(pid: number): void {
     for (const each of familyOf(processTable(), [pid])) {
       try {
         writeFileSync(join(this.#path, 'cgroup.procs'), String(each));
       } catch {
-        // It has ended since.
+        // The process has exited.
       }
     }
   }
 
-  /** Gives the processes back and removes the group. */
+  /** Moves the processes back to the parent cgroup, and removes this one. */
   remove(): void {
     const parent = join(this.#path, '..');
     for (const pid of readFileSync(join(this.#path, 'cgroup.procs'), 'utf8').split('\n')) {
@@ -55,14 +57,14 @@ export class CpuCap {
       try {
         writeFileSync(join(parent, 'cgroup.procs'), pid);
       } catch {
-        // It has ended since.
+        // The process has exited.
       }
     }
     rmdirSync(this.#path);
   }
 }
 
-/** Servers by their postmasters, each capped by itself. */
+/** One CPU cap per server, keyed by postmaster PID. */
 export class Caps {
   readonly #share: number;
   readonly #groups = new Map<number, CpuCap>();
@@ -72,7 +74,7 @@ export class Caps {
     this.#share = share;
   }
 
-  /** Caps those that are new, and lets go of those that are there no more. */
+  /** Caps new servers, and removes the caps of those that are gone. */
   takeAll(pids: readonly number[]): void {
     for (const pid of this.#groups.keys()) if (!pids.includes(pid)) this.#drop(pid);
     for (const pid of pids) {

@@ -1,9 +1,7 @@
-/**
- * What more replicas buy: each server is capped in CPU, as if it had a small machine of its own; reads and writes through the router are measured with
- * 1, 2 and 4 replicas in turn, round by round.
- *
- *   npm run bench:scaling -- [--cap 0.15] [--rounds 5] [--seconds 3] [--out bench-results]
- */
+// Benchmarks how throughput scales with replicas. Each server's CPU is capped, as if it had its own small machine. Every round measures reads and writes through the router with 1, 2 and 4 replicas.
+//
+//     npm run bench:scaling -- [--cap 0.15] [--rounds 5] [--seconds 3] [--out bench-results]
+
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -28,22 +26,22 @@ const { values } = parseArgs({
 const CAP = Number(values.cap);
 const SECONDS = Number(values.seconds);
 const REPLICAS: readonly number[] = [1, 2, 4];
-/** As many for each replica at every stage: what a server does for a crowd differs from what it does for a few. */
+/** The same number per replica at every stage, because a server's efficiency depends on its number of clients. */
 const READERS_OF_EACH_REPLICA = 8;
 const WRITERS = 8;
-/** Before each stage, uncounted: a replica that was just copied has empty caches. */
+/** Unmeasured load before each stage, because a newly cloned replica has empty caches. */
 const WARM_UP_SECONDS = 2;
-/** A read that costs its server far more than the router, so that the servers are what limits; of rows that fit into a server's own cache. */
+/** A read that costs the server far more than the router, so that the servers are the bottleneck. Its rows fit in a server's cache. */
 const READ = '\\set first random(1, 300000)\nSELECT sum(abalance) FROM pgbench_accounts WHERE aid BETWEEN :first AND :first + 2000;\n';
-/** It would take its share of the primary's small machine whenever it likes. */
+/** Autovacuum would use part of the primary's CPU share at unpredictable times. */
 const WITHOUT_AUTOVACUUM = { autovacuum: 'off' };
 
-/** One stage in one round. */
+/** The result for one number of replicas in one round. */
 interface Stage {
   readonly replicas: number;
   readonly readsPerSecond: number;
   readonly writesPerSecond: number;
-  /** CPU that the replicas used for one read, in microseconds, and what share that was of all that they were given: near 1 when they were what limited. */
+  /** Replica CPU time per read, in microseconds. `shareOfCap` is the fraction of their cap that the replicas used, which is near 1 when they are the bottleneck. */
   readonly replicaUsOfRead: number;
   readonly shareOfCap: number;
 }
@@ -81,7 +79,7 @@ async function measure(cluster: BenchCluster, caps: Caps, script: string): Promi
   return rounds;
 }
 
-/** Medians of the rounds; `timesReads` and `timesWrites` are medians of the rounds' own ratios to their stage of one replica. */
+/** Returns the medians over all rounds. `timesReads` and `timesWrites` are the medians of each round's ratio to its one-replica stage. */
 function summary(
   rounds: readonly (readonly Stage[])[],
 ): readonly (Stage & { readonly timesReads: number; readonly timesWrites: number })[] {

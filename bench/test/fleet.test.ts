@@ -8,7 +8,7 @@ import { seededRandom, zipf } from '../fleet/random.ts';
 const run = (policy: PolicyName, seed: number): FleetOutcome =>
   new Fleet({ ...DEFAULT_PLAN, policy, seed, replicas: 50, clients: 2000, reads: 20_000, burstEveryMs: 20 }).run();
 
-/** Reads answered by slow replicas, in shares of what a replica of their speed should take: 1 is just. */
+/** Returns the load of the slow replicas relative to what their speed warrants. 1 is proportional. */
 function slowLoad({ served, slow }: FleetOutcome): number {
   const mean = (of: boolean): number => {
     const counts = [...served].filter((_, i) => slow[i] === of);
@@ -18,7 +18,7 @@ function slowLoad({ served, slow }: FleetOutcome): number {
 }
 
 describe('a simulated fleet', () => {
-  test.each([1, 2, 3])('no read is older than its session, and slow replicas get what they can bear (seed %i)', seed => {
+  test.each([1, 2, 3])('has no stale reads, and loads slow replicas in proportion to their speed (seed %i)', seed => {
     const outcome = run('understudy', seed);
     expect(outcome.stale).toBe(0);
     expect(outcome.served.reduce((sum, count) => sum + count, 0) + outcome.onPrimary).toBe(20_000);
@@ -34,7 +34,7 @@ describe('a simulated fleet', () => {
   });
 });
 
-test('an agenda gives the earliest first', () => {
+test('the event queue returns the earliest event first', () => {
   const agenda = new Agenda<number>();
   const random = seededRandom(5);
   const times = Array.from({ length: 200 }, () => Math.floor(random() * 50));

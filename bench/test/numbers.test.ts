@@ -6,7 +6,7 @@ import { median, quantile, ratioOfRounds, rotated } from '../lib/stats.ts';
 import { cellsFor } from '../parts/index.ts';
 
 describe('statistics', () => {
-  test('a quantile lies between its neighbours', () => {
+  test('a quantile interpolates between neighbouring values', () => {
     expect(quantile([4, 1, 3, 2], 0)).toBe(1);
     expect(quantile([4, 1, 3, 2], 1)).toBe(4);
     expect(median([4, 1, 3, 2])).toBe(2.5);
@@ -14,21 +14,21 @@ describe('statistics', () => {
     expect(median([])).toBeNaN();
   });
 
-  test('ratios are taken within rounds, and a round that failed on one side does not count', () => {
+  test('ratios are computed per round, skipping rounds that failed on either side', () => {
     // In the second round the machine was busy: both were half as fast.
     expect(ratioOfRounds([20, 10, null, 40], [10, 5, 7, null])).toEqual({ median: 2, least: 2, greatest: 2 });
     expect(ratioOfRounds([1, 3], [1, 1])).toEqual({ median: 2, least: 1, greatest: 3 });
     expect(ratioOfRounds([null], [1])).toBeNull();
   });
 
-  test('every peer begins a round', () => {
+  test('each peer goes first in turn', () => {
     expect([0, 1, 2, 3].map(round => rotated(['a', 'b', 'c'], round)[0])).toEqual(['a', 'b', 'c', 'a']);
     expect(rotated(['a', 'b', 'c'], 1)).toEqual(['b', 'c', 'a']);
     expect(rotated([], 1)).toEqual([]);
   });
 });
 
-describe("pgbench's words", () => {
+describe('parsing pgbench output', () => {
   test('progress', () => {
     expect(parseProgress('progress: 2.0 s, 13563.3 tps, lat 0.588 ms stddev 0.181, 0 failed')).toEqual({ atSeconds: 2, tps: 13563.3 });
     expect(parseProgress('pgbench: error: client 1 aborted')).toBeNull();
@@ -56,7 +56,7 @@ describe('/proc', () => {
     expect(parseStat('')).toBeNull();
   });
 
-  test('a family is all below, and its time includes children that are gone', () => {
+  test('a process family includes all descendants, and its CPU time includes exited children', () => {
     const table = new Map([
       [1, { parent: 0, ticks: 100 }],
       [2, { parent: 1, ticks: 5 }],
@@ -68,7 +68,7 @@ describe('/proc', () => {
   });
 });
 
-test('parts are named by the words they begin with', () => {
+test('benchmark parts are selected by prefix', () => {
   expect(cellsFor(['points-extended-1']).map(cell => cell.id)).toEqual(['points-extended-1']);
   expect(cellsFor(['points-extended']).length).toBe(5);
   expect(cellsFor([]).length).toBeGreaterThan(20);

@@ -1,5 +1,5 @@
-// Makes what is published out of what tsc has built: one CommonJS file with everything of our own in it, an ES module that only hands it on, and the types of both.
-// One implementation, however it is loaded: two would be two routers that know nothing of each other's commits.
+// Builds the published package from tsc's output: one CommonJS bundle with all workspace code, an ES module that re-exports it, and type declarations for both. There must be only one implementation, because two copies would be two routers that do not see each other's commits.
+
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { dirname, join, relative } from 'node:path';
@@ -17,9 +17,9 @@ const { metafile } = buildSync({
   format: 'cjs',
   target: 'node20',
   external: ['pg', 'pg/*', 'pg-connection-string', 'libpg-query'],
-  // Test runners for CommonJS know no import().
+  // CommonJS test runners do not support import().
   supported: { 'dynamic-import': false },
-  // Only the router's own login to servers asks where it is, to load a library; in process pg logs in.
+  // import.meta is used only by the router's own SCRAM login, to load a library. In the client, pg performs the login.
   logOverride: { 'empty-import-meta': 'silent' },
   metafile: true,
 });
@@ -32,7 +32,7 @@ writeFileSync(
   `import client from './index.cjs';\n\nexport const {\n${named.map(name => `  ${name},\n`).join('')}} = client;\nexport default client.default;\n`,
 );
 
-/** The names that a module of tsc's output exports. */
+/** Returns the names that a module compiled by tsc exports. */
 function exportsOf(text) {
   const lists = [...text.matchAll(/^export \{([^}]*)\}/gm)].flatMap(([, list]) => list.split(','));
   const aliases = lists.map(item =>
@@ -45,7 +45,7 @@ function exportsOf(text) {
   return [...aliases, ...constants].filter(name => name !== '');
 }
 
-// Where this package is installed under the name of pg, others look for pg's parts in it.
+// When this package is installed under the name pg, other packages load pg's internal files from it.
 const lib = join(dist, 'lib');
 rmSync(lib, { recursive: true, force: true });
 mkdirSync(lib);
@@ -53,7 +53,7 @@ for (const file of readdirSync(dirname(createRequire(import.meta.url).resolve('p
   if (file.endsWith('.js')) writeFileSync(join(lib, file.replace(/\.js$/, '.cjs')), `module.exports = require('pg/lib/${file}');\n`);
 }
 
-// The declarations that the entry reaches, in the dialect of either kind of module.
+// Copy the declarations that are reachable from the entry point, in both module formats.
 rmSync(types, { recursive: true, force: true });
 const seen = new Set();
 const queue = [join(dist, 'index.d.ts')];

@@ -1,6 +1,6 @@
 import { defineConfig } from 'vite';
 
-/** Everything in files of its own: the page is served under a content security policy that allows nothing inline. */
+/** Emits every asset as a separate file, because the page's content security policy forbids inline scripts. */
 export default defineConfig({
   base: './',
   build: {

@@ -1,5 +1,4 @@
-// Puts what each of our programs loads into a few files: finding and reading some two hundred modules makes up a third of what a process costs to start,
-// and a cluster of three starts six of them. The modules beside them stay: they are what tests load, and what runs where there is no bundle.
+// Bundles each program into a few files. Resolving and reading about two hundred modules takes a third of a process's startup time, and a three-member cluster starts six processes. The compiled modules are kept: tests load them, and they run when there is no bundle.
 import { readFileSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -8,12 +7,12 @@ import { buildSync } from 'esbuild';
 const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const bundle = join(dist, 'bundle');
 const PROGRAMS = ['cli/main', 'agent/main', 'proxy/main', 'archive/main', 'proxy/workers/thread'];
-/** Ours, and the libraries that every process needs; the others are loaded from where they are installed, by those that need them. */
+/** Understudy's own code and the libraries that every process needs. Other libraries are loaded from node_modules on demand. */
 const BUNDLED = /^(?:\.{0,2}\/|@understudy\/|pg$|pg\/|pg-|pgpass$|postgres-|split2$|xtend$|zod|yaml$|commander$)/;
 
 rmSync(bundle, { recursive: true, force: true });
 buildSync({
-  // Flat, as deep below the package as the modules are: what they find by import.meta.url stays where it is.
+  // The output is flat and as deep below the package root as the modules, so paths relative to import.meta.url still resolve.
   entryPoints: Object.fromEntries(PROGRAMS.map(program => [program.replaceAll('/', '-'), join(dist, `${program}.js`)])),
   outdir: bundle,
   bundle: true,
@@ -22,13 +21,13 @@ buildSync({
   format: 'esm',
   target: 'node20',
   external: ['pg-native', ...externals()],
-  // `pg` asks whether it runs at Cloudflare; where Node.js has no `navigator` it would load all of fetch to find out.
+  // `pg` checks whether it runs on Cloudflare. On Node.js versions without `navigator`, that check would load all of fetch.
   define: { navigator: '{"userAgent":"Node.js"}' },
   banner: { js: "import { createRequire as requireFor } from 'node:module'; const require = requireFor(import.meta.url);" },
   logLevel: 'warning',
 });
 
-/** The libraries of our packages that are not bundled. */
+/** Returns the dependencies of Understudy's packages that are not bundled. */
 function externals() {
   const names = ['server', 'router', 'wire', 'core'].flatMap(name => {
     const { dependencies, optionalDependencies } = JSON.parse(readFileSync(join(dist, '../..', name, 'package.json'), 'utf8'));

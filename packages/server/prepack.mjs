@@ -1,4 +1,4 @@
-// What the published package has beyond its own code: the dashboard's page and the unit files, which are made and kept elsewhere in a checkout.
+// Copies the built dashboard and the systemd units, which live elsewhere in a checkout, into the package before it is published.
 import { cpSync, existsSync, rmSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 

@@ -1,3 +1,5 @@
+// Opens the dashboard in headless Chromium, takes screenshots and runs accessibility checks.
+
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -5,9 +7,9 @@ import axe from 'axe-core';
 import { type Browser, chromium, type Page } from 'playwright-core';
 import { findPrograms, systemPath } from '../support/requirements.ts';
 
-/** Kept by CI, and looked at by people. */
+/** Directory for screenshots. CI keeps them for manual review. */
 const ARTEFACTS = fileURLToPath(new URL('artefacts', import.meta.url));
-/** Nothing may be asked of the network but what the page itself asks. */
+/** Disable Chromium's own network traffic, so that every request comes from the page. */
 const FLAGS = [
   '--disable-gpu',
   '--disable-quic',
@@ -31,7 +33,7 @@ export function launch(): Promise<Browser> {
   return chromium.launch({ executablePath, args: FLAGS, env: { ...process.env, PATH: systemPath() } });
 }
 
-/** The page of a cluster, with what went wrong on it and what it asked of whom. */
+/** Opens the dashboard. Also returns the uncaught errors of the page and the hosts that it sent requests to. */
 export async function openPage(
   browser: Browser,
   url: string,
@@ -39,7 +41,7 @@ export async function openPage(
 ): Promise<{ readonly page: Page; readonly complaints: string[]; readonly hosts: Set<string> }> {
   const complaints: string[] = [];
   const hosts = new Set<string>();
-  // Axe is put into the page from outside, which the page's own policy forbids.
+  // axe-core is injected into the page, which the page's Content Security Policy would forbid.
   const page = await browser.newPage({ viewport: { width, height: 1000 }, colorScheme: scheme, bypassCSP: true });
   page.setDefaultTimeout(120_000);
   page.on('pageerror', error => complaints.push(error.message));
@@ -58,7 +60,7 @@ interface AxeResult {
   readonly violations: readonly { readonly id: string; readonly impact: string; readonly nodes: readonly { readonly html: string }[] }[];
 }
 
-/** What axe-core finds that keeps somebody from using the page. */
+/** Returns the serious and critical accessibility violations that axe-core finds. */
 export async function seriousFindings(page: Page): Promise<readonly string[]> {
   await page.evaluate(axe.source);
   const { violations } = (await page.evaluate('axe.run(document, { resultTypes: ["violations"] })')) as AxeResult;

@@ -32,7 +32,7 @@ const WIDE = LOOKS[0]!;
 const whenSettled = () => cluster.whenStatus('a settled cluster', isSettled);
 
 describe('the dashboard', () => {
-  it.each(LOOKS)('can be used by everybody, takes the token out of the address, asks nobody else, and fits: %j', async look => {
+  it.each(LOOKS)('is accessible, removes the token from the URL, contacts no other host, and fits the viewport: %j', async look => {
     const { page, complaints, hosts } = await openPage(browser, url, look);
     expect(page.url()).not.toContain('token');
     await page.getByRole('button', { name: 'Guided tour' }).click();
@@ -42,13 +42,13 @@ describe('the dashboard', () => {
     expect(await seriousFindings(page)).toEqual([]);
     expect(complaints).toEqual([]);
     expect([...hosts]).toEqual([`127.0.0.1:${cluster.httpPort}`]);
-    // Nothing sticks out: the page itself is never scrolled sideways.
+    // Nothing overflows: the page never scrolls horizontally.
     expect(await page.evaluate('document.documentElement.scrollWidth')).toBe(look.width);
     await screenshot(page, `page-${look.width}-${look.scheme}`);
     await page.close();
   });
 
-  it('can be worked by keyboard: a switchover is previewed, refused by Escape, and done by Enter', async () => {
+  it('works by keyboard: a switchover is previewed, cancelled with Escape, and confirmed with Enter', async () => {
     const { page } = await openPage(browser, url, WIDE);
     const before = primaryOf(await whenSettled());
     const replica = (await cluster.status()).members.find(member => member.role === 'replica')!;
@@ -95,7 +95,7 @@ describe('the guided tour', () => {
   beforeAll(async () => {
     await whenSettled();
     ({ page } = await openPage(browser, url, WIDE));
-    // Without a GPU, lines that flow are drawn by the cores that the cluster needs.
+    // Without a GPU, the animations would use the CPU cores that the cluster needs.
     await page.emulateMedia({ reducedMotion: 'reduce' });
     await page.getByRole('button', { name: 'Watch' }).click();
     await page.getByRole('button', { name: 'Guided tour' }).click();
@@ -119,7 +119,7 @@ describe('the guided tour', () => {
     await page.getByRole('navigation', { name: 'Chapters' }).getByRole('button', { name: chapter.title }).click();
     await page.locator(`[data-play="${id}"]`).click();
     await page.locator('.findings[data-state="done"], .chapter [role="alert"]').first().waitFor();
-    // The page may hear that the chapter is done before its own request is answered, and until then nothing goes on.
+    // The page may learn that the chapter is done before its own request returns, and it accepts no input until then.
     await page.locator(`[data-play="${id}"]:enabled`).waitFor();
     expect(await page.locator('.chapter [role="alert"]').allInnerTexts()).toEqual([]);
     expect(await page.locator('.findings[data-state="done"]').innerText()).toMatch(found);
@@ -127,13 +127,13 @@ describe('the guided tour', () => {
     await page.getByText('Right.', { exact: true }).waitFor();
     await screenshot(page, `tour-${id}`);
     if (id === 'names') return await page.getByText('11 of 11 questions right').waitFor();
-    // Enter goes on.
+    // Enter moves on to the next chapter.
     await page.locator('button:focus', { hasText: 'Next:' }).waitFor();
     await page.keyboard.press('Enter');
     await page.locator(`.chapter [data-play]:not([data-play="${id}"])`).waitFor();
   });
 
-  it('shows which statement went where', async () => {
+  it('shows which server ran each statement', async () => {
     await page.getByLabel('Filter statements').fill('posts');
     await page.locator('.statement-read').first().waitFor();
     const row = await page.locator('.statement-read').first().innerText();
@@ -145,7 +145,7 @@ describe('the guided tour', () => {
     expect((await cluster.command('psql', '--', '-Atc', explain)).stdout).toContain('on posts');
   });
 
-  it('ends, and leaves nothing of the blog behind', async () => {
+  it('ends, and removes the blog schema', async () => {
     await page.getByRole('button', { name: 'End the tour' }).click();
     await page.locator('.tour').waitFor({ state: 'detached' });
     const { stdout } = await cluster.command('psql', '--', '-Atc', "select count(*) from pg_namespace where nspname = 'understudy_tour'");

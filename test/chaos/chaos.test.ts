@@ -14,7 +14,7 @@ function history(change: Partial<History>): History {
 describe('the checker', () => {
   const clean = { lost: [], doubled: [], undead: [], stale: [], contradicted: [], splitTerms: [] };
 
-  it('finds nothing where nothing is wrong', () => {
+  it('finds no violation in a valid history', () => {
     const reads = [
       { key: 1, sentAtMs: 5, items: [] },
       { key: 1, sentAtMs: 20, items: ['1:1'] },
@@ -52,7 +52,7 @@ describe('the checker', () => {
     expect(check(history(change as Partial<History>))).toEqual({ ...clean, ...found });
   });
 
-  it('does not hold an unknown outcome against anybody, there or not', () => {
+  it('accepts an append with an unknown outcome, whether or not it is present', () => {
     const appends = [append('1:1'), append('1:2', { outcome: 'unknown' }), append('1:3', { outcome: 'unknown' })];
     expect(check(history({ appends, final: new Map([[1, ['1:1', '1:3']]]) }))).toEqual(clean);
   });
@@ -63,13 +63,13 @@ describe('the checker', () => {
   });
 });
 
-describe('the plan', () => {
+describe('the fault plan', () => {
   const first = (seed: number, pairs = 3) => {
     const blows = plan(seed, FAULTS, pairs);
     return Array.from({ length: FAULTS.length + pairs }, () => blows.next().value);
   };
 
-  it('comes from the seed alone, leaves no fault out, and has some meet', () => {
+  it('depends only on the seed, includes every fault, and includes pairs', () => {
     expect(first(7)).toEqual(first(7));
     expect(first(7)).not.toEqual(first(8));
     const single = first(7).filter(blow => blow.length === 1);
@@ -80,7 +80,7 @@ describe('the plan', () => {
 });
 
 describe('a cluster under faults', () => {
-  it('G2, G3, G4, G6: loses nothing acknowledged, shows nothing stale, and tells clients the truth', { timeout: 200_000 }, async () => {
+  it('G2, G3, G4, G6: loses no acknowledged write, serves no stale read, and reports outcomes correctly', { timeout: 200_000 }, async () => {
     const report = await runChaos({ seed: 20, durationMs: Infinity, maxFaults: SIMPLE_FAULTS.length, replicas: 2, scope: 'simple' });
     if (!report.clean) {
       const { appends: _, ...told } = report;

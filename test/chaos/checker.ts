@@ -1,16 +1,18 @@
-/** What became of one append, as its client was told. */
+// Checks the history of a list-append workload for lost, duplicated and stale data, and for split brain. The chaos and multi-machine tests both use it.
+
+/** The outcome of one append, as reported to its client. */
 export type Outcome = 'acknowledged' | 'rolled-back' | 'unknown' | 'pending';
 
 export interface Append {
   readonly key: number;
-  /** Unique in the whole run: `writer:number`. */
+  /** Unique within the run: `writer:number`. */
   readonly item: string;
   readonly sentAtMs: number;
   readonly endedAtMs: number;
   readonly outcome: Outcome;
 }
 
-/** The whole list of one key, as somebody read it. */
+/** One read of a key's whole list. */
 export interface ListRead {
   readonly key: number;
   readonly sentAtMs: number;
@@ -20,28 +22,28 @@ export interface ListRead {
 export interface History {
   readonly appends: readonly Append[];
   readonly reads: readonly ListRead[];
-  /** The lists on the primary at the very end. */
+  /** The lists on the primary at the end of the run. */
   readonly final: ReadonlyMap<number, readonly string[]>;
-  /** Who was elected for which term, as often as somebody said so. */
+  /** Every reported election. The same one may appear several times. */
   readonly elections: readonly { readonly term: number; readonly primary: string }[];
 }
 
 export interface Verdict {
-  /** Acknowledged and not there. */
+  /** Appends that were acknowledged but are missing. */
   readonly lost: readonly string[];
-  /** There more than once. */
+  /** Appends that are present more than once. */
   readonly doubled: readonly string[];
-  /** There, though the client was told that it was rolled back. */
+  /** Appends that are present although the client was told that they rolled back. */
   readonly undead: readonly string[];
   /** Reads that miss an append which was acknowledged before they began. */
   readonly stale: readonly string[];
-  /** Reads that are no beginning of the final list: an order that changed, or something that was shown and is gone. */
+  /** Reads that are not a prefix of the final list, because the order changed or a visible item was lost. */
   readonly contradicted: readonly string[];
   /** Terms with more than one primary. */
   readonly splitTerms: readonly number[];
 }
 
-/** Holds what clients saw against what is there in the end. Pure. */
+/** Compares what clients observed with the final state. Pure. */
 export function check(history: History): Verdict {
   const sets = new Map([...history.final].map(([key, items]) => [key, new Set(items)]));
   const isThere = ({ key, item }: Append): boolean => sets.get(key)?.has(item) ?? false;
@@ -95,7 +97,7 @@ function splitTerms(elections: History['elections']): readonly number[] {
   return [...primaries].filter(([, set]) => set.size > 1).map(([term]) => term);
 }
 
-/** The longest time without an acknowledged append that touches the window, in milliseconds. */
+/** Returns the longest interval between acknowledged appends that overlaps the window, in milliseconds. */
 export function longestGapMs(appends: readonly Append[], fromMs: number, toMs: number): number {
   const times = appends
     .filter(a => a.outcome === 'acknowledged')

@@ -1,15 +1,14 @@
+// Gives each member a small tmpfs, so that tests can fill its disk.
+
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Cluster } from '../support/cluster.ts';
 
-/** Room for what the workload writes in an hour, twice: a new copy is made beside the old one. */
+/** Twice what the workload writes in an hour, because a new clone is made next to the old data. */
 const SIZE = '2g';
 
-/**
- * Gives each member of a stopped cluster a small disk of its own (a file system in memory), so that one can be filled. Returns how to take them away again,
- * or null where nothing may be mounted.
- */
+/** Moves each member of a stopped cluster onto its own tmpfs. Returns a function that unmounts them, or null if mounting is not permitted. */
 export function mountDisks(cluster: Cluster): (() => void) | null {
   const members = join(cluster.data, 'members');
   const mounted: string[] = [];
@@ -33,7 +32,7 @@ export function mountDisks(cluster: Cluster): (() => void) | null {
   return unmount;
 }
 
-/** Whether this process may mount at all. */
+/** True if this process is permitted to mount file systems. */
 export function mayMount(directory: string): boolean {
   if (process.platform !== 'linux' || process.getuid?.() !== 0) return false;
   const path = join(directory, 'mount-probe');

@@ -1,3 +1,5 @@
+// The process and disk faults of the chaos test, and the seeded plan that orders them.
+
 import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
@@ -21,19 +23,16 @@ export const FAULTS = [
 
 export type Fault = (typeof FAULTS)[number];
 
-/** How long a stopped process stays so: longer than it takes to be given up. */
+/** How long a process stays stopped. This is longer than the cluster takes to give up on it. */
 const STOPPED_MS = 4000;
 
-/** What is done at the same moment: one fault, now and then two. */
+/** The faults that are injected at the same moment: usually one, sometimes two. */
 export type Blow = readonly [Fault] | readonly [Fault, Fault];
 
-/** Those of the short run. */
+/** The faults of the short run. */
 export const SIMPLE_FAULTS: readonly Fault[] = FAULTS.filter(fault => fault !== 'kill-clone' && fault !== 'fill-disk');
 
-/**
- * A run's faults from its seed alone: each kind once, shuffled, with some pairs in between, again and again. A disk is filled alone: what else befalls
- * a member without space heals only with the space.
- */
+/** Yields an endless plan that depends only on the seed. Each round has every fault once plus some pairs, shuffled. A full disk is never combined with another fault, because a member without space cannot recover until the space is back. */
 export function* plan(seed: number, kinds: readonly Fault[], pairs: number): Generator<Blow, never> {
   const random = mulberry32(seed);
   const mayMeet = kinds.filter(fault => fault !== 'fill-disk');
@@ -51,7 +50,7 @@ export function shuffled<T>(things: readonly T[], random: () => number): readonl
     .map(({ thing }) => thing);
 }
 
-/** A small generator of good enough numbers (mulberry32), so that a seed says everything. */
+/** A small seeded random number generator (mulberry32), which makes runs reproducible. */
 export function mulberry32(seed: number): () => number {
   let state = seed >>> 0;
   return () => {
@@ -62,7 +61,7 @@ export function mulberry32(seed: number): () => number {
   };
 }
 
-/** Does it. What was stopped is continued before this resolves, whatever has become of the cluster meanwhile. */
+/** Injects the faults. Stopped processes are resumed before this resolves, whatever has happened to the cluster. */
 export async function inflict(blow: Blow, cluster: Cluster, status: StatusDocument): Promise<void> {
   await Promise.all(blow.map(fault => inflictOne(fault, cluster, status, blow.length === 1)));
 }
@@ -95,7 +94,7 @@ async function inflictOne(fault: Fault, cluster: Cluster, status: StatusDocument
       return fillFor(memberDirectory(cluster, primary.id));
     case 'switchover': {
       const outcome = await cluster.command('switchover');
-      // Beside another fault it may be refused, or overtaken by a failover.
+      // Combined with another fault, a switchover may be refused, or overtaken by a failover.
       if (outcome.code !== 0 && isAlone) throw new Error(`switchover ended with ${outcome.code}: ${outcome.stderr}`);
       return;
     }
@@ -104,7 +103,7 @@ async function inflictOne(fault: Fault, cluster: Cluster, status: StatusDocument
   }
 }
 
-/** A replica loses its data, and its agent dies in the middle of the copy that it makes then. */
+/** Deletes a replica's data, and kills its agent in the middle of the resulting clone. */
 async function killClone(cluster: Cluster, { id, agentPid }: StatusDocument['members'][number]): Promise<void> {
   signalAll([agentPid!], 'SIGSTOP');
   signalAll(await postgresPids(cluster, id), 'SIGKILL');
@@ -112,11 +111,11 @@ async function killClone(cluster: Cluster, { id, agentPid }: StatusDocument['mem
   signalAll([agentPid!], 'SIGKILL');
   const isCloning = (s: StatusDocument): boolean => s.members.find(m => m.id === id)?.state === 'cloning';
   const found = await cluster.whenStatus('a copy is being made', isCloning, STOPPED_MS * 4).catch(() => null);
-  // Beside another fault there may be nobody to copy from yet.
+  // Combined with another fault, there may be no member to clone from yet.
   signalAll(found?.members.find(m => m.id === id)?.agentPid ? [found.members.find(m => m.id === id)!.agentPid!] : [], 'SIGKILL');
 }
 
-/** Leaves no byte free for a while. */
+/** Fills the disk completely for a while. */
 async function fillFor(directory: string): Promise<void> {
   const filler = join(directory, 'filler');
   const file = openSync(filler, 'w');

@@ -1,6 +1,9 @@
-// npm run chaos -- [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
-// npm run chaos -- --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
-// npm run chaos -- --workload pgbench [--mode simple|extended|prepared] [--minutes 10] [--seed 1] [--replicas 2]
+// The command-line entry point of the long chaos runs.
+//
+//     npm run chaos -- [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
+//     npm run chaos -- --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
+//     npm run chaos -- --workload pgbench [--mode simple|extended|prepared] [--minutes 10] [--seed 1] [--replicas 2]
+
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -17,13 +20,13 @@ const { values } = parseArgs({
     minutes: { type: 'string', default: '10' },
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '2' },
-    /** `ordinary`: what a DBA does, instead of crashes and hangs; `starving`: others take the machine. */
+    /** Instead of crashes and hangs, `ordinary` performs DBA actions, and `starving` overloads the machine. */
     acts: { type: 'string', default: 'faults' },
-    /** `pgbench`, `orms`: clients that must notice nothing, instead of some that write down what they are told. */
+    /** `pgbench` and `orms` run real clients that must see no error, instead of the recording list-append workload. */
     workload: { type: 'string', default: 'lists' },
-    /** Of pgbench; all three in turn by default. */
+    /** The pgbench query mode. By default all three run in turn. */
     mode: { type: 'string' },
-    /** Of the ORMs; all of them by default. */
+    /** The ORM to run. By default all of them run. */
     driver: { type: 'string', default: '' },
     report: { type: 'string', default: 'test-results/chaos' },
   },

@@ -1,28 +1,30 @@
+// Everyday and careless DBA actions that a cluster must survive without a failover (G11).
+
 import { chmodSync, chownSync, existsSync, mkdirSync, readdirSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { type Cluster, primaryOf } from '../support/cluster.ts';
 
-/** What an act has at hand: a superuser of a DBA's own, in a database of its own, who gets an answer or an error as it is. */
+/** What an action can use: the cluster, and connections as the DBA's own superuser to the DBA's own database. */
 export interface Hands {
   readonly cluster: Cluster;
   readonly status: StatusDocument;
-  /** Runs statements one after the other on one connection; refusals of PostgreSQL are no concern of the cluster. */
+  /** Runs statements in order on one connection, ignoring PostgreSQL's errors. */
   readonly sql: (...statements: string[]) => Promise<void>;
   readonly query: (statement: string) => Promise<pg.QueryResult>;
-  /** Between 0 and 1, from the seed. */
+  /** Returns a seeded random number between 0 and 1. */
   readonly random: () => number;
 }
 
 export interface Act {
   readonly name: string;
   readonly perform: (hands: Hands) => Promise<void>;
-  /** Alarms that are true after it. */
+  /** Alarms that the action may legitimately cause. */
   readonly alarms?: readonly string[];
 }
 
-/** Settings that somebody may try, some of which failover rests on. None makes a single server refuse its clients. */
+/** Settings that a DBA might try, including some that failover depends on. None would make a single server reject its clients. */
 const SETTINGS: readonly (readonly [string, string])[] = [
   ['synchronous_standby_names', ''],
   ['synchronous_standby_names', '*'],
@@ -52,7 +54,7 @@ const SETTINGS: readonly (readonly [string, string])[] = [
 
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
-/** One of these at a time; the next one comes when the cluster has settled. */
+/** The actions run one at a time, each after the cluster has settled. */
 export const ORDINARY_ACTS: readonly Act[] = [
   { name: 'password of postgres', perform: ({ sql, random }) => sql(`ALTER ROLE postgres PASSWORD 'p${random()}'`) },
   {
@@ -113,7 +115,7 @@ export const ORDINARY_ACTS: readonly Act[] = [
         `CREATE TABLE t_${name} TABLESPACE ${name} AS SELECT generate_series(1, 10000)`,
       );
     },
-    // On a busy machine a replica may have begun to write before it has a place of its own: it is copied again.
+    // On a busy machine, a replica may write to the tablespace before it is relocated, and is then cloned again.
     alarms: ['tablespace-shared'],
   },
   {
@@ -161,7 +163,7 @@ export const ORDINARY_ACTS: readonly Act[] = [
       const path = join(cluster.data, 'members', replica.id, 'data', 'base');
       chmodSync(path, 0);
       await pause(3000);
-      // The replica may be copied anew already.
+      // The replica may already be in the middle of a new clone.
       if (existsSync(path)) chmodSync(path, 0o700);
     },
     alarms: ['repair-failed', 'replica-damaged', 'login-refused'],

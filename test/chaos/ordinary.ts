@@ -1,3 +1,5 @@
+// Runs DBA actions against a cluster under load, and checks that none of them causes a failover, a lost write or a false alarm.
+
 import pg from 'pg';
 import { Cluster } from '../support/cluster.ts';
 import { check, isClean, longestGapMs } from './checker.ts';
@@ -6,22 +8,19 @@ import type { Act } from './ordinary-acts.ts';
 import { allEvents, type ChaosReport, elections, finalLists } from './run.ts';
 import { Workload } from './workload.ts';
 
-/** Where a single server would have gone on, writes do so within this time. */
+/** Where a single server would have kept running, writes must resume within this time. */
 const OUTAGE_LIMIT_MS = 10_000;
 
 export interface OrdinaryOptions {
   readonly acts: readonly Act[];
   readonly seed: number;
-  /** No new act begins after this. */
+  /** No new action starts after this time. */
   readonly durationMs: number;
   readonly replicas: number;
   readonly onLine?: (line: string) => void;
 }
 
-/**
- * A DBA with bad luck: one ordinary act after the other, under writers and readers. None is a reason for another primary, for a lost write, for an alarm that is not true, or for more than a short
- * wait.
- */
+/** Performs one action after another while writers and readers run. No action may cause a change of primary, a lost write, a false alarm or more than a short wait. */
 export async function runOrdinary({ acts, seed, durationMs, replicas, onLine = () => undefined }: OrdinaryOptions): Promise<ChaosReport> {
   const cluster = await Cluster.start('--replicas', String(replicas));
   try {
@@ -32,7 +31,7 @@ export async function runOrdinary({ acts, seed, durationMs, replicas, onLine = (
     workload.start({ writers: 3, readers: 2, direct: 0 });
     const wrong: string[] = [];
     const faults: ChaosReport['faults'][number][] = [];
-    /** What an act leads to may be noticed during a later one. */
+    /** An action's alarm may only be raised during a later action. */
     const expected = new Set<string>();
     const end = performance.now() + durationMs;
     const random = mulberry32(seed);
@@ -83,7 +82,7 @@ export async function runOrdinary({ acts, seed, durationMs, replicas, onLine = (
   }
 }
 
-/** All of them in an order of the seed, again and again. */
+/** Yields all actions in a seeded order, repeatedly. */
 function* again(acts: readonly Act[], random: () => number): Generator<Act, never> {
   for (;;) yield* shuffled(acts, random);
 }

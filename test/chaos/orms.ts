@@ -1,3 +1,5 @@
+// Runs real ORMs against a cluster during repeated failovers. They must see no error.
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
@@ -10,11 +12,11 @@ import { LAST_BLOW_MS, planStrikes, strike } from './strikes.ts';
 
 export interface OrmsOptions {
   readonly seed: number;
-  /** Shared by all of them. */
+  /** The total for all drivers. */
   readonly durationMs: number;
   readonly replicas: number;
   readonly onLine: (line: string) => void;
-  /** Only drivers whose names have this. */
+  /** Only drivers whose names contain this text are run. */
   readonly named: string;
 }
 
@@ -22,9 +24,9 @@ export interface OrmRound {
   readonly driver: string;
   readonly door: 'router' | 'in process';
   readonly blows: readonly Fault[];
-  /** Transactions of several statements, and as many single inserts. */
+  /** The number of multi-statement transactions. The same number of single inserts was run. */
   readonly transactions: number;
-  /** What it said when it noticed something; empty is what passes. */
+  /** The driver's error output, or empty if the round passed. */
   readonly error: string;
 }
 
@@ -34,7 +36,7 @@ export interface OrmsReport {
   readonly clean: boolean;
 }
 
-/** Each ORM's ordinary transactions, through the router and in process, while the primary is killed, lost, hung and switched over. */
+/** Runs each ORM's transactions, through the proxy and in process, while the primary is killed, lost, hung and switched over. */
 export async function runOrms({ seed, durationMs, replicas, onLine, named }: OrmsOptions): Promise<OrmsReport> {
   installDrivers();
   const cluster = await Cluster.start('--replicas', String(replicas));
@@ -62,14 +64,14 @@ async function runRound(
   await emptied(cluster);
   const status = await cluster.whenHealthy();
   const url = new URL(cluster.url);
-  // As any server would be given; which others there are, the environment says.
+  // The URL names one server, as it would without Understudy. The environment lists the others.
   if (door === 'in process') url.port = String(primaryOf(status).port);
   const inProcess = { UNDERSTUDY_SERVERS: serversOf(status), UNDERSTUDY_API: `127.0.0.1:${cluster.httpPort}` };
   const child = spawn(process.execPath, [join(here, 'drivers', driver), url.href], {
     env: { ...process.env, CONTINUITY: '1', ...(door === 'router' ? {} : inProcess) },
   });
   const ended = outcomeOf(child, null, durationMs + 240_000);
-  // A migration is no ordinary transaction.
+  // Wait for the migrations to finish, since they are not ordinary transactions.
   await Promise.race([once(child.stdout, 'data'), ended]);
   const endAtMs = performance.now() + Math.max(durationMs, LAST_BLOW_MS);
   const name = `${driver.replace('.mjs', '')}, ${door}`;
@@ -87,7 +89,7 @@ async function runRound(
   return { driver, door, blows: inflicted, transactions: Number(count), error };
 }
 
-/** What an error says, without where in whose code it was. */
+/** Returns the error output without stack frames and long source lines. */
 const wordsOf = (stderr: string): string =>
   stderr
     .split('\n')
@@ -95,7 +97,7 @@ const wordsOf = (stderr: string): string =>
     .join('\n')
     .slice(0, 2_000);
 
-/** Every driver makes its own tables, by its own migrations. */
+/** Every driver creates its own tables with its own migrations. */
 async function emptied(cluster: Cluster): Promise<void> {
   const client = cluster.client();
   await client.connect();

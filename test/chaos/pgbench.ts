@@ -1,3 +1,5 @@
+// Runs pgbench against a cluster during repeated failovers, and checks that it sees no error and that every transaction is applied exactly once.
+
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Cluster } from '../support/cluster.ts';
@@ -12,7 +14,7 @@ export type Mode = (typeof MODES)[number];
 const CLIENTS = 16;
 const SCALE = 5;
 
-/** TPC-B as pgbench has it; what is new is that every transaction has a name, so that one that is missing or there twice can be told. */
+/** pgbench's TPC-B transaction, extended with a unique ID so that missing and duplicated transactions can be detected. */
 const TRANSACTION = `\\set n :n + 1
 \\set aid random(1, 100000 * :scale)
 \\set bid random(1, 1 * :scale)
@@ -27,14 +29,14 @@ INSERT INTO pgbench_history (tid, bid, aid, delta, mtime, round, client, n)
   VALUES (:tid, :bid, :aid, :delta, CURRENT_TIMESTAMP, :round, :client_id, :n);
 END;
 `;
-/** A change that commits by itself. */
+/** A single autocommit write. */
 const STATEMENT = `\\set n :n + 1
 INSERT INTO pgbench_history (delta, mtime, round, client, n) VALUES (0, CURRENT_TIMESTAMP, :round, :client_id, :n);
 `;
 
 export interface PgbenchOptions {
   readonly seed: number;
-  /** Shared by the query modes, which take turns. */
+  /** The total for all query modes, which run in turn. */
   readonly durationMs: number;
   readonly replicas: number;
   readonly modes: readonly Mode[];
@@ -44,11 +46,11 @@ export interface PgbenchOptions {
 export interface PgbenchRound {
   readonly mode: Mode;
   readonly blows: readonly Fault[];
-  /** Transactions that pgbench was told are done. */
+  /** The number of transactions that pgbench saw commit. */
   readonly acknowledged: number;
-  /** In its own words; none is what passes. */
+  /** pgbench's error lines. Empty if the round passed. */
   readonly errors: readonly string[];
-  /** Transactions that are not there, as `client-number`. */
+  /** Missing transactions, as `client-number`. */
   readonly lost: readonly string[];
   readonly doubled: readonly string[];
   readonly isBalanced: boolean;
@@ -57,12 +59,12 @@ export interface PgbenchRound {
 export interface PgbenchReport {
   readonly seed: number;
   readonly rounds: readonly PgbenchRound[];
-  /** What became of the work that failovers interrupted, as the router counts it. */
+  /** The router's retry counts for work that failovers interrupted, by cause. */
   readonly retries: Readonly<Record<string, number>>;
   readonly clean: boolean;
 }
 
-/** pgbench with 16 clients on a real cluster whose primary is killed, lost, hung and switched over. It must notice nothing but pauses. */
+/** Runs pgbench with 16 clients while the primary is killed, lost, hung and switched over. It must notice nothing but pauses. */
 export async function runPgbench({ seed, durationMs, replicas, modes, onLine }: PgbenchOptions): Promise<PgbenchReport> {
   const cluster = await Cluster.start('--replicas', String(replicas));
   try {
@@ -117,7 +119,7 @@ function pgbench(cluster: Cluster, mode: Mode, round: number, durationMs: number
   return run('pgbench', args, { limitMs: durationMs + 120_000 });
 }
 
-/** Each client numbers what it does without a gap, so what it was told is there if all numbers up to its last are, once each. */
+/** Each client numbers its transactions consecutively, so every number up to its last must be present exactly once. */
 async function compare(cluster: Cluster, round: number, { code, stdout, stderr }: Outcome): Promise<Omit<PgbenchRound, 'mode' | 'blows'>> {
   const acknowledged = Number(/actually processed: (\d+)/.exec(stdout)?.[1] ?? 0);
   const errors = stderr.split('\n').filter(line => /error|detail|abort|fatal|lost/i.test(line));
@@ -142,7 +144,7 @@ async function compare(cluster: Cluster, round: number, { code, stdout, stderr }
     errors: [
       ...errors,
       ...(code === 0 ? [] : [`pgbench ended with ${code}`]),
-      // Only where every client got to its end is the last transaction of each an acknowledged one.
+      // The counts must match only if every client finished, because only then was each one's last transaction acknowledged.
       ...(code === 0 && there !== acknowledged ? [`${acknowledged} were acknowledged, and ${there} are there`] : []),
     ],
     lost: names(lost),
@@ -165,7 +167,7 @@ async function ask(cluster: Cluster, text: string): Promise<Record<string, unkno
   }
 }
 
-/** `understudy_router_retries_total`, by cause. */
+/** Reads `understudy_router_retries_total` by cause. */
 async function retriesOf(cluster: Cluster): Promise<Record<string, number>> {
   const text = await (await fetch(`http://127.0.0.1:${cluster.httpPort}/metrics`)).text();
   return Object.fromEntries([...text.matchAll(/retries_total\{[^}]*cause="([^"]+)"[^}]*\} (\d+)/g)].map(([, why, n]) => [why, Number(n)]));

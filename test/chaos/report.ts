@@ -1,9 +1,11 @@
+// Renders the HTML report of a chaos run.
+
 import type { ChaosReport, Mark } from './run.ts';
 
 const WIDTH = 1200;
 const HEIGHT = 160;
 
-/** What the cluster says of itself that belongs into the picture, and its colour there. */
+/** The cluster events that are shown in the chart, with their colors. */
 const SHOWN: Readonly<Record<string, string>> = {
   'term-raised': '#d80',
   'primary-elected': '#a0a',
@@ -14,7 +16,7 @@ const SHOWN: Readonly<Record<string, string>> = {
   'wal-archived': '#06c',
 };
 
-/** One self-contained page: acknowledged writes over time, each fault with its outage, what the cluster did then, and the verdict. */
+/** Returns a self-contained page with the acknowledged writes over time, each fault with its outage, the cluster's events and the verdict. */
 export function reportPage(report: ChaosReport): string {
   const begin = report.appends[0]?.sentAtMs ?? 0;
   const end = Math.max(begin + 1, report.appends.at(-1)?.endedAtMs ?? 1);

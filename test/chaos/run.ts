@@ -1,3 +1,5 @@
+// The chaos test: injects faults into a real cluster under a list-append workload, and then checks the history.
+
 import pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
@@ -10,20 +12,17 @@ import { FAULTS, inflict, plan, SIMPLE_FAULTS } from './faults.ts';
 import { Workload } from './workload.ts';
 
 const NOTICE_LIMIT_MS = 5000;
-/** Acknowledged after each fault, however slow the machine is. */
+/** This many writes must be acknowledged between faults, however slow the machine is. */
 const WRITES_BETWEEN = 100;
 
 export interface ChaosOptions {
   readonly seed: number;
-  /** No new fault begins after this. */
+  /** No new fault starts after this time. */
   readonly durationMs: number;
-  /** Nor after so many. */
+  /** The maximum number of faults. */
   readonly maxFaults?: number;
   readonly replicas: number;
-  /**
-   * `simple`: single faults, and clients behind the router. `all`: copies cut off, two faults at once and a writer past the router as well; and where mounts are
-   * possible, each member has a small disk of its own, which is filled.
-   */
+  /** `simple` injects single faults, with all clients behind the router. `all` adds interrupted clones, pairs of faults, a writer that bypasses the router and, where mounting is possible, full disks. */
   readonly scope: 'simple' | 'all';
   readonly onLine?: (line: string) => void;
 }
@@ -33,11 +32,11 @@ export interface InflictedFault {
   readonly fault: string;
   readonly atMs: number;
   readonly healthyAtMs: number;
-  /** The longest time without an acknowledged write around it. */
+  /** The longest time without an acknowledged write around the fault. */
   readonly outageMs: number;
 }
 
-/** What the cluster said of itself, on the clock of the run. */
+/** A cluster event, with its time on the run's clock. */
 export interface Mark {
   readonly atMs: number;
   readonly kind: string;
@@ -58,7 +57,7 @@ export interface ChaosReport {
   readonly appends: readonly Append[];
 }
 
-/** Writers and readers on a real cluster, and one fault after the other; then what was seen is held against what is there. */
+/** Injects one fault after another while writers and readers run, and then compares what they observed with the final state. */
 export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   const cluster = await Cluster.start('--replicas', String(options.replicas));
   let unmount: (() => void) | null = null;
@@ -154,7 +153,7 @@ async function whenWritten({ appends }: Workload): Promise<void> {
   await until(`${WRITES_BETWEEN} writes more`, () => (acknowledged() >= WRITES_BETWEEN ? true : null));
 }
 
-/** What a fault changes; a stopped agent may pass without a sign. */
+/** Summarizes the parts of the status that a fault changes. A stopped agent may change none of them. */
 function signsOf({ verdict, term, members }: StatusDocument): string {
   return JSON.stringify([verdict, term, members.map(m => [m.state, m.postmasterPid, m.agentPid])]);
 }

@@ -1,3 +1,5 @@
+// A chaos action that overloads the machine.
+
 import { spawn } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -6,10 +8,10 @@ import type { Act } from './ordinary-acts.ts';
 const PROCESSES = 64;
 const BUSY_MS = 60_000;
 
-/** Burns CPU, writes a file and starts another process, again and again. */
+/** Burns CPU, writes a file and starts a process, in a loop. */
 const BUSY = 'while :; do i=0; while [ $i -lt 50000 ]; do i=$((i+1)); done; head -c 1000000 /dev/zero > "$1"; /bin/true; done';
 
-/** Somebody else's work takes the machine: every server is late, and none is dead. */
+/** Unrelated processes saturate the machine, so that every server is slow but none is dead. */
 export const STARVING_ACTS: readonly Act[] = [
   {
     name: `${PROCESSES} busy processes`,

@@ -1,7 +1,9 @@
+// Repeated faults of the primary, for the pgbench and ORM runs.
+
 import type { Cluster } from '../support/cluster.ts';
 import { type Fault, inflict, mulberry32, shuffled } from './faults.ts';
 
-/** What befalls the primary in one turn of the plan, in an order of the seed. */
+/** The faults of one round of the plan, which are shuffled by the seed. */
 const BLOWS: readonly Fault[] = [
   ...Array<Fault>(4).fill('kill-postmaster'),
   'kill-agent-and-postgres',
@@ -9,7 +11,7 @@ const BLOWS: readonly Fault[] = [
   'switchover',
 ];
 
-/** Nobody begins a blow so near to the end of his load that clients could not meet it. */
+/** No fault starts this close to the end of the load, because the clients might not encounter it. */
 export const LAST_BLOW_MS = 8_000;
 
 export function* planStrikes(seed: number): Generator<Fault, never> {
@@ -17,7 +19,7 @@ export function* planStrikes(seed: number): Generator<Fault, never> {
   for (;;) yield* shuffled(BLOWS, random);
 }
 
-/** One after the other, each when the cluster is well again, until it is over. Returns those that there were. */
+/** Injects faults one at a time, each when the cluster is healthy again, until `isOver` returns true. Returns the faults that were injected. */
 export async function strike(
   cluster: Cluster,
   blows: Iterator<Fault>,

@@ -1,33 +1,32 @@
+// The list-append workload, whose recorded history the checker verifies.
+
 import pg from 'pg';
 import type { Append, ListRead, Outcome } from './checker.ts';
 
-/** Lists that are appended to at the same time. */
+/** The number of lists that are appended to at the same time. */
 const KEYS = 8;
-/**
- * After so many appends each writer goes on to other lists: every read keeps the whole list that it saw, so the memory of a long run grows with their
- * length.
- */
+/** After this many appends, a writer moves on to new lists. Every read records the whole list, so long lists would exhaust memory in a long run. */
 const ERA_APPENDS = 1000;
 const ERAS = 1000;
 
 export interface Strength {
   readonly writers: number;
   readonly readers: number;
-  /** Writers that go past the router to the primary that they know, and look for another only when that one fails them. */
+  /** Writers that bypass the router. They connect to the primary directly, and look for a new one only after an error. */
   readonly direct: number;
 }
 
-/** Appends to lists through the endpoint, and reads of whole lists on other connections; all of it recorded. */
+/** Appends to lists through the cluster's endpoint and reads whole lists on other connections, recording every operation. */
 export class Workload {
   readonly appends: Append[] = [];
   readonly reads: ListRead[] = [];
-  /** Errors that no client should ever see, by SQLSTATE and words. */
+  /** Errors that no client should ever see, as SQLSTATE and message. */
   readonly surprises: string[] = [];
   readonly #url: string;
   readonly #primaryUrl: () => Promise<string>;
   readonly #running: Promise<void>[] = [];
   #stopped = false;
-  /** Of the lists that the quickest writer is at, which are those that are read. */
+  /** The first key of the lists that the fastest writer is using. Readers read those lists. */
   #firstKey = 0;
 
   constructor(url: string, primaryUrl: () => Promise<string>) {
@@ -65,7 +64,7 @@ export class Workload {
     let isLost = false;
     client.on('error', () => (isLost = true));
     for (let n = 1; !this.#stopped; n++) {
-      // No client should lose its connection, which is a surprise by then; one that has must not ask for nothing without end.
+      // A lost connection has already been recorded as a surprise. Reconnect, so that the writer does not spin on errors.
       if (isLost) {
         isLost = false;
         client = await this.#connect();
@@ -81,7 +80,7 @@ export class Workload {
     await client.end();
   }
 
-  /** Whatever error it gets, the outcome is unknown to it; what it was told to be committed has to stay. */
+  /** For a direct writer, any error means an unknown outcome, but acknowledged commits must still survive. */
   async #writeDirectly(writer: number): Promise<void> {
     let client: pg.Client | null = null;
     for (let n = 1; !this.#stopped; n++) {
@@ -107,7 +106,7 @@ export class Workload {
   }
 
   #outcomeOf(error: Error & { code?: string }): Outcome {
-    // A full disk is one of the faults; the statement that met it has done nothing.
+    // A full disk is one of the faults, and the statement that hit it had no effect.
     if (error.code === '57P01' || error.code === '53100') return 'rolled-back';
     if (error.code !== '08007') this.surprises.push(`${error.code ?? 'no code'} ${error.message}`);
     return 'unknown';
@@ -122,7 +121,7 @@ export class Workload {
         this.reads.push({ key, sentAtMs, items: rows[0]!.items });
       } catch (error) {
         const { code, message } = error as Error & { code?: string };
-        // What has begun to arrive cannot be asked for again behind the client's back.
+        // Once rows have started to arrive, the router cannot retry the read transparently.
         if (code !== '57P01' || !message.includes('while it sent the rows')) this.surprises.push(`read: ${code ?? 'no code'} ${message}`);
       }
       await new Promise(resolve => setTimeout(resolve, 20));
@@ -131,7 +130,7 @@ export class Workload {
   }
 }
 
-/** A server that stands still never answers: then the client gives up by itself. */
+/** Sets client-side timeouts, because a stopped server never responds. */
 async function connectDirectly(connectionString: string): Promise<pg.Client> {
   const client = new pg.Client({ connectionString, connectionTimeoutMillis: 1000, query_timeout: 5000 });
   client.on('error', () => undefined);

@@ -13,9 +13,9 @@ import { DEBIAN_BIN, findPython, has, JDBC_JAR } from '../support/requirements.t
 
 usePatientClusters();
 
-/** The programs of libpq dump servers of their own version and older ones: those of Debian go with Debian's server. */
+/** pg_dump and related programs support only servers of their own version or older, so Debian's programs are tested against Debian's server. */
 const withServerPrograms = has('postgresql-15', 'pg_dump', 'pg_restore');
-/** These programs are over before an optimising compiler has paid. */
+/** These programs finish before the optimising JIT compiler would pay off. */
 const JAVA = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC', '-cp', JDBC_JAR];
 const withJava = has('java', 'pgjdbc');
 const psycopg2Python = findPython('psycopg2');
@@ -27,7 +27,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
 
   beforeAll(async () => {
     installDrivers();
-    // Where that is set, each driver reads all certificates at its start.
+    // If this variable is set, each driver process reads all certificates at startup.
     vi.stubEnv('NODE_EXTRA_CA_CERTS', '');
     directory = mkdtempSync(join(tmpdir(), 'understudy-clients-'));
     cluster = await Cluster.start('--replicas', '1', ...(withServerPrograms ? ['--bin-dir', DEBIAN_BIN] : []));
@@ -37,7 +37,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  /** libpq's environment for the router. */
+  /** Returns the environment that points libpq at the router. */
   const libpq = (): NodeJS.ProcessEnv => {
     const { hostname, port, username, password } = new URL(cluster.url);
     return { PGHOST: hostname, PGPORT: port, PGUSER: username, PGPASSWORD: password, PGDATABASE: 'postgres' };
@@ -56,8 +56,8 @@ describe.runIf(has('psql'))('real clients through the router', () => {
     expect(await psql(`SELECT count(*) FROM "books_${basename(driver, '.mjs')}"`)).toBe('50\n');
   });
 
-  describe('in process, on the servers themselves', () => {
-    /** The drivers are given the primary alone, as they would be given any server, and the servers by the environment. */
+  describe('with the in-process client, connected directly to the servers', () => {
+    /** Starts a driver program with the URL of the primary, as for any plain server. The in-process client gets the list of servers from the environment. */
     const start = async (driver: string, env: NodeJS.ProcessEnv): Promise<ReturnType<typeof spawn>> => {
       const status = await cluster.whenHealthy();
       const servers = status.members.map(({ host, port }) => `${host}:${port}`).join(',');
@@ -68,7 +68,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       return spawn(process.execPath, program, { env: { ...process.env, UNDERSTUDY_SERVERS: servers, ...env } });
     };
 
-    it.each(onPg)('%s: the same, and plain reads go to replicas', async driver => {
+    it.each(onPg)('%s: passes the same scenario, and plain reads go to replicas', async driver => {
       await psql(
         `DROP TABLE IF EXISTS "books_${basename(driver, '.mjs')}"`,
         'DROP TABLE IF EXISTS knex_migrations, knex_migrations_lock, migrations, kysely_migration, kysely_migration_lock',
@@ -77,7 +77,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
     });
 
-    it.each(['kysely.mjs'])('%s: the primary dies half way, and at most one write has to be looked up', async driver => {
+    it.each(['kysely.mjs'])('%s: the primary dies halfway, and at most one write has to be checked', async driver => {
       await psql(
         `DROP TABLE IF EXISTS "books_${basename(driver, '.mjs')}"`,
         'DROP TABLE IF EXISTS kysely_migration, kysely_migration_lock',
@@ -107,15 +107,15 @@ describe.runIf(has('psql'))('real clients through the router', () => {
     expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
   });
 
-  describe('drivers that keep what they were told of a statement see the same as on the server itself, while tables change', () => {
+  describe('drivers that cache statement descriptions get the same results as on a plain server while tables change', () => {
     const program = (name: string): string => join(here, 'migrations', name);
-    /** What the program prints for the router, and for the primary. */
+    /** Runs the program against the router and against the primary, and returns both outputs. */
     const told = async (command: string, argsFor: (url: URL) => readonly string[]): Promise<readonly string[]> => {
       const { host, port } = primaryOf(await cluster.whenHealthy());
       const [router, primary] = [new URL(cluster.url), new URL(cluster.url)];
       primary.host = `${host}:${port}`;
       const outputs: string[] = [];
-      // One after the other: they change the same table.
+      // Run sequentially, because both runs change the same table.
       for (const url of [router, primary]) {
         const outcome = await run(command, [...argsFor(url)]);
         expect([outcome.code, outcome.stderr]).toEqual([0, '']);
@@ -144,7 +144,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
   });
 
   describe.runIf(withServerPrograms)("PostgreSQL's own programs", () => {
-    it('pg_dump and pg_restore: what comes out is what went in', async () => {
+    it('pg_dump and pg_restore reproduce the data', async () => {
       await psql(
         'CREATE DATABASE copy_of',
         `CREATE TABLE dumped (id serial PRIMARY KEY, body text, at timestamptz DEFAULT now());
@@ -157,7 +157,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       await program('bash', '-o', 'pipefail', '-c', piped);
       const digest = "SELECT md5(string_agg(id || body || at, ',' ORDER BY id)) FROM dumped";
       expect(await program('psql', '-XAt', '-d', 'copy_of', '-c', digest)).toBe(await psql(digest));
-      // In parallel each worker takes the snapshot of the first.
+      // In a parallel dump every worker imports the snapshot of the leader.
       await program(`${DEBIAN_BIN}/pg_dump`, '-Fd', '-j', '3', '-f', 'whole');
       await psql('CREATE DATABASE whole');
       await program(`${DEBIAN_BIN}/pg_restore`, '-j', '3', '-d', 'whole', '--exit-on-error', 'whole');
@@ -171,7 +171,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       expect(await program(`${DEBIAN_BIN}/pg_verifybackup`, 'backup')).toContain('successfully verified');
     });
 
-    it('logical replication: a slot, a publication and changes as they are made', async () => {
+    it('logical decoding: a slot streams changes as they are made', async () => {
       await psql('CREATE TABLE followed (i int PRIMARY KEY)');
       const recvlogical = `${DEBIAN_BIN}/pg_recvlogical`;
       await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--create-slot', '--plugin', 'test_decoding');
@@ -179,13 +179,13 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       const end = (await psql('/* understudy:primary */ SELECT pg_current_wal_flush_lsn()')).trim();
       const told = await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--start', '-f', '-', '--endpos', end, '--no-loop');
       expect(told.match(/table public\.followed: INSERT: i\[integer\]:\d/g)).toHaveLength(3);
-      // Its sender may outlive the program, and a slot in use cannot be dropped.
+      // The walsender may outlive the program, and an active slot cannot be dropped.
       const isActive = "/* understudy:primary */ SELECT active FROM pg_replication_slots WHERE slot_name = 'followers'";
       await until('the slot is free', async () => ((await psql(isActive)) === 'f\n' ? true : null));
       await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--drop-slot');
     });
 
-    it('createdb, vacuumdb, reindexdb, pg_isready and psql by itself', async () => {
+    it('createdb, vacuumdb, reindexdb, pg_isready and psql meta-commands', async () => {
       await program(`${DEBIAN_BIN}/createdb`, 'made');
       await program(`${DEBIAN_BIN}/vacuumdb`, '--analyze', 'made');
       await program(`${DEBIAN_BIN}/reindexdb`, 'made');

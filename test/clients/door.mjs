@@ -1,9 +1,9 @@
-// The module that drivers take for pg: pg itself, through the router; or, when UNDERSTUDY_SERVERS names servers, the in-process client on them.
+// The module that the drivers use as `pg`. It is pg itself, which connects through the router, or the in-process client if UNDERSTUDY_SERVERS lists servers.
 import pg from 'pg';
 import understudy, { defineCluster } from '@understudy/client';
 
 const servers = process.env.UNDERSTUDY_SERVERS;
-// Machines that test are slow at times: which server answers must not depend on it.
+// Test machines can be slow. The long `freshWaitMs` keeps that from changing the server that a read goes to.
 const api = process.env.UNDERSTUDY_API?.split(',');
 if (servers) defineCluster({ servers: servers.split(','), freshWaitMs: 1_000, ...(api && { api }) });
 

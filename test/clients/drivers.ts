@@ -1,3 +1,5 @@
+// Lists and installs the third-party drivers and ORMs that the client tests run.
+
 import { cpSync, mkdirSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -5,18 +7,18 @@ import { installLocked } from '../support/install.ts';
 
 export const here: string = fileURLToPath(new URL('.', import.meta.url));
 const drivers = readdirSync(join(here, 'drivers')).filter(name => name.endsWith('.mjs'));
-/** postgres.js speaks the protocol by itself: it has the router only. */
+/** The drivers that run on the in-process client. postgres.js does not use pg, so it can only go through the router. */
 export const onPg: readonly string[] = drivers.filter(name => name !== 'postgres.mjs');
-/** Slonik takes the pg that is installed for it, which is the in-process client here. */
+/** The drivers that run through the router. Slonik always uses the pg that is installed for it, which here is the in-process client. */
 export const throughRouter: readonly string[] = drivers.filter(name => name !== 'slonik.mjs');
 
-/** Drivers and ORMs, with the in-process client beside them. */
+/** Installs the drivers and ORMs, and the in-process client next to them. */
 export function installDrivers(): void {
   installLocked(here);
   installClient();
 }
 
-/** The in-process client as it would be installed: beside the drivers' own pg, and in its place for Slonik, which is not told which pg to take. */
+/** Copies the built in-process client into node_modules as an install would. For Slonik, which has no option to choose its pg module, the client is also linked in place of pg. */
 function installClient(): void {
   const from = join(here, '..', '..', 'packages', 'client');
   const to = join(here, 'node_modules', '@understudy', 'client');

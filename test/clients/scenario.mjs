@@ -3,16 +3,17 @@ import { subscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 
 /**
- * What every client does here, in its own way of doing it. `open(url)` gives:
- *   migrate()            makes the table: id, title (unique), price
- *   add(title)           inserts a row; resolves to its id
- *   titles()             all titles in the order of their ids, read outside of a transaction
- *   raise(id, by)        in one transaction: reads the price, writes it raised, reads it again; resolves to what it read
- *   failing(title)       inserts in a transaction and throws in it
- *   stream()             all titles, fetched in pieces by a cursor or whatever the client has for large results
- *   close()
- * With UNDERSTUDY_SERVERS its plain reads must have gone to replicas. With FAILOVER it says when it is half way, and goes on when it is told that the primary is dead.
- * With CONTINUITY it does nothing but ordinary transactions until its standard input ends, whatever befalls the primary meanwhile, and must notice nothing.
+ * The scenario that every driver runs, each with its own API. `open(url)` must return an object with these methods:
+ *
+ * - `migrate()` creates the table: id, title (unique), price.
+ * - `add(title)` inserts a row and resolves to its id.
+ * - `titles()` reads all titles in id order, outside of a transaction.
+ * - `raise(id, by)` reads the price, raises it and reads it again, all in one transaction. Resolves to the new price.
+ * - `failing(title)` inserts a row in a transaction and then throws.
+ * - `stream()` reads all titles in batches, with a cursor or whatever the driver offers for large results.
+ * - `close()` disconnects.
+ *
+ * If UNDERSTUDY_SERVERS is set, plain reads must go to replicas. If FAILOVER is set, the scenario reports when it is halfway and waits for input, which signals that the primary is dead. If CONTINUITY is set, it runs only ordinary transactions until its standard input ends, and must see no error whatever happens to the primary.
  */
 export async function scenario(open) {
   let readsOnReplicas = 0;
@@ -57,7 +58,7 @@ export async function scenario(open) {
     assert.deepEqual(await db.titles(), before, 'and leaves nothing');
 
     assert.deepEqual(await db.stream(), before, 'a large result comes in pieces, whole');
-    // They do as soon as it is known what the new tables lead to, which takes a slow machine longer than all of the above.
+    // Reads go to replicas once the router has loaded the catalog for the new tables. On a slow machine that takes longer than everything above.
     const endMs = performance.now() + 60_000;
     while (process.env.UNDERSTUDY_SERVERS && !process.env.FAILOVER && readsOnReplicas < 10) {
       assert.ok(performance.now() < endMs, `${readsOnReplicas} reads went to replicas`);
@@ -69,7 +70,7 @@ export async function scenario(open) {
   }
 }
 
-/** Eight callers, each with a book of its own: a transaction that is lost, or done twice, shows in the next one's price; an insert that is, in its title. */
+/** Runs eight concurrent callers, each with its own book. A lost or repeated transaction shows in the next price, and a lost or repeated insert shows in the titles. */
 async function goOn(db) {
   let isOver = false;
   process.stdin.on('end', () => (isOver = true)).resume();
@@ -94,7 +95,7 @@ async function goOn(db) {
   return counts.reduce((sum, count) => sum + count, 0);
 }
 
-/** Some drivers do it at SERIALIZABLE, where PostgreSQL itself refuses one of two at a time. */
+/** Retries on serialization failures. Some drivers run the transaction at SERIALIZABLE, where PostgreSQL itself may abort one of two concurrent ones. */
 async function raiseSerially(db, id) {
   for (;;) {
     try {
@@ -107,7 +108,7 @@ async function raiseSerially(db, id) {
 
 let lookedUp = 0;
 
-/** A write that was under way when the primary died may be there or not (08007), or surely is not (57P01): whoever made it looks, once. */
+/** Inserts a row. A write in flight when the primary died may have committed (08007) or was rolled back (57P01), so the caller checks and retries, at most once. */
 async function addSurely(db, title) {
   try {
     await db.add(title);
@@ -118,7 +119,7 @@ async function addSurely(db, title) {
   }
 }
 
-/** The SQLSTATE, however deep a client has wrapped it; Prisma has a code of its own for a duplicate. */
+/** Returns the SQLSTATE, however deeply the driver has wrapped the error. Prisma uses its own code for a unique violation. */
 function sqlStateOf(error) {
   for (let at = error; at; at = at.cause ?? at.driverError ?? at.original) {
     if (at.code === 'P2002') return '23505';

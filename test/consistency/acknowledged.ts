@@ -1,11 +1,13 @@
-/** What has been acknowledged of one counter, and when. Numbers only grow. */
+// Records which writes to a counter were acknowledged and when, so that reads can be checked against them.
+
+/** The acknowledged values of one increasing counter. */
 export class AcknowledgedCounter {
   #newest = 0;
-  /** Recent ones with their times, oldest first; the first is the newest that was older than anybody asks for. */
+  /** Recent values with their times, oldest first. The first entry is the newest one beyond the horizon. */
   #recent: { readonly n: number; readonly atMs: number }[] = [];
   readonly #horizonMs: number;
 
-  /** @param horizonMs how far back {@link before} is asked for */
+  /** @param horizonMs How far into the past {@link before} may be queried. */
   constructor(horizonMs: number) {
     this.#horizonMs = horizonMs;
   }
@@ -21,7 +23,7 @@ export class AcknowledgedCounter {
     while (this.#recent.length > 1 && (this.#recent[1] as { atMs: number }).atMs < atMs - this.#horizonMs) this.#recent.shift();
   }
 
-  /** The greatest number that was acknowledged before this time; 0 for none, or none that is remembered. */
+  /** Returns the highest value acknowledged before this time, or 0 if none is recorded. */
   before(atMs: number): number {
     return this.#recent.findLast(one => one.atMs < atMs)?.n ?? 0;
   }

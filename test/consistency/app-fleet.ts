@@ -1,8 +1,10 @@
+// Starts several application processes that use the in-process client, and sends them requests.
+
 import { type ChildProcess, fork } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import type { AppAnswer, AppRequest } from './app-messages.ts';
 
-/** Several processes of one application, each with a pool of its own. They share nothing but what their callers carry from one to the other. */
+/** Several processes of one application, each with its own pool. They share only the tokens that callers pass between them. */
 export class AppFleet {
   readonly #processes: readonly ChildProcess[];
   readonly #waiting = new Map<number, (answer: AppAnswer) => void>();
@@ -25,7 +27,7 @@ export class AppFleet {
     return this.#processes.length;
   }
 
-  /** Has one process answer a request. Never rejects. */
+  /** Sends a request to one process and resolves with its response. Never rejects. */
   ask(index: number, request: Omit<AppRequest, 'id'>): Promise<AppAnswer> {
     const id = ++this.#lastId;
     return new Promise(resolve => {

@@ -1,4 +1,6 @@
-/** A request to a process of the application: one statement in the session of this token. */
+// The IPC messages between the consistency test and its application processes.
+
+/** Asks an application process to run one statement in a session that starts from this token. */
 export interface AppRequest {
   readonly id: number;
   readonly sql: string;
@@ -10,7 +12,7 @@ export interface AppAnswer {
   readonly id: number;
   readonly rows: readonly Record<string, number>[];
   readonly error: { readonly code: string; readonly message: string } | null;
-  /** What the next request must not be older than. */
+  /** The consistency token for the next request. */
   readonly token: string | null;
 }
 

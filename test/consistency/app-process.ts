@@ -1,8 +1,9 @@
+// An application process for the consistency test. Each request runs in a new session that starts from the request's token and returns a token for the next request, which any process may handle.
+
 import { Pool } from '@understudy/client';
 import { describeError } from './app-messages.ts';
 import type { AppAnswer, AppRequest } from './app-messages.ts';
 
-/** An application's process: each request is a session, begun with the token that it brings and ended with one for the next, wherever that is answered. */
 const pool = new Pool({ connectionString: process.argv[2], consistency: 'session', max: 10 });
 pool.on('error', () => undefined);
 

@@ -1,16 +1,18 @@
-/** The levels of the product, and `token`: a session read that was handed the token of another session's write. */
+// Checks reads for consistency anomalies, and defines which anomalies each consistency level rules out.
+
+/** The consistency levels, plus `token`: a `session` read that was given the token of another session's write. */
 export const LEVELS = ['strong', 'session', 'token', 'bounded', 'eventual'] as const;
 export type Level = (typeof LEVELS)[number];
 
-/** What a read must not miss, noted before it was sent. */
+/** The values that a read may be required to see, captured before it is sent. */
 export interface Expectation {
-  /** The greatest number of the key whose write had been acknowledged to anybody. */
+  /** The key's highest value whose write had been acknowledged to any client. */
   readonly acknowledged: number;
-  /** The same of what had been acknowledged so long before that a `bounded` read must see it. */
+  /** The highest value acknowledged long enough ago that a `bounded` read must see it. */
   readonly acknowledgedBeforeBound: number;
-  /** What the session itself had written and been told of, or was handed by a token. */
+  /** The highest value that the session itself had written, or had received through a token. */
   readonly own: number;
-  /** The greatest number that the session had read. */
+  /** The highest value that the session had read. */
   readonly seen: number;
 }
 
@@ -19,25 +21,25 @@ export interface CounterRead extends Expectation {
   readonly value: number;
 }
 
-/** A whole list, whose one writer appends 1, 2, 3, … in order. */
+/** A read of a list to which a single writer appends 1, 2, 3 and so on. */
 export interface ListRead {
   readonly level: Level;
   readonly items: readonly number[];
-  /** Numbers whose append was acknowledged when the answer came. */
+  /** The values whose append had been acknowledged when the response arrived. */
   readonly acknowledged: ReadonlySet<number>;
 }
 
-/** What can be wrong with a read. Which of these a level promises never to happen stands in {@link PROMISES}. */
+/** Counts of each kind of anomaly. {@link FORBIDDEN_ANOMALIES} lists those that each level rules out. */
 export interface Anomalies {
-  /** Misses something that was acknowledged to anybody before the read began. */
+  /** The read missed a write that was acknowledged to any client before it began. */
   stale: number;
-  /** Misses something of its own session, or of the token. */
+  /** The read missed a write of its own session or its token. */
   staleOwn: number;
-  /** Older than what the session has read before. */
+  /** The read returned an older value than an earlier read of the session. */
   nonMonotonic: number;
-  /** Misses something that is older than the bound. */
+  /** The read missed a write older than the lag bound. */
   overBound: number;
-  /** Shows a later append of a list and not an earlier one that was acknowledged. */
+  /** The read showed a later append to a list but not an earlier, acknowledged one. */
   lost: number;
 }
 
@@ -55,7 +57,7 @@ export function noAnomalies(): Anomalies {
   return { stale: 0, staleOwn: 0, nonMonotonic: 0, overBound: 0, lost: 0 };
 }
 
-/** Everything that is wrong with a read of a counter, promised or not. */
+/** Returns all anomalies of a counter read, whether or not its level forbids them. */
 export function judgeCounter(read: CounterRead): readonly Anomaly[] {
   const found: Anomaly[] = [];
   if (read.value < read.acknowledged) found.push('stale');
@@ -65,7 +67,7 @@ export function judgeCounter(read: CounterRead): readonly Anomaly[] {
   return found;
 }
 
-/** A list may end early, as it was then, but has no holes where something was acknowledged, and nothing twice or out of order. */
+/** Checks a list read. The list may lack its latest values, but must not have gaps at acknowledged values, duplicates or values out of order. */
 export function judgeList({ items, acknowledged }: ListRead): readonly Anomaly[] {
   const last = items.at(-1) ?? 0;
   const there = new Set(items);
@@ -73,7 +75,7 @@ export function judgeList({ items, acknowledged }: ListRead): readonly Anomaly[]
   return items.some((n, i) => i > 0 && n <= (items[i - 1] as number)) ? ['lost'] : [];
 }
 
-/** Counts of each level, with the words of the first few broken promises. */
+/** Counts anomalies by level, and keeps descriptions of the first few violations. */
 export class Verdicts {
   readonly counts: Record<Level, Anomalies> = {
     strong: noAnomalies(),
@@ -91,7 +93,7 @@ export class Verdicts {
     }
   }
 
-  /** Whether every promise was kept. */
+  /** True if no level has shown an anomaly that it forbids. */
   get kept(): boolean {
     return LEVELS.every(level => PROMISES[level].every(anomaly => this.counts[level][anomaly] === 0));
   }

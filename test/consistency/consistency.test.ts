@@ -9,7 +9,7 @@ import { runConsistency } from './run.ts';
 describe('the checker', () => {
   const fresh = { acknowledged: 5, acknowledgedBeforeBound: 3, own: 5, seen: 5, level: 'strong', value: 5 } as const;
 
-  it('finds nothing wrong with a read that shows what it must, or more', () => {
+  it('accepts a read that returns the required value or a newer one', () => {
     expect([judgeCounter(fresh), judgeCounter({ ...fresh, value: 6 })]).toEqual([[], []]);
   });
 
@@ -18,11 +18,11 @@ describe('the checker', () => {
     ['older than what its session wrote', { acknowledged: 4, seen: 4, value: 4 }, ['staleOwn']],
     ['older than what its session has read', { acknowledged: 4, own: 4, value: 4 }, ['nonMonotonic']],
     ['older than the bound', { own: 2, seen: 2, value: 2 }, ['stale', 'overBound']],
-  ] as const)('finds a read that is %s', (_, change, found) => {
+  ] as const)('detects a read that is %s', (_, change, found) => {
     expect(judgeCounter({ ...fresh, ...change })).toEqual(found);
   });
 
-  it('finds what is lost out of a list, and lets a list end early or lack what was never acknowledged', () => {
+  it('detects lost appends, but accepts a list that ends early or lacks unacknowledged values', () => {
     const judge = (items: number[], acknowledged: number[]) => judgeList({ level: 'eventual', items, acknowledged: new Set(acknowledged) });
     expect(judge([1, 2], [1, 2, 3])).toEqual([]);
     expect(judge([1, 3], [1, 3])).toEqual([]);
@@ -31,7 +31,7 @@ describe('the checker', () => {
     expect(judge([2, 1], [])).toEqual(['lost']);
   });
 
-  it('counts everything, and calls broken only what the level promises', () => {
+  it('counts every anomaly, but reports only those that the level forbids', () => {
     const verdicts = new Verdicts();
     verdicts.note('eventual', ['stale', 'nonMonotonic'], () => 'a');
     verdicts.note('session', ['stale'], () => 'b');
@@ -49,8 +49,8 @@ describe('the checker', () => {
   });
 });
 
-describe('the plan', () => {
-  it('comes from the seed and the time, and has two primaries killed and one switched over from', () => {
+describe('the disturbance schedule', () => {
+  it('is deterministic, and includes two primary kills and one switchover', () => {
     const of = (seed: number): string[] => {
       const steps = plan(seed, 60);
       const all: string[] = [];
@@ -68,17 +68,17 @@ describe('the plan', () => {
   });
 });
 
-describe('a cluster with a late replica', () => {
+describe('a cluster with a delayed replica', () => {
   usePatientClusters();
 
-  it('keeps what each level promises, through each door, over pauses, conflicts, a switchover and two failovers; where none is promised stale reads are seen', async () => {
+  it('upholds each consistency level through every frontend during pauses, conflicts, a switchover and two failovers', async () => {
     const report = await runConsistency({ seed: 1, durationMs: 9_000, replicas: 2, doors: DOORS });
     expect(report.disturbances).toMatchObject({ 'kill-primary': 2, switchover: 1 });
     for (const door of DOORS) {
       const { surprises, broken, missing } = report.doors[door]!;
       expect({ door, surprises, broken, missing }).toEqual({ door, surprises: [], broken: [], missing: [] });
     }
-    // What the checker can see, it did see: otherwise its silence above would mean nothing.
+    // The checker must have seen stale reads where they are allowed. Otherwise the absence of violations would prove nothing.
     for (const door of ['proxy', 'client'] as const) {
       const { levels } = report.doors[door]!;
       expect(levels.eventual.stale, door).toBeGreaterThan(0);

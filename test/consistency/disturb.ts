@@ -1,3 +1,5 @@
+// Injects replication delays, recovery conflicts and failovers into a cluster while the consistency test runs.
+
 import pg from 'pg';
 import type { MemberStatus, StatusDocument } from '../../packages/server/src/api/types.ts';
 import { type Cluster, primaryOf } from '../support/cluster.ts';
@@ -6,13 +8,13 @@ import { until } from '../support/wait.ts';
 export const DISTURBANCES = ['pause-replay', 'stop-replica', 'conflict', 'kill-primary', 'switchover'] as const;
 export type Disturbance = (typeof DISTURBANCES)[number];
 
-/** The delay of the one replica that always replays late. */
+/** The apply delay of the delayed replica. */
 const DELAY = '2s';
 const PAUSED_MS = 4000;
-/** Shorter than what is taken for a hang, so that the replica stays and is only late. */
+/** Shorter than the hang timeout, so the replica only lags and is not removed. */
 const STOPPED_MS = 800;
 
-/** What is done to a cluster while clients read and write: one thing after the other, from a seed. */
+/** Applies disturbances to a cluster, one at a time, while clients read and write. */
 export class Disturber {
   readonly #cluster: Cluster;
   #conflicts = 0;
@@ -21,7 +23,7 @@ export class Disturber {
     this.#cluster = cluster;
   }
 
-  /** One replica replays late, whoever is a replica now; the others and the primary do not. Resolves with its name. */
+  /** Sets an apply delay on one of the current replicas and clears it on all other members. Resolves with that replica's name. */
   async delayOne(status: StatusDocument): Promise<string> {
     const late = replicasOf(status).at(-1)!;
     for (const member of status.members) {
@@ -29,7 +31,7 @@ export class Disturber {
       if ((await this.#on(member, 'show recovery_min_apply_delay')) === wanted) continue;
       const change =
         wanted === '0' ? 'alter system reset recovery_min_apply_delay' : `alter system set recovery_min_apply_delay = '${wanted}'`;
-      // A member that has just changed its role may be writing its own settings at the same time.
+      // Retry, because a member that has just changed role may be rewriting its settings at the same time.
       await until(`a delay of ${wanted}`, async () => {
         await this.#on(member, change);
         await this.#on(member, 'select pg_reload_conf()');
@@ -68,7 +70,7 @@ export class Disturber {
     }
   }
 
-  /** Resolves when a table is on every replica: readers of a low level take what comes, and one replica is late on purpose. */
+  /** Resolves when the table exists on every replica. Reads at weak levels may use any replica, including the delayed one. */
   async whenEverywhere(table: string): Promise<void> {
     const { members } = await this.#cluster.status();
     for (const replica of members.filter(({ role }) => role === 'replica')) {
@@ -78,9 +80,9 @@ export class Disturber {
     }
   }
 
-  /** Long reads on replicas, and a lock replayed in their way: they are cancelled there, and must be answered all the same. */
+  /** Runs long reads on the replicas while a conflicting lock is replayed. The replicas cancel the reads, but the clients must still get results. */
   async #conflict(): Promise<void> {
-    // The late replica may still have the last one, and be about to drop it.
+    // Use a new name, because the delayed replica may still have the previous table and be about to drop it.
     const table = `churn_${this.#conflicts++}`;
     const [writer, ...readers] = Array.from({ length: 4 }, () => this.#cluster.client());
     for (const client of [writer!, ...readers]) await client.connect();
@@ -99,7 +101,7 @@ export class Disturber {
     }
   }
 
-  /** One value of a member itself, past the router; waits for one that is starting. */
+  /** Queries one value directly from a member, bypassing the router. Waits if the member is starting. */
   #on(member: MemberStatus, sql: string): Promise<string> {
     return until(`an answer of ${member.id}`, () => this.#once(member, sql).catch(unlessStarting), 60_000);
   }
@@ -124,16 +126,13 @@ export class Disturber {
   }
 }
 
-/** Null for a server that is not there at the moment. */
+/** Returns null if the error means that the server is temporarily unavailable, and rethrows it otherwise. */
 function unlessStarting(error: Error & { code?: string }): null {
   if (error.code?.startsWith('57P') || error.code?.startsWith('ECONN') || error.message.startsWith('Connection terminated')) return null;
   throw error;
 }
 
-/**
- * What happens when, from the seed alone: a primary is killed at each third of the time and a switchover happens at its half; in
- * between replicas are paused, stopped and made to cancel reads in turn. Takes the time that has passed after each.
- */
+/** Yields the disturbances for a seed. The primary is killed at one third and two thirds of the duration, and a switchover happens halfway. In between, replicas are paused, stopped and given recovery conflicts in turn. The caller passes in the elapsed time after each one. */
 export function* plan(seed: number, durationMs: number): Generator<Disturbance, void, number> {
   const small: readonly Disturbance[] = ['pause-replay', 'stop-replica', 'conflict'];
   const large: { readonly at: number; readonly what: Disturbance }[] = [

@@ -1,3 +1,5 @@
+// The frontends through which the consistency test sends its statements, and the workload for each.
+
 import { Client } from '@understudy/client';
 import pg from 'pg';
 import type { Cluster } from '../support/cluster.ts';
@@ -6,36 +8,36 @@ import { Visitors } from './visitors.ts';
 import { Workload } from './workload.ts';
 import type { Verdicts } from './checker.ts';
 
-/** Through what the checked statements go: the proxy; the client in one process; several processes with the client each, which share nothing but tokens. */
+/** `proxy` is the wire-protocol proxy and `client` the in-process client. `processes` is several processes with one in-process client each, which share only tokens. */
 export const DOORS = ['proxy', 'client', 'processes'] as const;
 export type Door = (typeof DOORS)[number];
 
-/** Those who write and read through a door, and what they found. */
+/** The writers and readers of one frontend, with their results. */
 export interface Traffic {
   readonly verdicts: Verdicts;
-  /** Reads by level and then by the port of the server that answered. */
+  /** Read counts by level and then by the port of the server that answered. */
   readonly reads: Readonly<Record<Level, ReadonlyMap<number, number>>>;
-  /** Errors that no client should have seen. */
+  /** Unexpected errors that reached a client. */
   readonly surprises: readonly string[];
   readonly writes: number;
-  /** Writes whose outcome nobody was told. */
+  /** Number of writes whose outcome is unknown. */
   readonly unknown: number;
-  /** The table that was made last. */
+  /** The last table that `prepare` creates. */
   readonly table: string;
   prepare(): Promise<void>;
   start(): void;
   stop(): Promise<void>;
-  /** Acknowledged writes that are not on the primary in the end. */
+  /** Returns the acknowledged writes that the primary does not have. */
   missing(): Promise<string[]>;
 }
 
 export interface LevelReport extends Anomalies {
   readonly reads: number;
-  /** Reads by the member that answered. */
+  /** Read counts by the member that answered. */
   readonly byMember: Readonly<Record<string, number>>;
 }
 
-/** The traffic of a door. Each has tables of its own: `strong` promises what was acknowledged through the same router. */
+/** Creates the workload for a frontend. Each has its own tables, because `strong` covers only commits acknowledged by the same router. */
 export function trafficThrough(door: Door, cluster: Cluster): Traffic {
   const { url, httpPort } = cluster;
   const { username, password, pathname } = new URL(url);

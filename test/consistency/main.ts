@@ -1,4 +1,7 @@
-// npm run consistency -- [--minutes 10] [--seed 1] [--replicas 3] [--door proxy|client|processes, more than once]
+// Checks the consistency levels on a real cluster under lag, recovery conflicts and failovers.
+//
+//     npm run consistency -- [--minutes 10] [--seed 1] [--replicas 3] [--door proxy|client|processes]...
+
 import { parseArgs } from 'node:util';
 import { LEVELS } from './checker.ts';
 import { DOORS } from './doors.ts';

@@ -1,3 +1,5 @@
+// Runs the consistency test: starts a cluster and the workloads, applies the disturbances, and collects the report.
+
 import { Cluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 import { type Level, LEVELS } from './checker.ts';
@@ -6,23 +8,23 @@ import { type Door, type LevelReport, type Traffic, trafficThrough } from './doo
 
 export interface ConsistencyOptions {
   readonly seed: number;
-  /** No new disturbance begins after this. */
+  /** No new disturbance starts after this time. */
   readonly durationMs: number;
   readonly replicas: number;
   readonly doors: readonly Door[];
   readonly onLine?: (line: string) => void;
 }
 
-/** What one door has shown. */
+/** The results for one frontend. */
 export interface DoorReport {
   readonly writes: number;
   readonly unknown: number;
   readonly levels: Readonly<Record<Level, LevelReport>>;
-  /** Promises that were broken, in words. */
+  /** Descriptions of the consistency violations. */
   readonly broken: readonly string[];
-  /** Acknowledged writes that the primary does not have in the end. */
+  /** Acknowledged writes missing from the primary at the end. */
   readonly missing: readonly string[];
-  /** Errors that no client should have seen. */
+  /** Unexpected errors that reached a client. */
   readonly surprises: readonly string[];
 }
 
@@ -34,7 +36,7 @@ export interface ConsistencyReport {
   readonly clean: boolean;
 }
 
-/** Clients of every level, through all those doors at once, on a real cluster of which one replica replays two seconds late, and something happens to the others. */
+/** Runs clients of every level through all the given frontends at once, on a real cluster in which one replica is delayed by two seconds and the other members are disturbed. */
 export async function runConsistency({
   seed,
   durationMs,
@@ -57,7 +59,7 @@ export async function runConsistency({
     const disturbances = await disturbAll(cluster, disturber, seed, durationMs, onLine);
     await until('stale reads, and reads of every level', async () => {
       if ([...running].every(hasSeenEnough)) return true;
-      // Its agent takes the delay away within seconds.
+      // The replica's agent removes the delay within seconds, so set it again.
       await disturber.delayOne(await cluster.whenHealthy());
       return null;
     });
@@ -77,7 +79,7 @@ export async function runConsistency({
   }
 }
 
-/** The checker has seen that reads are stale where none other is promised: otherwise its silence about the rest means nothing. */
+/** Returns true once stale reads have been seen where they are allowed. Without them, the absence of violations would prove nothing. */
 function hasSeenEnough([door, { verdicts, reads }]: readonly [Door, Traffic]): boolean {
   const { eventual, token } = verdicts.counts;
   return door === 'processes' ? token.stale > 0 : eventual.stale > 0 && LEVELS.every(level => reads[level].size > 0);

@@ -1,9 +1,11 @@
+// The counters that the workloads of the consistency test have in common.
+
 import { type Level, Verdicts } from './checker.ts';
 
-/** What the clients of one door have met with. */
+/** The results and errors that the clients of one frontend have observed. */
 export class Tally {
   readonly verdicts: Verdicts = new Verdicts();
-  /** Reads by level and then by the port of the server that answered. */
+  /** Read counts by level and then by the port of the server that answered. */
   readonly reads: Record<Level, Map<number, number>> = {
     strong: new Map(),
     session: new Map(),
@@ -11,10 +13,10 @@ export class Tally {
     bounded: new Map(),
     eventual: new Map(),
   };
-  /** Errors that no client should have seen. */
+  /** Unexpected errors that reached a client. */
   readonly surprises: string[] = [];
   writes = 0;
-  /** Writes whose outcome nobody was told. */
+  /** Number of writes whose outcome is unknown. */
   unknown = 0;
 
   noteRead(level: Level, port: number): void {
@@ -26,14 +28,14 @@ export class Tally {
     this.surprises.push(`read: ${code} ${message}`);
   }
 
-  /** A transaction that was open on a lost primary may end in an error; in no other one. */
+  /** A write on a lost primary may fail with 57P01 or 08007. Any other error is unexpected. */
   noteFailedWrite({ code = '', message }: { readonly code?: string; readonly message: string }): void {
     if (code !== '57P01' && code !== '08007') this.surprises.push(`write: ${code} ${message}`);
     this.unknown += 1;
   }
 }
 
-/** Between two steps of a client, so that there is some room for the servers. */
+/** A short pause between a client's steps, so that the servers are not saturated. */
 const PAUSE_MS = 2;
 
 export function pause(): Promise<void> {

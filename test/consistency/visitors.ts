@@ -1,3 +1,5 @@
+// A workload that checks read-your-writes across application processes that share only consistency tokens.
+
 import { AppFleet } from './app-fleet.ts';
 import type { AppAnswer } from './app-messages.ts';
 import { judgeCounter } from './checker.ts';
@@ -7,25 +9,22 @@ import { pause, Tally } from './tally.ts';
 const PROCESSES = 3;
 const VISITORS = 6;
 const TABLE = 'counters_of_visitors';
-/** Tokens that wait to be taken over by another visitor. */
+/** Maximum number of cookies waiting to be used by another visitor. */
 const MAX_HANDED = 50;
 
-/** What a visitor keeps between two requests: a token, as in a cookie, and what it stands for. */
+/** The state that a visitor keeps between requests: a token, and the values that it covers. */
 interface Cookie {
   token: string | null;
-  /** By key: what was written, or is known to have been, and what was read. */
+  /** By key, the values known to be written (`own`) and the values read (`seen`). */
   readonly own: Map<number, number>;
   readonly seen: Map<number, number>;
 }
 
-/**
- * Each visitor has one counter and writes 1, 2, 3, … to it; every request of theirs is answered by another process of the application. A process knows
- * nothing of what the others have written but by the token that comes with the request. Now and then a visitor goes on with the token of somebody else.
- */
+/** Each visitor writes 1, 2, 3 and so on to its own counter, and consecutive requests go to different application processes. A process learns of the others' writes only from the request's token. Occasionally a visitor reads with another visitor's token. */
 export class Visitors extends Tally implements Traffic {
   readonly table = TABLE;
   readonly #fleet: AppFleet;
-  /** By key: the greatest number whose write was acknowledged to anybody. */
+  /** By key, the highest value acknowledged to any visitor. */
   readonly #newest: number[] = Array.from({ length: VISITORS }, () => 0);
   readonly #handed: Cookie[] = [];
   readonly #running: Promise<void>[] = [];
@@ -113,7 +112,7 @@ export class Visitors extends Tally implements Traffic {
     cookie.seen.set(key, Math.max(value, expected.seen));
   }
 
-  /** Each request goes to the next process. */
+  /** Sends a request to the next process in round-robin order. */
   #ask(sql: string, values: readonly number[], token: string | null): Promise<AppAnswer> {
     this.#requests += 1;
     return this.#fleet.ask(this.#requests % this.#fleet.size, { sql, values, token });

@@ -1,12 +1,14 @@
+// A workload of writers and readers at every consistency level that checks each read as it completes.
+
 import type pg from 'pg';
 import { AcknowledgedCounter } from './acknowledged.ts';
 import { type Expectation, judgeCounter, judgeList, type Level, LEVELS } from './checker.ts';
 import type { Traffic } from './doors.ts';
 import { pause, Tally } from './tally.ts';
 
-/** The bound of `bounded` sessions: over the delay of the replica that replays late, so that it may serve them. */
+/** The lag bound of `bounded` sessions. It exceeds the delayed replica's delay, so that replica may serve them. */
 export const BOUND_MS = 5000;
-/** A list is left for a new one when it is so long. */
+/** A writer starts a new list after this many values. */
 const LIST_LENGTH = 100;
 const WRITERS = 4;
 const READERS_OF_EACH_LEVEL = 2;
@@ -14,7 +16,7 @@ const READERS_OF_EACH_LEVEL = 2;
 interface Connection {
   readonly client: pg.Client;
   readonly level: Level;
-  /** By key: what this session wrote, and what it read. */
+  /** By key, the values that this session wrote (`own`) and read (`seen`). */
   readonly own: Map<number, number>;
   readonly seen: Map<number, number>;
 }
@@ -25,22 +27,19 @@ interface Handover {
   readonly token: string;
 }
 
-/**
- * Each writer has one counter and one list of its own, and writes the numbers 1, 2, 3, … to both. It reads back on its own connection;
- * readers of every level read everybody's on others. Each read is judged at once against what had been acknowledged before it was sent.
- */
+/** Each writer writes 1, 2, 3 and so on to its own counter and list, and reads them back on the same connection. Readers at every level read all counters and lists on other connections. Each read is checked against the writes acknowledged before it was sent. */
 export class Workload extends Tally implements Traffic {
   readonly #newClient: () => pg.Client;
   readonly #counterTable: string;
   readonly #listTable: string;
   readonly #counters: readonly AcknowledgedCounter[] = Array.from({ length: WRITERS }, () => new AcknowledgedCounter(2 * BOUND_MS));
-  /** By list: numbers whose append was acknowledged. */
+  /** By list key, the values whose append was acknowledged. */
   readonly #lists = new Map<number, Set<number>>();
   readonly #handovers: Handover[] = [];
   readonly #running: Promise<void>[] = [];
   #stopped = false;
 
-  /** `name`: of its tables. */
+  /** @param name The suffix of the workload's table names. */
   constructor(name: string, newClient: () => pg.Client) {
     super();
     this.#newClient = newClient;
@@ -71,7 +70,7 @@ export class Workload extends Tally implements Traffic {
     await Promise.all(this.#running);
   }
 
-  /** Acknowledged appends that are not on the primary in the end. */
+  /** Returns the acknowledged appends that the primary does not have. */
   async missing(): Promise<string[]> {
     const { client } = await this.#connect('strong');
     const { rows } = await client.query<{ key: number; items: number[] }>(
@@ -116,7 +115,7 @@ export class Workload extends Tally implements Traffic {
     if (await this.#tell(on, sql, [key, n])) acknowledged.add(n);
   }
 
-  /** True: acknowledged. */
+  /** Runs a write and returns true if it was acknowledged. */
   async #tell({ client }: Connection, sql: string, values: readonly number[]): Promise<boolean> {
     try {
       await client.query(sql, [...values]);
@@ -216,7 +215,7 @@ export class Workload extends Tally implements Traffic {
 
 const LISTS_OF_A_WRITER = 1_000_000;
 
-/** The list into which a writer puts this number. */
+/** Returns the key of the list to which a writer appends this value. */
 function listOf(writer: number, n: number): number {
   return writer * LISTS_OF_A_WRITER + Math.floor(n / LIST_LENGTH);
 }

@@ -9,7 +9,7 @@ import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
-// Failovers, restarts and the other refusals are in test/long/adopt-one-machine.test.ts.
+// test/long/adopt-one-machine.test.ts covers failovers, restarts and the other refused commands.
 it.runIf(has('postgresql-15'))('a local server is adopted without etcd, and outlives its cluster', async () => {
   const [own, cluster] = [await HandMadeCluster.prepare(), await Cluster.prepare()];
   const server = await own.primary('mine');

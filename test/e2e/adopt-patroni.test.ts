@@ -14,8 +14,8 @@ usePatientClusters();
 
 const LOGIN = { host: '127.0.0.1', user: 'postgres', password: PATRONI_PASSWORD, database: 'postgres' };
 
-/** The sequence of docs/operating/adopting.md for a cluster that Patroni runs. */
-describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni runs', () => {
+/** Follows the steps in docs/operating/adopting.md for a cluster that Patroni manages. */
+describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni manages', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-adopt-'));
   let etcd: EtcdCluster;
   let patroni: PatroniCluster;
@@ -50,7 +50,7 @@ describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni 
     inode: statSync(data).ino,
   });
 
-  it('is refused while Patroni runs it, and adopted in place when that is paused and stopped', async () => {
+  it('is refused while Patroni is active, and adopted in place once Patroni is paused and stopped', async () => {
     const [n1, n2] = members as [MemberService, MemberService];
     const password = { PGPASSWORD: PATRONI_PASSWORD };
     const busy = await n1.adopt([], password);

@@ -19,8 +19,8 @@ const APP = { host: '127.0.0.1', user: 'app', password: PASSWORD, database: 'sho
 
 const STREAMS = "select application_name from pg_stat_replication where state = 'streaming' order by 1";
 
-/** docs/operating/adopting.md, on one machine: three servers set up by hand, with an application that writes all the time. */
-describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up by hand', () => {
+/** Follows docs/operating/adopting.md on one machine: three manually configured servers, with an application that writes continuously. */
+describe.runIf(has('etcd', 'postgresql-15'))('a manually configured cluster', () => {
   let etcd: EtcdCluster;
   let hand: HandMadeCluster;
   let servers: HandMadeServer[];
@@ -62,7 +62,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up 
   const pids = (): number[] => servers.map(server => hand.pid(server));
   const inodes = (): number[] => servers.map(({ data }) => statSync(data).ino);
 
-  it('is looked at first, and nothing is touched', async () => {
+  it('is inspected first, without any change', async () => {
     const files = (): string[] =>
       servers.flatMap(({ config }) => ['pg_hba.conf', 'postgresql.conf'].map(name => readFileSync(join(config, name), 'utf8')));
     const before = files();
@@ -80,13 +80,13 @@ describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up 
     expect(existsSync(join(hand.directory, 'n1', 'understudy'))).toBe(false);
   });
 
-  it('is adopted while it works: no restart, no copy, no error, and from then on writes are protected', async () => {
+  it('is adopted under load with no restart, copy or error, and writes are protected from then on', async () => {
     const before = { pids: pids(), inodes: inodes() };
     expectDone(await n1.adopt());
     n1.start();
     const alone = await n1.whenStatus('a primary', ({ primary }) => primary === 'n1');
     expect(alone.durability.protected).toBe(false);
-    // Cut off anywhere, the same command goes on.
+    // If the command is interrupted at any point, running it again completes the adoption.
     await n2.adoptCutOff();
     await Promise.all(
       [n2, n3].map(async member => {
@@ -110,7 +110,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up 
     expect(readFileSync(join(serverOf(n1).config, 'start.conf'), 'utf8')).toContain('disabled');
   });
 
-  it('takes on at a rolling restart what waited for one', async () => {
+  it('applies pending settings in a rolling restart', async () => {
     const waiting = await n1.whenStatus('settings that wait', status => status.members.every(m => (m.pendingRestart ?? []).length > 0));
     expect(waiting.members[0]!.pendingRestart).toContain('wal_level');
     expectDone(await n1.operate('restart', '--yes'));
@@ -124,7 +124,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up 
     await writer.writes(50);
   });
 
-  it('survives the death of its primary, which comes back with the data that it had', async () => {
+  it('survives the death of its primary, which rejoins with its existing data directory', async () => {
     const { primary } = await n1.whenStatus('a healthy cluster', ({ verdict }) => verdict === 'healthy');
     const before = inodes();
     process.kill(hand.pid(serverOf(memberNamed(primary))), 'SIGKILL');
@@ -137,7 +137,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up 
     expect(await writer.lostAt(memberNamed(after.primary).port)).toEqual([]);
   });
 
-  it('is released: the servers go on as a plain primary and plain replicas, and nothing restarts', async () => {
+  it('is released: the servers continue as a plain primary and replicas, without a restart', async () => {
     const { primary } = await n1.whenStatus('a settled cluster', isSettled);
     const plan = await n1.operate('release', '--dry-run');
     expect(plan.stdout).toContain(`${primary} becomes a plain primary`);
@@ -146,7 +146,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up 
     for (const member of members()) expect(await member.ended).toMatchObject({ code: 0 });
     const leader = memberNamed(primary);
     const followers = members().filter(member => member !== leader);
-    // A replica says that it streams while its primary still says that it catches up.
+    // A replica may report that it is streaming while the primary still shows it as catching up.
     const streams = await until('both replicas stream', async () => {
       const rows = await ask(leader, STREAMS);
       return followers.every(({ name }) => rows.some(row => row['application_name'] === name)) ? rows : null;
@@ -162,7 +162,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a cluster that people have set up 
     expect(readFileSync(join(serverOf(n1).config, 'start.conf'), 'utf8')).toContain('auto');
     await writer.writes(100);
     expect({ pids: pids(), errors: writer.errors.length }).toEqual(before);
-    // The tools that it was set up with go on with it.
+    // The tools that originally set up the cluster still work with it.
     const restarted = followers[0]!;
     hand.stop(serverOf(restarted));
     hand.start(serverOf(restarted));

@@ -8,18 +8,18 @@ import { usePatientClusters } from '../support/patient.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
 
-// A replica is given up after two leases, which is waited for here.
+// Use a shorter lease, because the test waits two leases for a replica to be considered lost.
 usePatientClusters({ leaseMs: 2500 });
 
 const SLOT = 'feed';
 
-describe('a cluster that waits when it is alone', () => {
+describe('a cluster that blocks commits when it has no replica', () => {
   let cluster: Cluster;
   let client: pg.Client;
 
   beforeAll(async () => {
     cluster = await Cluster.prepare();
-    // Found by `up`, which runs beside it.
+    // `up` runs in this directory and finds the file there.
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'whenAlone: block\nfailover:\n  replicaTimeoutMs: 1500\n  flapBlockMs: 1\n');
     const outcome = await cluster.up('--replicas', '1');
     expect([outcome.code, outcome.stderr]).toEqual([0, expect.anything()]);
@@ -32,7 +32,7 @@ describe('a cluster that waits when it is alone', () => {
     await cluster.destroy();
   });
 
-  it('whenAlone block: with the last replica gone a commit waits, and is acknowledged when one is back', async () => {
+  it('whenAlone block: a commit waits while the last replica is down, and is acknowledged when it returns', async () => {
     const before = await cluster.whenHealthy();
     const replica = before.members.find(m => m.role === 'replica')!;
     const thaw = await freeze(cluster, replica);
@@ -40,7 +40,7 @@ describe('a cluster that waits when it is alone', () => {
     const insert = client.query('insert into notes values (0)').then(() => {
       acknowledged = true;
     });
-    // It has been given up, and yet it still counts: commits go on waiting for it.
+    // The replica is considered lost but stays a synchronous standby, so commits keep waiting for it.
     const alone = await cluster.whenStatus('the replica given up', s => s.members.some(m => m.id === replica.id && m.state !== 'running'));
     await cluster.whenStatus('a verdict that says so', s => s.verdict !== 'healthy');
     expect([acknowledged, alone.durability.acks, alone.durability.cohort]).toEqual([false, 1, [replica.id]]);
@@ -50,11 +50,11 @@ describe('a cluster that waits when it is alone', () => {
     expect([after.term, after.primary]).toEqual([before.term, before.primary]);
   });
 
-  it('a logical slot made for failover goes on at the new primary without a gap', async () => {
+  it('a logical failover slot continues on the new primary without a gap', async () => {
     await client.query(`select pg_create_logical_replication_slot('${SLOT}', 'test_decoding', false, false, true)`);
     const seen = new Set<number>();
     const replicaUrl = (await cluster.command('url', '--role', 'replica')).stdout.trim();
-    // The copy is kept once the slot has moved on to where the replica could begin (slotsync.c), so it has to be used.
+    // The synchronized copy becomes persistent only when the slot has advanced to a point where the replica can start (slotsync.c), so keep consuming from it.
     await until(
       'a copy of the slot on the replica',
       async () => {
@@ -89,7 +89,7 @@ describe('a cluster that waits when it is alone', () => {
     }
   }
 
-  /** Takes what the slot gives out. */
+  /** Consumes the slot's changes and adds the inserted numbers to `seen`. */
   async function consume(seen: Set<number>): Promise<void> {
     const { rows } = await client.query<{ data: string }>(`select data from pg_logical_slot_get_changes('${SLOT}', null, null)`);
     for (const { data } of rows) {

@@ -25,7 +25,7 @@ describe('durability async', () => {
     return found;
   }
 
-  /** Rows are acknowledged that only the primary has, and the replica takes over. `meanwhile` befalls the folder of the old primary before it comes back. */
+  /** Commits rows that only the primary has, then makes the replica take over. `beforeRejoin` gets the old primary's directory before that member returns. */
   async function loseRows(table: string, meanwhile: (folder: string) => void) {
     const before = await cluster.whenHealthy();
     expect(before.durability).toMatchObject({ mode: 'async', acks: 0 });
@@ -35,10 +35,10 @@ describe('durability async', () => {
     await client.connect();
     await client.query(`create table ${table}(n int)`);
     await cluster.whenStatus('everything replayed', s => s.members.find(m => m.id === replica.id)?.lagBytes === 0);
-    // From here on the replica takes nothing, and yet commits are acknowledged. Its walreceiver will have to be killed before it can be promoted.
+    // From here on the replica receives nothing, but commits are still acknowledged. Its walreceiver must be killed before it can be promoted.
     process.kill(await walreceiverOf(replica.id), 'SIGSTOP');
     await client.query(`insert into ${table} select generate_series(1, 100)`);
-    // The machine of the primary stands still: a primary that only crashed would be started again, and lose nothing.
+    // Freeze the primary's whole machine. A primary that merely crashed would be restarted and lose nothing.
     const thaw = await freeze(cluster, old);
     await cluster.whenStatus('the replica leads', s => s.primary === replica.id && s.verdict !== 'no-primary');
     const folder = join(cluster.data, 'members', old.id);
@@ -54,19 +54,19 @@ describe('durability async', () => {
     return { record, archived, folder };
   }
 
-  it('G7: a failover loses what the replica did not have; it is reported to the byte, and kept', async () => {
+  it('G7: a failover loses the WAL that the replica lacked; the loss is reported exactly and that WAL is saved', async () => {
     const { record, archived } = await loseRows('notes', () => undefined);
     expect(record.lostBytes).toBeGreaterThan(0);
     expect(record.lostBytes).toBe(archived?.inputs['bytes']);
   });
 
-  it('G7: it is kept also where the old primary does not start again, and is copied anew', async () => {
+  it('G7: the WAL is also saved when the old primary cannot start and is cloned again', async () => {
     const { archived, folder } = await loseRows('memos', old => rmSync(join(old, 'data', 'pg_notify'), { recursive: true }));
     expect(archived?.inputs['bytes']).toBeGreaterThan(0);
     expect(readdirSync(join(folder, 'diverged'), { recursive: true }).join()).toMatch(/\/00000002[0-9A-F]{16}/);
   });
 
-  it('G7: data without a control file is left alone; one event says what to do, and that brings the member back', async () => {
+  it('G7: a data directory without pg_control is left alone; one event gives the remedy, which brings the member back', async () => {
     const replica = (await cluster.whenHealthy()).members.find(m => m.role === 'replica')!;
     const { id } = replica;
     const data = join(cluster.data, 'members', id, 'data');
@@ -85,7 +85,7 @@ describe('durability async', () => {
   });
 });
 
-/** What a process calls itself; nothing for one that has ended. */
+/** Returns the title of a process, or an empty string if it has exited. */
 function titleOf(pid: number): string {
   try {
     return readFileSync(`/proc/${pid}/cmdline`, 'utf8');

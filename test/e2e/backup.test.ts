@@ -30,7 +30,7 @@ const command = (...args: string[]) => cluster.command(...args);
 describe('backups', () => {
   let directory: string;
 
-  it('are taken while the cluster works, and checked', async () => {
+  it('are taken from a running cluster, and verified', async () => {
     await command('psql', '--', '-c', 'create table kept(i int)', '-c', 'insert into kept select generate_series(1, 1000)');
     const created = await command('backup', 'create', '--json');
     expect(created).toMatchObject({ code: 0 });
@@ -39,7 +39,7 @@ describe('backups', () => {
     expect(await command('backup', 'verify', directory)).toMatchObject({ code: 0 });
   });
 
-  it('that have one wrong byte are found out, and not restored', async () => {
+  it('with one corrupted byte fail verification', async () => {
     const damaged = join(cluster.parent, 'damaged');
     cpSync(directory, damaged, { recursive: true });
     const file = join(damaged, 'base.tar');
@@ -52,7 +52,7 @@ describe('backups', () => {
     });
   });
 
-  it('become a new cluster, with passwords of its own', async () => {
+  it('can seed a new cluster, which gets its own passwords', async () => {
     const restored = await Cluster.start('--replicas', '1', '--from-backup', directory);
     try {
       const { stdout } = await restored.command('psql', '--', '-Atc', 'select count(*) from kept');
@@ -68,7 +68,7 @@ describe('backups', () => {
 describe('an archive', () => {
   const rows = async (): Promise<string> => (await command('psql', '--', '-Atc', 'select count(*) from kept')).stdout.trim();
 
-  it('G12: sets the cluster back to any moment, and keeps the present, its configuration and the password of `postgres`', async () => {
+  it('G12: restores the cluster to any point in time, and keeps the previous data, the configuration and the password of `postgres`', async () => {
     await cluster.whenStatus('a base backup in the archive', ({ archive }) => (archive?.backups ?? 0) > 0);
     const before = await rows();
     const generated = new URL(cluster.url).password;
@@ -97,7 +97,7 @@ describe('an archive', () => {
     await query(`alter role postgres password '${generated}'`);
   });
 
-  it('stops nothing for a restore that cannot be done, and does one at a time', async () => {
+  it('stops no server for a restore that cannot succeed, and allows one restore at a time', async () => {
     const { postmasterPid } = primaryOf(await cluster.whenHealthy());
     const paths = clusterPaths(cluster.data);
     const lock = lockDirectory(paths.restoring);
@@ -116,7 +116,7 @@ describe('an archive', () => {
     renameSync(`${paths.kept}-aside`, paths.kept);
   });
 
-  it('is safe from Ctrl-C at a question: that is a no', async () => {
+  it('treats Ctrl-C at a confirmation prompt as no', async () => {
     const child = spawn('script', ['-qec', `'${process.execPath}' '${BIN}' destroy --data '${cluster.data}'`, '/dev/null']);
     child.stdout.on('data', (text: Buffer) => {
       if (text.toString().includes('[y/N]')) child.stdin.write('\u0003');
@@ -124,8 +124,8 @@ describe('an archive', () => {
     expect(await outcomeOf(child, null, 30_000)).toMatchObject({ code: 6, stdout: expect.stringContaining('was not confirmed') as string });
   });
 
-  it('finds the moment before a table was dropped', async () => {
-    // Made again and emptied since: that is not the moment.
+  it('finds the point in time just before a table was dropped', async () => {
+    // The table is recreated and truncated afterwards, which must not be mistaken for the drop.
     const since = ['drop table kept', 'create table kept (i int)', 'insert into kept values (1)', 'truncate kept'];
     await command('psql', '--', ...since.flatMap(statement => ['-c', statement]));
     const restored = await command('restore', '--before', 'DROP TABLE kept;', '--yes');
@@ -133,10 +133,10 @@ describe('an archive', () => {
     expect(await rows()).toBe('1000');
   });
 
-  it('makes a copy with a cluster of its own', async () => {
+  it('forks a copy that runs as its own cluster', async () => {
     await command('psql', '--', '-c', 'insert into kept values (-1)');
     const into = join(cluster.parent, 'copy');
-    // As a disk is that was made for it.
+    // The target already exists as an empty directory, like a mount point.
     mkdirSync(into);
     const forked = await command('fork', '--into', into);
     expect(forked).toMatchObject({ code: 0, stdout: expect.stringContaining(`down --data ${into}`) as string });
@@ -151,7 +151,7 @@ describe('an archive', () => {
     }
   });
 
-  it('of a cluster that runs is not changed in silence', async () => {
+  it('of a running cluster is not changed silently', async () => {
     const elsewhere = join(cluster.parent, 'elsewhere');
     expect(await cluster.up('--backups-to', elsewhere)).toMatchObject({
       code: 6,

@@ -5,8 +5,8 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Cluster } from '../support/cluster.ts';
 
-describe('bad input gets a clear error and touches nothing', () => {
-  it('a directory that is not ours', async () => {
+describe('bad input gets a clear error and changes nothing', () => {
+  it('a directory with foreign content', async () => {
     const cluster = await Cluster.prepare();
     mkdirSync(cluster.data);
     writeFileSync(join(cluster.data, 'thesis.txt'), 'years of work');
@@ -16,7 +16,7 @@ describe('bad input gets a clear error and touches nothing', () => {
     rmSync(cluster.parent, { recursive: true });
   });
 
-  it('a port that is taken, when it was given explicitly', async () => {
+  it('an explicitly given port that is in use', async () => {
     const cluster = await Cluster.prepare();
     const squatter = createServer();
     await new Promise<void>(resolve => squatter.listen(cluster.port, '127.0.0.1', resolve));
@@ -41,7 +41,7 @@ describe('bad input gets a clear error and touches nothing', () => {
     rmSync(cluster.parent, { recursive: true });
   });
 
-  it('an unknown setting in understudy.yaml, with the nearest name', async () => {
+  it('an unknown setting in understudy.yaml, with a suggestion', async () => {
     const cluster = await Cluster.prepare();
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'replcias: 2\n');
     const outcome = await cluster.up();
@@ -59,7 +59,7 @@ describe('bad input gets a clear error and touches nothing', () => {
   });
 });
 
-describe('bad input to a cluster that exists', () => {
+describe('bad input to an existing cluster', () => {
   let cluster: Cluster;
 
   beforeAll(async () => {
@@ -74,7 +74,7 @@ describe('bad input to a cluster that exists', () => {
     await expect(client.connect()).rejects.toMatchObject({ code: '28P01' });
   });
 
-  it('garbage on the port is answered or closed, and clients go on', async () => {
+  it('garbage on the port gets an error or a closed connection, and clients are not affected', async () => {
     for (const garbage of [
       Buffer.from('GET / HTTP/1.1\r\nHost: x\r\n\r\n'),
       Buffer.alloc(64, 0xff),
@@ -94,7 +94,7 @@ describe('bad input to a cluster that exists', () => {
     await client.end();
   });
 
-  it('a corrupted state file, an unknown version, data of another PostgreSQL', async () => {
+  it('a corrupted state file, an unknown schema version, and data from another PostgreSQL version', async () => {
     expect((await cluster.command('down')).code).toBe(0);
     const file = join(cluster.data, 'state.json');
     const good = readFileSync(file, 'utf8');

@@ -13,7 +13,7 @@ beforeAll(async () => {
 });
 afterAll(() => cluster.destroy());
 
-it("a primary that dies under the blog's traffic: no reader sees an error, an author makes a request once more at most, and sees what was published", async () => {
+it('the primary dies under blog traffic: no reader sees an error, and authors retry at most once and see their own posts', async () => {
   const { username, password, pathname } = new URL(cluster.url);
   const door = new Door(`understudy://${username}:${password}@127.0.0.1:${cluster.httpPort}${pathname}`, 'strong');
   await door.prepare();

@@ -17,7 +17,7 @@ describe('real clients through the endpoint', () => {
   });
   afterAll(() => cluster.destroy());
 
-  /** Resolves when each of these wait events is that of a session, on whichever member. */
+  /** Resolves when each of these wait events shows for some session, on any member. */
   async function whenWaiting(events: readonly string[]): Promise<void> {
     const { members } = await cluster.status();
     const servers = members.map(({ port }) => new pg.Client(Object.assign(new URL(cluster.url), { port }).href));
@@ -45,7 +45,7 @@ describe('real clients through the endpoint', () => {
     await pool.end();
   });
 
-  it('pg: cancel reaches its own statement only', async () => {
+  it('pg: a cancel request affects only its own statement', async () => {
     const victim = new pg.Client({ connectionString: cluster.url, query_timeout: 0 });
     const bystander = cluster.client();
     await victim.connect();
@@ -55,10 +55,10 @@ describe('real clients through the endpoint', () => {
     await holder.query('select pg_advisory_lock(1)');
     const other = bystander.query('select pg_advisory_xact_lock(1)');
     const slow = victim.query('select pg_sleep(60)').catch((error: unknown) => error);
-    // PostgreSQL forgets a cancel that comes before the statement.
+    // PostgreSQL ignores a cancel request that arrives before the statement.
     await whenWaiting(['PgSleep', 'advisory']);
     const canceller = new pg.Client({ connectionString: cluster.url });
-    // `cancel` is on pg's client though its types do not say so.
+    // pg's client has a `cancel` method that is missing from its type declarations.
     (canceller as unknown as { cancel(client: pg.Client, query: unknown): void }).cancel(
       victim,
       (victim as unknown as { _activeQuery: unknown })._activeQuery ?? (victim as unknown as { activeQuery: unknown }).activeQuery,
@@ -121,7 +121,7 @@ describe('real clients through the endpoint', () => {
           ]);
         }
       }
-      // Reads go to the primary while replicas lag, and the router tells its counts later.
+      // Retry, because reads go to the primary while replicas lag, and the router reports its counters with a delay.
       await until('reads on both replicas', async () => {
         const { router, primary } = await cluster.status();
         if (Object.entries(router.reads).filter(([id, n]) => id !== primary && n > 0).length === 2) return true;

@@ -35,7 +35,7 @@ afterAll(() => {
   hand?.remove();
 });
 
-/** Begins a command with the password where nobody can read it. */
+/** Starts a command with the password in PGPASSWORD, so that it does not show in the process list. */
 function withPassword<T>(begin: () => Promise<T>): Promise<T> {
   process.env['PGPASSWORD'] = PASSWORD;
   try {
@@ -56,7 +56,7 @@ async function rowsOf(config: pg.ClientConfig): Promise<number[]> {
 }
 
 describe('up --from postgres://…', () => {
-  it('copies a server that is written to, with its databases, roles and passwords', async () => {
+  it('copies a server under write load, with its databases, roles and passwords', async () => {
     const writer = new DirectWriter(APP, [server.port]);
     await writer.start();
     await writer.writes(100);
@@ -66,12 +66,12 @@ describe('up --from postgres://…', () => {
       expectDone(await withPassword(() => cluster.up('--replicas', '1', '--provider', 'system', '--from', from)));
       const rows = await rowsOf({ ...APP, port: cluster.port });
       expect(rows.slice(0, before.length)).toEqual(before);
-      // It would take from its publisher what the old server is to get.
+      // The copied subscription is disabled. Otherwise it would consume the changes that are meant for the old server.
       const owner = cluster.client();
       await owner.connect();
       expect((await owner.query('select subname, subenabled from pg_subscription')).rows).toEqual([{ subname: 'news', subenabled: false }]);
       await owner.end();
-      // The old server goes on, and is not followed.
+      // The old server keeps running, and the copy does not follow it.
       await writer.writes(10);
       expect(await rowsOf({ ...APP, port: cluster.port })).toEqual(rows);
       const again = await withPassword(() => cluster.up('--from', from));
@@ -88,7 +88,7 @@ describe('up --from postgres://…', () => {
     await hand.asSuperuser(server, client => client.query('create database shop owner app'));
   });
 
-  it('follows it until the switch, which loses nothing', async () => {
+  it('follows the server until the switch, and loses nothing', async () => {
     const writer = new DirectWriter(APP, [server.port]);
     await writer.start();
     const cluster = await Cluster.prepare();
@@ -106,12 +106,12 @@ describe('up --from postgres://…', () => {
     }
   });
 
-  it('can be ended and begun anew while it follows, and takes over from a server that was shut down first', async () => {
+  it('can be stopped and restarted while it follows, and takes over from a server that was shut down first', async () => {
     const cluster = await Cluster.prepare();
     const options = ['--replicas', '1', '--provider', 'system', '--from', from, '--follow'];
-    /** Gives `up`, which goes on until the switch. */
+    /** Starts following and returns the `up` command, which keeps running until the switch. */
     const follow = async (...more: string[]): Promise<{ readonly up: Promise<Outcome> }> => {
-      // That of one that was killed.
+      // Remove the marker that a killed run may have left.
       rmSync(join(cluster.data, 'run', 'following'), { force: true });
       const ports = ['--port', String(cluster.port), '--http-port', String(cluster.httpPort)];
       const up = withPassword(() => cluster.command('up', '--json', ...ports, ...options, ...more));
@@ -145,7 +145,7 @@ describe('up --from postgres://…', () => {
     }
   });
 
-  it('says what is wrong, and makes nothing', async () => {
+  it('reports what is wrong, and creates nothing', async () => {
     const cluster = await Cluster.prepare();
     const refused = await cluster.up('--from', from);
     expect([refused.code, refused.stderr]).toEqual([1, expect.stringContaining('server-uncopyable')]);

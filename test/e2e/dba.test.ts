@@ -8,13 +8,13 @@ import { usePatientClusters } from '../support/patient.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
 
-// Replicas that let nobody in are waited out here.
+// Use a shorter timeout, because one test waits for replicas that accept no logins to count as hung.
 usePatientClusters({ hangTimeoutMs: 3000 });
 
-// Each test goes on with what the one before has left.
-describe('G11: what a DBA does to roles, databases and settings costs the cluster nothing', () => {
+// Each test continues with the state that the previous test left.
+describe('G11: changes by a DBA to roles, databases and settings do not harm the cluster', () => {
   let cluster: Cluster;
-  /** As another superuser, in another database: as a DBA who undoes what went wrong. */
+  /** Runs the statements as a second superuser in a second database, like a DBA who repairs a mistake. */
   const dbaAt = async (port: number, ...statements: string[]): Promise<pg.QueryResult> => {
     const url = new URL(cluster.url);
     Object.assign(url, { username: 'dba', password: 'dba', pathname: '/shop', port });
@@ -49,7 +49,7 @@ describe('G11: what a DBA does to roles, databases and settings costs the cluste
   });
   afterAll(() => cluster.destroy());
 
-  it('another password, no login, another role, and no database for `postgres`: a lost primary is replaced all the same', async () => {
+  it('a lost primary is replaced even after `postgres` lost its password, login, default role and database', async () => {
     const client = cluster.client();
     await client.connect();
     await client.query("ALTER USER postgres PASSWORD 'changed'");
@@ -75,17 +75,17 @@ describe('G11: what a DBA does to roles, databases and settings costs the cluste
     expect(found.rows).toEqual([{ i: 1 }]);
   });
 
-  it('every password changed, every session ended, and the primary lost at once', async () => {
+  it('the cluster recovers when all passwords are changed, all sessions are terminated and the primary is lost, all at once', async () => {
     const before = await whenSettled();
     const { rows } = await dba("SELECT quote_ident(rolname) AS name FROM pg_roles WHERE rolcanlogin AND rolname <> 'dba'");
-    // In one transaction: the agent sets its own passwords again, and of two that alter a role at once one fails.
+    // Use one transaction: the agent resets its own passwords, and one of two concurrent ALTER ROLE statements on a role fails.
     await dba(rows.map(({ name }) => `ALTER ROLE ${name} PASSWORD 'rotated'`).join('; '));
     await dba('SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND usename IS NOT NULL');
     await whenAnotherLeads(killPrimary(before));
     expect((await dba('SELECT i FROM kept')).rows).toEqual([{ i: 1 }]);
   });
 
-  it('the primary is lost while somebody holds the catalogue of roles: replicas repeat the lock, and would let nobody in for ever', async () => {
+  it('the cluster recovers when the primary is lost with pg_authid locked, although replicas replay the lock and block all logins', async () => {
     const before = await cluster.whenHealthy();
     const { port } = primaryOf(before);
     const url = new URL(cluster.url);
@@ -95,7 +95,7 @@ describe('G11: what a DBA does to roles, databases and settings costs the cluste
     await holder.connect();
     await holder.query('BEGIN');
     await holder.query('LOCK TABLE pg_catalog.pg_authid IN ACCESS EXCLUSIVE MODE');
-    // Nobody gets in any more to see whether the replicas have it: what ends a segment of the WAL sends what is there.
+    // No one can log in to check whether the replicas have the lock. Switching the WAL segment makes the primary send everything so far.
     await holder.query('SELECT pg_switch_wal()');
     killPrimary(before);
     await cluster.whenStatus('a new term, and all members', ({ verdict, term }) => verdict === 'healthy' && term > before.term);
@@ -103,12 +103,12 @@ describe('G11: what a DBA does to roles, databases and settings costs the cluste
     expect((await dba('SELECT i FROM kept')).rows).toEqual([{ i: 1 }]);
   });
 
-  it('a limit that only the primary was given: its replicas follow, and one of them takes over', async () => {
+  it('replicas follow a limit that was raised only on the primary, and one of them takes over', async () => {
     const before = primaryOf(await whenSettled()).id;
     await dba('ALTER SYSTEM SET max_connections = 300');
     await whenAnotherLeads(killPrimary(await whenSettled()));
     expect((await cluster.command('switchover', '--to', before, '--yes')).code).toBe(0);
-    // The cluster is healthy before the replicas have come to the new limit, for which they restart.
+    // The cluster is healthy before the replicas have restarted to apply the new limit.
     for (const { id, port } of (await cluster.status()).members) {
       await until(`the limit on ${id}`, () =>
         dbaAt(port, 'SHOW max_connections').then(
@@ -123,15 +123,15 @@ describe('G11: what a DBA does to roles, databases and settings costs the cluste
     expect((await dba('SELECT count(*)::int AS n FROM kept')).rows).toEqual([{ n: 2 }]);
   });
 
-  it('a damaged page of a replica is named, and the replica copied anew', async () => {
-    // A vacuum would send the replica an image of the page.
+  it('a corrupted page on a replica is reported, and the replica is cloned again', async () => {
+    // Autovacuum is off because a vacuum would send the replica a full-page image.
     await dba('CREATE TABLE d WITH (autovacuum_enabled = off) AS SELECT i FROM generate_series(1, 30000) i', 'CHECKPOINT');
     const path = (await dba("SELECT pg_relation_filepath('d') AS path")).rows[0].path as string;
     const { members, primary } = await cluster.whenHealthy();
     const { id, port, postmasterPid } = members.find(member => member.id !== primary)!;
     const file = join(cluster.data, 'members', id, 'data', path);
     const onReplica = (statement: string) => dbaAt(port, statement);
-    // Else the images of whole pages in the WAL would mend what is damaged.
+    // Without a restartpoint, the full-page images in the WAL would repair the corruption.
     await until('the replica begins its recovery after the table was made', async () => {
       await onReplica('CHECKPOINT');
       const redo = 'SELECT redo_lsn FROM pg_control_checkpoint()';
@@ -156,10 +156,10 @@ describe('G11: what a DBA does to roles, databases and settings costs the cluste
     await cluster.whenHealthy();
   });
 
-  it('a switchover keeps unlogged tables, tells so before, and leaves them unlogged', async () => {
+  it('a switchover preserves unlogged tables, announces that in its plan, and leaves them unlogged', async () => {
     await dba(
       'CREATE UNLOGGED TABLE quick (i int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * 21) STORED)',
-      // A table may not be logged before the one that it refers to, nor that one unlogged before it.
+      // A foreign key forces an order: the referenced table must be made logged first, and unlogged last.
       'CREATE UNLOGGED TABLE a_quick (i int REFERENCES quick)',
       'INSERT INTO quick DEFAULT VALUES',
       'INSERT INTO a_quick VALUES (1)',

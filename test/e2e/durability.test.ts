@@ -10,22 +10,22 @@ import { usePatientClusters } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
 import { has } from '../support/requirements.ts';
 
-// For so long a disk must fail, which is waited for here; and within it both members must have seen that the one they share is full.
+// A disk must fail for this long, which the tests wait for. Both members must also notice within this time that their shared disk is full.
 usePatientClusters({ hangTimeoutMs: 3000 });
 
-/** Room for two members, and for copies beside them. */
+/** Enough space for two members and additional copies. */
 const DISK_MB = 600;
-/** PostgreSQL itself has some room left: without any it may not even let a reader in. */
+/** Leave PostgreSQL a little free space, because without any it may not even accept a reader. */
 const LEFT_MB = 4;
 
-describe('what a commit rests on', () => {
+describe('durability of commits', () => {
   let cluster: Cluster;
   let hasOwnDisk = false;
 
   beforeAll(async () => {
     cluster = await Cluster.prepare();
     hasOwnDisk = has('root', 'mount', 'umount', 'fallocate') && cluster.mountDisk(DISK_MB);
-    // Found by `up`, which runs beside it. Failovers follow each other here.
+    // `up` runs in this directory and finds the file there. `flapBlockMs` is short because these tests fail over repeatedly.
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  replicaTimeoutMs: 2000\n  flapBlockMs: 1\n');
     const outcome = await cluster.up('--replicas', '1');
     expect([outcome.code, outcome.stderr]).toEqual([0, expect.anything()]);
@@ -46,7 +46,7 @@ describe('what a commit rests on', () => {
 
   const replicaOf = (status: Awaited<ReturnType<Cluster['status']>>) => status.members.find(m => m.role === 'replica')!;
 
-  it('whenAlone continue: the last replica gone, commits go on, and it is said that they are not protected', async () => {
+  it('whenAlone continue: commits continue after the last replica is lost, and are reported as unprotected', async () => {
     const before = await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
     const replica = replicaOf(before);
     const thaw = await freeze(cluster, replica);
@@ -60,7 +60,7 @@ describe('what a commit rests on', () => {
     expect([after.term, after.primary]).toEqual([before.term, before.primary]);
   });
 
-  it('a disk that all members share is full: writes are told so, reads go on, and so does all when there is room', async context => {
+  it('when a disk shared by all members is full, writes fail with a clear error and reads continue; writes resume when there is space', async context => {
     if (!hasOwnDisk) return context.skip('nothing may be mounted here');
     const before = await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
     const filler = join(cluster.data, 'filler');
@@ -73,13 +73,13 @@ describe('what a commit rests on', () => {
         (error: pg.DatabaseError) => (expect(error).toMatchObject({ code: '53100', hint: expect.stringMatching(/Free some space/) }), true),
       ),
     );
-    // Only the primary answers these: it locks rows, and makes room.
+    // These statements need the primary but are still allowed: one locks rows, the other frees space.
     await query('select * from notes for share');
     await query('delete from notes where n = 7');
     expect(await cluster.status()).toMatchObject({ primary: before.primary, term: before.term });
     rmSync(filler);
     await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected && s.alarms.length === 0);
-    // The router hears of it after the status.
+    // The router learns of the free space later than the status shows it.
     await until('a write is taken', () =>
       query('insert into notes values (8)').then(
         () => true,
@@ -93,14 +93,14 @@ describe('what a commit rests on', () => {
   it.runIf(has('root', 'mknod')).each([
     ['is full', 'as /dev/full', 7, 'disk-full'],
     ['takes no fsync', 'as /dev/null', 3, 'fsync'],
-  ])('a primary whose disk %s (%s) is replaced, and comes back when it is well', async (_, __, minor, fault) => {
+  ])('a primary whose disk %s (%s) is replaced, and rejoins when the disk recovers', async (_, __, minor, fault) => {
     const before = await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
     const old = primaryOf(before);
     const lastId = (await events()).at(-1)!.id;
-    // The agent's own probe of the disk writes here.
+    // The agent's disk probe writes to this file.
     const probe = join(cluster.data, 'members', old.id, 'understudy.probe');
     onTestFinished(() => rmSync(probe, { force: true }));
-    // In one step: the agent makes the file anew at any moment.
+    // Replace the file atomically, because the agent may recreate it at any time.
     execFileSync('mknod', ['-m', '666', `${probe}.new`, 'c', '1', String(minor)]);
     renameSync(`${probe}.new`, probe);
     const after = await cluster.whenStatus(

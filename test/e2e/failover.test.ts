@@ -52,11 +52,11 @@ describe('the primary dies', () => {
     await auditor.connect();
     expect(await auditLedger(auditor, writers)).toEqual({ lost: [], doubled: [] });
     await auditor.end();
-    // A statement that was under way may have an unknown outcome; nothing else may be said to a client.
+    // A statement in flight may be rolled back or have an unknown outcome. Clients must see no other errors.
     for (const { writer } of writers) expect(writer.errors.filter(e => !['08007', '57P01'].includes(e.code))).toEqual([]);
   });
 
-  it('goes on without an error for readers when a replica is killed', async () => {
+  it('readers see no error when a replica is killed', async () => {
     const before = await cluster.whenHealthy();
     const replica = before.members.find(m => m.role === 'replica')!;
     const pool = cluster.pool(4);
@@ -82,7 +82,7 @@ describe('the primary dies', () => {
     expect(after.term).toBe(before.term);
   });
 
-  it('survives the death of the agent: PostgreSQL is adopted, the term stays', async () => {
+  it('the cluster survives the death of an agent: PostgreSQL is adopted and the term does not change', async () => {
     const before = await cluster.whenHealthy();
     const primary = primaryOf(before);
     process.kill(primary.agentPid!, 'SIGKILL');
@@ -93,7 +93,7 @@ describe('the primary dies', () => {
     expect([after.term, primaryOf(after).postmasterPid]).toEqual([before.term, primary.postmasterPid]);
   });
 
-  it('tells the story in events', async () => {
+  it('the events record each step of the failover', async () => {
     const { stdout, code } = await cluster.command('events', '--json');
     expect(code).toBe(0);
     const kinds = stdout

@@ -7,7 +7,7 @@ import { until } from '../support/wait.ts';
 
 usePatientClusters();
 
-describe('members come and go while clients work', () => {
+describe('adding and removing members under load', () => {
   let cluster: Cluster;
 
   beforeAll(async () => {
@@ -20,7 +20,7 @@ describe('members come and go while clients work', () => {
   });
   afterAll(() => cluster.destroy());
 
-  it('adds a replica under writes and reads, then takes it away, without an error', async () => {
+  it('adds a replica under writes and reads and then removes it, without an error', async () => {
     const pool = cluster.pool(4);
     let statements = 0;
     let stopped = false;
@@ -53,7 +53,7 @@ describe('members come and go while clients work', () => {
     await pool.end();
   });
 
-  it('refuses to remove the primary or a stranger', async () => {
+  it('refuses to remove the primary or an unknown member', async () => {
     const primary = await cluster.command('replica', 'remove', 'n1');
     expect([primary.code, primary.stderr]).toEqual([6, expect.stringContaining('n1 is the primary')]);
     const stranger = await cluster.command('replica', 'remove', 'n9');

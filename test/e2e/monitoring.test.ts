@@ -23,14 +23,14 @@ interface Dashboard {
 }
 
 const ALERTS = (parse(docs('monitoring/alerts.yaml')) as Rules).groups.flatMap(({ rules }) => rules.map(({ alert }) => alert));
-/** Of clusters on several machines: there is nothing of the kind here. */
+/** Metrics that only clusters on several machines have, so this cluster has no data for them. */
 const OF_MACHINES = /understudy_(etcd|certificate)_/;
 const QUERIES = (JSON.parse(docs('monitoring/grafana.json')) as Dashboard).panels.flatMap(({ title, targets }) =>
   targets.map(({ expr }) => [title, expr.replaceAll('$job', 'understudy').replaceAll('$instance', '.*')] as const),
 );
 
-/** What others than ourselves make of a cluster: Debian's Prometheus and HAProxy, with the files of docs/. */
-describe.runIf(has('prometheus', 'haproxy'))('programs that watch and that balance', () => {
+/** Tests the cluster with third-party programs: Debian's Prometheus and HAProxy, using the configuration files from docs/. */
+describe.runIf(has('prometheus', 'haproxy'))('monitoring and load balancing', () => {
   let cluster: Cluster;
   let load: Load;
   let prometheus: Prometheus;
@@ -48,13 +48,13 @@ describe.runIf(has('prometheus', 'haproxy'))('programs that watch and that balan
     await cluster?.destroy();
   });
 
-  it('HAProxy sends to the primary, and goes with it in a switchover; replicas answer on their port', async () => {
+  it('HAProxy routes to the primary and follows a switchover; replicas are served on their own port', async () => {
     const before = primaryOf(await cluster.status());
     await haproxy.whenOnly('primary', [before.port]);
     const replicas = (await cluster.status()).members.filter(({ role }) => role === 'replica').map(({ port }) => port);
     await haproxy.whenOnly('replicas', replicas);
 
-    // The counters must have been seen before they grow.
+    // Prometheus must scrape the counters once before they increase.
     await prometheus.until('a scrape', 'understudy_failovers_total{trigger="switchover"} == 0');
     const outcome = await cluster.command('switchover', '--yes', '--json');
     expect(outcome.code).toBe(0);
@@ -73,7 +73,7 @@ describe.runIf(has('prometheus', 'haproxy'))('programs that watch and that balan
     });
     expect(rules.filter(({ health }) => health !== 'ok')).toEqual([]);
     expect(rules.map(({ name }) => name)).toEqual(ALERTS);
-    // There is no archive, which is no reason to wake anybody.
+    // The cluster has no archive, which must not trigger an alert.
     const early = rules.filter(({ name, state }) => /Archive|Backup|Certificate|Etcd/.test(name) && state !== 'inactive');
     expect(early).toEqual([]);
   });
@@ -82,14 +82,14 @@ describe.runIf(has('prometheus', 'haproxy'))('programs that watch and that balan
     await prometheus.until('data', query);
   });
 
-  it('an alert goes off when its time has come', async () => {
+  it('an alert is raised when its condition holds', async () => {
     expect((await cluster.command('pause')).code).toBe(0);
     await prometheus.until('the alert', 'ALERTS{alertname="UnderstudyPaused"}');
     expect((await cluster.command('resume')).code).toBe(0);
   });
 });
 
-/** Clients that write, read what they wrote, and prepare statements. */
+/** Background clients that write, read their own writes, and use prepared statements. */
 class Load {
   readonly errors: string[] = [];
   readonly #pool: pg.Pool;
@@ -126,7 +126,7 @@ class Load {
   }
 }
 
-/** Debian's Prometheus with the configuration and the rules of docs/monitoring, in less of a hurry there. */
+/** Runs Debian's Prometheus with the configuration and rules from docs/monitoring, but with shorter intervals. */
 class Prometheus {
   readonly #api: string;
 
@@ -160,7 +160,7 @@ class Prometheus {
     return answer.data;
   }
 
-  /** Waits until the query finds something. An error of the query itself is not waited out. */
+  /** Waits until the query returns a result. An error in the query itself fails immediately. */
   async until(what: string, query: string): Promise<void> {
     await until(`${what} (${query})`, async () => {
       const found = await this.get<{ result: unknown[] }>(`query?query=${encodeURIComponent(query)}`);
@@ -171,7 +171,7 @@ class Prometheus {
 
 type Doors = Readonly<Record<'primary' | 'replicas', number>>;
 
-/** Debian's HAProxy with the configuration of docs/operating.md. */
+/** Runs Debian's HAProxy with the configuration from docs/operating.md. */
 class Haproxy {
   readonly #ports: Doors;
   readonly #url: URL;
@@ -192,7 +192,7 @@ class Haproxy {
     return new Haproxy(ports, url);
   }
 
-  /** The ports of this cluster in place of the usual ones. */
+  /** Replaces the default ports in the configuration with those of this cluster. */
   static #placed(config: string, ports: Doors, members: readonly MemberStatus[], httpPort: number): string {
     const placed = members.reduce(
       (text, { id, port }) => text.replaceAll(new RegExp(`(server ${id} 127.0.0.1:)\\d+`, 'g'), `$1${port}`),
@@ -204,7 +204,7 @@ class Haproxy {
       .replaceAll('port 8008', `port ${httpPort}`);
   }
 
-  /** Waits until a whole round of connections ends at these ports: HAProxy takes its three servers in turn, and each for well until it has checked it. */
+  /** Waits until three consecutive connections all reach one of these ports. HAProxy uses its three servers round-robin, and considers each one healthy until it has checked it. */
   async whenOnly(door: keyof Doors, ports: readonly number[]): Promise<void> {
     await until(`HAProxy's ${door} at ${ports.join(', ')} alone`, async () => {
       for (let turn = 0; turn < 3; turn++) if (!ports.includes(await this.#servedBy(door).catch(() => 0))) return null;
@@ -212,7 +212,7 @@ class Haproxy {
     });
   }
 
-  /** The port of the server that a new connection through it ends at. */
+  /** Returns the port of the server that a new connection through this listener reaches. */
   async #servedBy(door: 'primary' | 'replicas'): Promise<number> {
     const { username, password, pathname } = this.#url;
     const client = new pg.Client({

@@ -8,7 +8,7 @@ import { expectDone, type Outcome, run } from '../support/program.ts';
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url));
 
-it('the packages, as they are published, make a cluster in an empty folder and remove it again', async () => {
+it('the published packages create a cluster in an empty folder and remove it again', async () => {
   const parent = mkdtempSync(join(tmpdir(), 'understudy-packed-'));
   chmodSync(parent, 0o755);
   const folder = join(parent, 'app');

@@ -26,20 +26,20 @@ describe.runIf(has('pgbench'))('pgbench TPC-B with 16 clients', () => {
     return rows[0]!;
   }
 
-  /** Waits until so many more transactions are done. */
+  /** Waits until `more` additional transactions have committed. */
   async function transactions(more: number): Promise<void> {
     const aim = Number((await ask('select count(*) as n from pgbench_history'))['n']) + more;
     await until('transactions', async () => (Number((await ask('select count(*) as n from pgbench_history'))['n']) >= aim ? true : null));
   }
 
-  /** Every transaction adds the same amount to an account, a teller and a branch, and notes it. */
+  /** Checks the TPC-B invariant: every transaction adds the same amount to an account, a teller and a branch, and records it in the history. */
   async function expectBalanced(): Promise<void> {
     const sums = await ask(`select (select sum(abalance) from pgbench_accounts) as a, (select sum(tbalance) from pgbench_tellers) as t,
       (select sum(bbalance) from pgbench_branches) as b, (select sum(delta) from pgbench_history) as h`);
     expect(sums).toEqual({ a: sums['h'], t: sums['h'], b: sums['h'], h: sums['h'] });
   }
 
-  it('sees no error when the primary is changed by a switchover', async () => {
+  it('sees no error during a switchover', async () => {
     const before = await cluster.whenHealthy();
     const bench = spawn('pgbench', ['-n', '-c', '16', '-j', '2', '-T', '200', cluster.url]);
     onTestFinished(() => void bench.kill());
@@ -48,7 +48,7 @@ describe.runIf(has('pgbench'))('pgbench TPC-B with 16 clients', () => {
     const outcome = await cluster.command('switchover');
     expect([outcome.code, outcome.stderr]).toEqual([0, expect.anything()]);
     await transactions(100);
-    // By this signal pgbench learns that its time is over.
+    // SIGALRM makes pgbench finish as if its duration had elapsed.
     bench.kill('SIGALRM');
     const done = await load;
     expect([done.code, done.stderr]).toEqual([0, expect.not.stringContaining('ERROR')]);

@@ -24,10 +24,10 @@ it.each([
     missing: 'holds no postgres',
     another: ['--provider', 'embedded', '--postgres', '18'],
   },
-])('a cluster made with $options finds its programs again without being told', async ({ options, version, missing, another }) => {
+])('a cluster created with $options finds its PostgreSQL binaries again without those options', async ({ options, version, missing, another }) => {
   const cluster = await Cluster.prepare();
   const first = await cluster.up('--replicas', '1', ...options);
-  // Where they cannot be had it says so, and has made nothing.
+  // If the binaries are not available, `up` must report that and create nothing.
   if (first.code !== 0) {
     expect([first.stderr, existsSync(cluster.data)]).toEqual([expect.stringContaining(missing), false]);
     return;

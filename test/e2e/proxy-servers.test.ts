@@ -15,7 +15,7 @@ import { freePort } from '../support/free-port.ts';
 const ROUTER_PASSWORD = 'chosen by the operator';
 const addressOf = (member: Member): string => `127.0.0.1:${member.spec.settings.port}`;
 
-/** `understudy proxy --servers`, as somebody meets it who has a primary and a replica already. */
+/** Tests `understudy proxy --servers` from the view of a user who already has a primary and a replica. */
 describe('understudy proxy in front of servers that Understudy did not start', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-proxy-'));
   let bench: Bench;
@@ -27,7 +27,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     bench = cluster.bench;
     primary = cluster.primary;
     replica = cluster.replicas[0] as Member;
-    // As if Understudy had never seen them.
+    // Remove Understudy's objects, so that the servers look like external ones.
     await sql(primary, 'alter database understudy_agent is_template false');
     await sql(primary, 'drop database understudy_agent with (force)');
     await sql(primary, 'drop role understudy_router');
@@ -50,7 +50,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
   const proxy = (args: readonly string[], password: string | null = ROUTER_PASSWORD): Promise<Outcome> =>
     run(process.execPath, [BIN, 'proxy', ...args], { cwd: directory, env: environment(password) });
 
-  it('says what is missing, and what to do', async () => {
+  it('reports what is missing, and how to fix it', async () => {
     const named = ['--servers', servers()];
     const refused = await proxy(named);
     expect(refused).toMatchObject({ code: 1, stdout: '' });
@@ -65,7 +65,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     expect((await proxy([...named, '--users', 'users.txt'])).stderr).toContain('line 1 is not "role" "password"');
   });
 
-  it('needs a role that its own SQL makes, then carries reads, writes and a promotion under clients, and stops cleanly', async () => {
+  it('works with the role from --setup-sql, serves reads and writes across a promotion, and stops cleanly', async () => {
     const setup = await proxy(['--setup-sql'], null);
     await sql(primary, setup.stdout.replace("'choose-a-password'", `'${ROUTER_PASSWORD}'`));
     await replicasCaughtUp({ primary, replicas: [replica] });
@@ -83,13 +83,13 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     await sql(primary, 'create table posts(id int primary key); grant all on posts to app');
     let writes = 0;
     const served = new Set<number>();
-    /** An author writes and looks: the post is there, whoever answers. */
+    /** Writes posts and reads each one back. The post must be visible whichever server serves the read. */
     const author = async (first: number, until: () => boolean): Promise<void> => {
       for (let id = first; !until(); id++) {
         try {
           await pool.query('insert into posts values ($1)', [id]);
         } catch (error) {
-          // Its primary died under it: whether it was committed is asked.
+          // The primary died during the write and the outcome is unknown, so repeat it idempotently.
           if ((error as { code?: string }).code !== '08007') throw error;
           await pool.query('insert into posts values ($1) on conflict do nothing', [id]);
         }
@@ -103,7 +103,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
       Promise.all([1, 2, 3].map(n => author(n * 1_000_000 + writes, until)));
 
     await authors(() => writes >= 300 && served.has(replica.spec.settings.port));
-    // Nobody writes while the last WAL is on its way: what an asynchronous replica has not received is lost with its primary.
+    // Let the replica catch up with no writes running, because WAL that an asynchronous replica has not received is lost with its primary.
     await replicasCaughtUp({ primary, replicas: [replica] });
     await primary.server.fence();
     const before = writes;
@@ -123,7 +123,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     expect(outcome.stdout).toBe('');
   });
 
-  it('on a port that is held open for it, serves those who came while it was restarted', async () => {
+  it('with socket activation, serves clients that connected while it was restarting', async () => {
     const held = bindHandle('127.0.0.1', 0, 4);
     const at: Partial<BoundAddress> = {};
     held.getsockname(at);
@@ -156,7 +156,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
   });
 });
 
-/** Resolves when the program has said so on stderr; rejects when it ends before. */
+/** Resolves when the program's stderr matches `pattern`. Rejects if the program exits first. */
 function said(child: ChildProcess, what: RegExp): Promise<void> {
   return new Promise((resolve, reject) => {
     let text = '';

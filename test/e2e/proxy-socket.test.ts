@@ -16,7 +16,7 @@ import { freePort } from '../support/free-port.ts';
 import { has } from '../support/requirements.ts';
 
 const LIMIT_MS = 60_000;
-/** PostgreSQL's question whether TLS is spoken, and the answer that it is not. */
+/** An SSLRequest message, and the response that declines TLS. */
 const SSL_REQUEST = Buffer.from([0, 0, 0, 8, 4, 210, 22, 47]);
 const NO_TLS = 'N';
 
@@ -25,8 +25,8 @@ interface Service {
   readonly ended: Promise<Outcome>;
 }
 
-/** `understudy proxy --config` as a socket unit starts it. Its servers are not there: that it answers at all is what matters here. */
-describe.runIf(has('etcd'))('a proxy whose port is held open by somebody else', () => {
+/** Starts `understudy proxy --config` as a systemd socket unit does. Its servers do not exist; these tests only need the proxy to respond. */
+describe.runIf(has('etcd'))('a socket-activated proxy', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-socket-'));
   let etcd: EtcdCluster;
 
@@ -43,7 +43,7 @@ describe.runIf(has('etcd'))('a proxy whose port is held open by somebody else', 
     rmSync(directory, { recursive: true, force: true });
   });
 
-  /** Descriptor 3 is `fd`, and the variables say so to this process alone. */
+  /** Starts the proxy with `fd` as descriptor 3, and with LISTEN_PID and LISTEN_FDS set for exactly that process. */
   function start(fd: number, workers: number): Service {
     const script = 'LISTEN_PID=$$ LISTEN_FDS=1 exec "$0" "$@"';
     const child = spawn('sh', ['-c', script, process.execPath, BIN, 'proxy', '--config', 'proxy.yaml'], {
@@ -54,7 +54,7 @@ describe.runIf(has('etcd'))('a proxy whose port is held open by somebody else', 
     return { child, ended: outcomeOf(child, null, LIMIT_MS) };
   }
 
-  it.each([1, 2])('with %i workers, whoever comes while it is stopped is served when it runs again', async workers => {
+  it.each([1, 2])('with %i workers serves clients that connected while it was stopped', async workers => {
     const { handle, port } = held();
     const first = start(handle.fd, workers);
     await said(first.child, `Proxy p1 listens on port ${port}, which systemd holds open`);
@@ -72,7 +72,7 @@ describe.runIf(has('etcd'))('a proxy whose port is held open by somebody else', 
     expect((await second.ended).code).toBe(0);
   });
 
-  it('says what is wrong with a descriptor on which nobody can connect', async () => {
+  it('reports a descriptor that is not a listening socket', async () => {
     const file = start(openSync(join(directory, 'proxy.yaml'), 'r'), 1);
     const outcome = await file.ended;
     expect(outcome.code).toBe(1);
@@ -91,7 +91,7 @@ describe.runIf(has('etcd'))('a proxy whose port is held open by somebody else', 
   });
 });
 
-/** A bound port of this process, which never accepts anybody itself. */
+/** Binds a port in this process, which never accepts connections on it. */
 function held(): { handle: BoundHandle; port: number } {
   const handle = bindHandle('127.0.0.1', 0, 4);
   onTestFinished(() => handle.close());
@@ -112,7 +112,7 @@ async function answerTo(socket: Socket): Promise<string> {
   return data.toString();
 }
 
-/** Resolves when the program has said so on stderr; rejects when it ends before. */
+/** Resolves when the program's stderr contains `expected`. Rejects if the program exits first. */
 function said(child: ChildProcess, what: string): Promise<void> {
   return new Promise((resolve, reject) => {
     let text = '';

@@ -12,8 +12,8 @@ import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
-/** The embedded PostgreSQL 18, in a cluster that Understudy has made, with certificates between its members. */
-describe.runIf(has('etcd'))('a cluster that Understudy has made', () => {
+/** Uses the embedded PostgreSQL 18, in a cluster created by Understudy with TLS between its members. */
+describe.runIf(has('etcd'))('a cluster created by Understudy', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-release-'));
   let etcd: EtcdCluster;
   let members: MemberService[] = [];

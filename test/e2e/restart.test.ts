@@ -8,8 +8,8 @@ import { until } from '../support/wait.ts';
 
 usePatientClusters();
 
-// Each test goes on with what the one before has left.
-describe('settings of PostgreSQL, and restarts one after the other', () => {
+// Each test continues with the state that the previous test left.
+describe('PostgreSQL settings and rolling restarts', () => {
   let cluster: Cluster;
 
   const configure = (settings: Record<string, string | number>): void =>
@@ -36,7 +36,7 @@ describe('settings of PostgreSQL, and restarts one after the other', () => {
   });
   afterAll(() => cluster.destroy());
 
-  it('begins with them, and takes others on while it runs as far as PostgreSQL can', async () => {
+  it('starts with the configured settings, and applies changes at runtime where PostgreSQL allows it', async () => {
     expect(await shown()).toEqual({ work_mem: '8MB', max_connections: '220' });
     configure({ work_mem: '16MB', max_connections: 260 });
     await whenPending();
@@ -44,7 +44,7 @@ describe('settings of PostgreSQL, and restarts one after the other', () => {
     expect((await cluster.command('status')).stdout).toMatch(/Some settings need `understudy restart --data \S+`/);
   });
 
-  it('restarts every server for the rest, under writes, without an error for a client', async () => {
+  it('restarts every server to apply the remaining settings, under writes and without a client error', async () => {
     const client = cluster.client();
     await client.connect();
     await client.query(LEDGER_TABLE);
@@ -64,7 +64,7 @@ describe('settings of PostgreSQL, and restarts one after the other', () => {
     await client.end();
   });
 
-  it('lowers a limit on the primary first, in its own term', async () => {
+  it('lowers a limit on the primary first, without a new term', async () => {
     const before = await cluster.status();
     configure({ work_mem: '16MB', max_connections: 240 });
     await whenPending();
@@ -73,15 +73,15 @@ describe('settings of PostgreSQL, and restarts one after the other', () => {
     expect(await shown()).toEqual({ work_mem: '16MB', max_connections: '240' });
   });
 
-  it('has nothing to do when nothing waits, also after servers have read their files again; it says so', async () => {
-    // A switchover has every server read them.
+  it('reports that no restart is needed when nothing is pending, also after a configuration reload', async () => {
+    // A switchover makes every server reload its configuration.
     expect((await cluster.command('switchover')).code).toBe(0);
     expect((await cluster.whenHealthy()).members.filter(m => m.pendingRestart !== undefined)).toEqual([]);
     for (const command of ['restart', 'upgrade'])
       expect(await cluster.command(command)).toMatchObject({ code: 0, stdout: 'No server needs a restart.\n' });
   });
 
-  it('keeps what it has when PostgreSQL refuses a value', async () => {
+  it('keeps the current settings when PostgreSQL rejects a value', async () => {
     configure({ work_mem: '16 bananas' });
     const refusal = /invalid value for parameter \\?"work_mem\\?"/;
     const events = async (): Promise<string> => (await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`)).text();
@@ -89,7 +89,7 @@ describe('settings of PostgreSQL, and restarts one after the other', () => {
     expect(await shown()).toEqual({ work_mem: '16MB', max_connections: '240' });
   });
 
-  it('G2: is refused with 6 where a single replica would have to go', async () => {
+  it('G2: refuses to restart the only replica, with exit code 6', async () => {
     configure({ work_mem: '16MB', max_connections: 240 });
     const { primary, members } = await cluster.whenHealthy();
     const [gone, left] = members.filter(({ id }) => id !== primary).map(({ id }) => id);

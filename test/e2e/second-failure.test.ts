@@ -4,7 +4,7 @@ import { freeze } from '../support/freeze.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../support/ledger.ts';
 import { until } from '../support/wait.ts';
 
-describe('the second failure', () => {
+describe('a second failure', () => {
   let cluster: Cluster;
 
   beforeAll(async () => {
@@ -16,7 +16,7 @@ describe('the second failure', () => {
   });
   afterAll(() => cluster.destroy());
 
-  /** Runs writers from before the fault until each has written on after it; nothing that they were told of may be missing. */
+  /** Runs writers from before the fault until each has written again after it, and checks that no acknowledged row is missing. */
   async function underWriters(id: number, fault: () => Promise<void>): Promise<void> {
     const writers = await Promise.all(
       [id, id + 1, id + 2].map(async number => {
@@ -39,14 +39,14 @@ describe('the second failure', () => {
     await Promise.all([auditor, ...writers.map(w => w.client)].map(client => client.end()));
   }
 
-  it('G2: the new primary dies as soon as it is open, before the old one is back', async () => {
+  it('G2: the new primary dies as soon as it accepts writes, before the old one is back', async () => {
     const before = await cluster.whenHealthy();
     await underWriters(100, async () => {
       process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
       const second = await cluster.whenStatus('the second primary', s => s.term > before.term && s.verdict !== 'no-primary');
       const killed = primaryOf(second).postmasterPid!;
       process.kill(killed, 'SIGKILL');
-      // Where too few are left to elect another one, the same member starts it again, in its own term.
+      // If too few members are left to elect another primary, the same member restarts it in the same term.
       await cluster.whenStatus(
         'the third primary',
         s => s.verdict !== 'no-primary' && s.members.some(m => m.role === 'primary' && m.state === 'running' && m.postmasterPid !== killed),
@@ -55,7 +55,7 @@ describe('the second failure', () => {
     await cluster.whenHealthy();
   });
 
-  it('G2: both replicas die at once and come back; the primary of the term stays', async () => {
+  it('G2: both replicas die at once and come back; the primary and the term do not change', async () => {
     const before = await cluster.whenHealthy();
     const replicas = before.members.filter(m => m.role === 'replica');
     await underWriters(200, async () => {
@@ -69,7 +69,7 @@ describe('the second failure', () => {
     expect([after.term, after.primary]).toEqual([before.term, before.primary]);
   });
 
-  it('G2, G3: agent and PostgreSQL of the primary stand still, and go on when another leads: nothing is lost, and the old one follows', async () => {
+  it("G2, G3: the primary's agent and PostgreSQL freeze, and resume after a failover: nothing is lost, and the old primary becomes a replica", async () => {
     const before = await cluster.whenHealthy();
     const old = primaryOf(before);
     await underWriters(300, async () => {

@@ -17,23 +17,23 @@ import { run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import { DEBIAN_BIN, has } from '../support/requirements.ts';
 
-/** Debian's. */
+/** Debian's PostgreSQL. */
 
-/** Two machines as `understudy init` makes them, with all their certificates; here both are addresses of the loopback. */
+/** Two machines as `understudy init` configures them, with all their certificates. Here each machine is a loopback address. */
 class TwoMachines {
   readonly directory: string = mkdtempSync(join(tmpdir(), 'understudy-services-'));
   readonly addresses: readonly [string, string];
   readonly #services = new Map<string, ChildProcess>();
 
   constructor() {
-    // PostgreSQL's account must be able to pass through.
+    // The PostgreSQL account must be able to traverse the directory.
     chmodSync(this.directory, 0o755);
     mkdirSync(join(this.directory, 'data'), { mode: 0o755 });
     const net = `127.${1 + (process.pid % 250)}.${Math.floor(process.pid / 250) % 250}`;
     this.addresses = [`${net}.1`, `${net}.2`];
   }
 
-  /** What a share of both would be. */
+  /** Stands in for a network share that both machines mount. */
   get archive(): string {
     return join(this.directory, 'archive');
   }
@@ -66,7 +66,7 @@ class TwoMachines {
     this.#spawn(member, this.#addressOf(member), process.execPath, [BIN, 'member', '--config', 'member.yaml']);
   }
 
-  /** As its unit does. Resolves to the exit code. */
+  /** Stops the member with SIGTERM, as its systemd unit does. Resolves to the exit code. */
   async stopMember(member: string): Promise<number | null> {
     const service = this.#services.get(member)!;
     service.kill('SIGTERM');
@@ -74,7 +74,7 @@ class TwoMachines {
     return service.exitCode;
   }
 
-  /** Its service, its agent and PostgreSQL are gone at once. Its own service alone knows the agent. */
+  /** Kills the member's service, agent and PostgreSQL at once. Only the member's own service reports the agent's PID. */
   async crash(id: string): Promise<void> {
     const { members } = await this.#ask<StatusDocument>(this.#addressOf(id), '/status');
     const agent = members.find(member => member.id === id)!.agentPid!;
@@ -92,7 +92,7 @@ class TwoMachines {
     return client;
   }
 
-  /** Of the first member that answers. */
+  /** Returns the response of the first member that responds. */
   async get<T>(path: string): Promise<T> {
     return await Promise.any(this.addresses.map(address => this.#ask<T>(address, path)));
   }
@@ -136,13 +136,13 @@ class TwoMachines {
 
 const isPossible = process.platform === 'linux' && has('etcd', 'postgresql-15');
 
-// Each test goes on with what the one before has left.
+// Each test continues with the state that the previous test left.
 describe.runIf(isPossible)('members as services, with durability async and TLS between them', () => {
   const machines = new TwoMachines();
   beforeAll(() => machines.start());
   afterAll(() => machines.stop());
 
-  it('a primary whose service is stopped hands over without losing a row, though no commit waits for a replica', async () => {
+  it('a primary whose service is stopped hands over without losing a row, although commits do not wait for a replica', async () => {
     const before = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
     expect(before.durability).toMatchObject({ mode: 'async', acks: 0, cohort: [] });
     const client = machines.client();
@@ -155,14 +155,14 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     const after = await machines.whenStatus('another primary', s => s.primary !== id && s.verdict !== 'no-primary');
     expect(after.term).toBe(before.term + 1);
     await writer.stop();
-    // What the server gave up as it went down is told as rolled back.
+    // Transactions that the server aborted during its shutdown are reported as rolled back.
     expect(writer.errors.filter(({ code }) => code !== '57P01')).toEqual([]);
     expect(await auditLedger(client, [{ id: 1, acknowledged: writer.acknowledged }])).toEqual({ lost: [], doubled: [] });
     await client.end();
     machines.startMember(id);
   });
 
-  it('new secrets wait for a member that is away', async () => {
+  it('a secret rotation waits for a member that is down', async () => {
     const { members } = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
     const { id } = members.find(({ role }) => role === 'replica')!;
     const told = async (kind: string): Promise<string | null> =>
@@ -175,7 +175,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     await until('the rotation', () => told('secrets-rotated'));
   });
 
-  it('a former primary whose WAL went another way comes back by a rewind over TLS, not by a copy', async () => {
+  it('a former primary with diverged WAL rejoins by a rewind over TLS, not by a clone', async () => {
     const before = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
     const old = primaryOf(before);
     const replica = before.members.find(({ role }) => role === 'replica')!;
@@ -187,7 +187,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
       'the table on the replica',
       s => parseLsn(s.members.find(({ id }) => id === replica.id)?.replayLsn ?? '0/0') >= parseLsn(rows[0].lsn),
     );
-    // From here on the replica takes nothing.
+    // From here on the replica receives no WAL.
     const receivers = (await machines.postgresPids(replica.id)).filter(pid => titleOf(pid).includes('walreceiver'));
     signalAll(receivers, 'SIGSTOP');
     await client.query('insert into notes select generate_series(1, 100)');
@@ -195,7 +195,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     await machines.whenStatus('the replica leads', s => s.primary === replica.id && s.verdict !== 'no-primary');
     machines.startMember(old.id);
     await machines.whenStatus('the old primary follows', s => s.primary === replica.id && s.verdict === 'healthy');
-    // The others hear of what a member does a moment later.
+    // A member's events reach the other members with a short delay.
     const repairs = await until('the news of it', async () => {
       const { events } = await machines.get<{ events: ClusterEvent[] }>('/events?limit=1000');
       const since = events.slice(events.findLastIndex(({ kind }) => kind === 'primary-elected'));
@@ -209,7 +209,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     await client.end().catch(() => undefined);
   });
 
-  it('whoever leads goes on with the archive', async () => {
+  it('the current primary continues the archive', async () => {
     await machines.whenStatus('a base backup', s => s.archive?.oldestAtMs != null);
     const writer = machines.client();
     await writer.connect();
@@ -223,7 +223,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
   });
 });
 
-/** What a process calls itself; nothing for one that has ended. */
+/** Returns the title of a process, or an empty string if it has exited. */
 function titleOf(pid: number): string {
   try {
     return readFileSync(`/proc/${pid}/cmdline`, 'utf8');

@@ -13,7 +13,7 @@ import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
-/** Two regions of services, each with an etcd of its own, that trust one authority; what differs from one machine are files, certificates and the way to the source. */
+/** Two regions of member services, each with its own etcd, that trust the same authority. What differs from the single-machine case is the files, the certificates and the connection to the source. */
 describe.runIf(has('etcd'))('a standby cluster of services', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-regions-'));
   const etcds: EtcdCluster[] = [];
@@ -60,7 +60,7 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
     }
   }
 
-  it('follows its source with certificates, is promoted with all that was written there, and goes on by itself', async () => {
+  it('follows its source over TLS, is promoted with all writes of the source, and continues independently', async () => {
     const [w1] = west as [MemberService, MemberService];
     const status = await w1.whenStatus(
       'a healthy standby',
@@ -84,7 +84,7 @@ describe.runIf(has('etcd'))('a standby cluster of services', () => {
     ]);
     expect(await w1.operate('promote', '--yes')).toMatchObject({ code: 6 });
 
-    // The machines of the source are stopped, replicas first: then the primary ends with a clean shutdown that has reached the standby.
+    // Stop the source's replicas first. The primary then ends with a clean shutdown whose last record reaches the standby.
     for (const member of [...east.filter(each => each !== primary), primary]) await member.stop();
     expectDone(await w1.operate('promote', '--yes'));
     const promoted = await w1.whenStatus('protected writes', s => s.primary !== null && s.durability.protected);

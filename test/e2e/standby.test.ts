@@ -10,7 +10,7 @@ import { until } from '../support/wait.ts';
 
 usePatientClusters();
 
-/** The addresses of a cluster's own servers, as another one follows them. */
+/** Returns the connection string with which another cluster follows this cluster's servers. */
 function serversOf({ members }: StatusDocument): string {
   return `host=${members.map(({ host }) => host).join(',')} port=${members.map(({ port }) => port).join(',')}`;
 }
@@ -36,7 +36,7 @@ async function ask<T extends pg.QueryResultRow>(cluster: Cluster, ...texts: read
   }
 }
 
-/** Every member of the follower shows what the other cluster has now: any of them may answer a read. */
+/** Waits until every member of `follower` has replayed the current WAL of `followed`, because any of them may serve a read. */
 async function caughtUp(follower: Cluster, followed: Cluster): Promise<void> {
   const [end] = await ask<{ lsn: string }>(followed, '/* understudy:primary */ select pg_current_wal_flush_lsn() as lsn');
   const { timeline } = primaryOf(await followed.whenHealthy());
@@ -45,7 +45,7 @@ async function caughtUp(follower: Cluster, followed: Cluster): Promise<void> {
   );
 }
 
-/** What was acknowledged to this writer: one row a statement, each with the next number. */
+/** Inserts consecutive numbers, one per statement, and tracks the last one that was acknowledged. */
 class Writer {
   readonly #pool: pg.Pool;
   acknowledged = 0;
@@ -59,7 +59,7 @@ class Writer {
 
   async #work(): Promise<void> {
     for (let i = 1; !this.#end.signal.aborted; i++) {
-      // The same number again, until it is sure that it is there.
+      // Retry the same number until the insert is acknowledged.
       await until(`row ${i}`, async () => {
         const text = `insert into t values (${i}) on conflict do nothing`;
         return await this.#pool.query(text).then(
@@ -95,7 +95,7 @@ describe('a standby cluster', () => {
     await standby.destroy();
   });
 
-  it('is not begun with what cannot be followed, and nothing is made', async () => {
+  it('is not created for a source that cannot be followed', async () => {
     const of = serversOf(await source.status());
     const noSecrets = await standby.up('--standby-of', of);
     expect([noSecrets.code, noSecrets.stderr]).toEqual([2, expect.stringContaining('--standby-secrets: is missing')]);
@@ -106,7 +106,7 @@ describe('a standby cluster', () => {
     expect(readdirSync(standby.parent).filter(name => name === 'data')).toEqual([]);
   });
 
-  it('copies the source, shows what it has, and takes no writes', async () => {
+  it('copies the source, serves its data, and rejects writes', async () => {
     const of = serversOf(await source.status());
     const up = await standby.up('--replicas', '1', '--consistency', 'eventual', '--standby-of', of, '--standby-secrets', secrets);
     expect(up).toMatchObject({ code: 0 });
@@ -143,7 +143,7 @@ describe('a standby cluster', () => {
     expect(metrics).toContain('understudy_standby_leader{member="n1"} 1');
   });
 
-  it('refuses what is about a primary, and is not promoted while its source takes writes', async () => {
+  it('refuses operations that need a primary, and is not promoted while its source accepts writes', async () => {
     const switchover = await standby.command('switchover');
     expect([switchover.code, switchover.stderr]).toEqual([6, expect.stringContaining('it has no primary, so there is no switchover')]);
     for (const how of [['--dry-run'], ['--yes'], ['--accept-data-loss', '--yes']]) {
@@ -154,7 +154,7 @@ describe('a standby cluster', () => {
     expect([demote.code, demote.stderr]).toEqual([6, expect.stringContaining('is its own member')]);
   });
 
-  it('follows a failover of its source, and another member leads when its leader dies', async () => {
+  it('follows a failover of its source, and replaces its standby leader when that dies', async () => {
     const writer = new Writer(source);
     try {
       const before = await source.whenHealthy();
@@ -181,7 +181,7 @@ describe('a standby cluster', () => {
     await until('all rows on the standby', async () => ((await rowsOn(standby)) === rows ? true : null));
   });
 
-  it('is promoted when its source was shut down cleanly, with all that was there', async () => {
+  it('is promoted without data loss after a clean shutdown of its source', async () => {
     const rows = await rowsOn(source);
     await source.whenHealthy();
     await standby.whenStatus('a stream from the primary', s => s.verdict === 'healthy' && s.standby?.streamsFromRole === 'primary');
@@ -197,7 +197,7 @@ describe('a standby cluster', () => {
     expect(await rowsOn(standby)).toBe(rows + 1);
   });
 
-  it('the former source comes back as its standby', async () => {
+  it('the former source rejoins as its standby', async () => {
     const flag = await source.up('--standby-of', serversOf(await standby.status()), '--standby-secrets', secrets);
     expect([flag.code, flag.stderr]).toEqual([6, expect.stringContaining('--standby-of only works for a new cluster')]);
     const demoted = await source.command('demote', '--standby-of', serversOf(await standby.status()), '--yes');
@@ -209,8 +209,8 @@ describe('a standby cluster', () => {
     await expect(ask(source, 'insert into t values (-2)')).rejects.toMatchObject({ code: '25006' });
   });
 
-  it('is promoted without its source only by accepting the loss, and what diverged is set aside when that comes back', async () => {
-    // The roles are exchanged now: the former source follows.
+  it('needs --accept-data-loss to be promoted without its source, whose diverged WAL is saved when it rejoins', async () => {
+    // The roles are swapped now: `source` is the standby cluster.
     const lost = await standby.status();
     expect((await source.command('down')).code).toBe(0);
     await ask(standby, 'insert into t values (2000000)');

@@ -13,7 +13,7 @@ const memberOf = (status: StatusDocument, id: string): MemberStatus => {
   return member;
 };
 
-describe('members that do not simply follow the primary', () => {
+describe('delayed, cascading and zoned replicas', () => {
   let cluster: Cluster;
 
   beforeAll(async () => {
@@ -31,7 +31,7 @@ describe('members that do not simply follow the primary', () => {
     await client.end();
   }
 
-  /** Rows of t as that member itself shows them. */
+  /** Returns the row count of t, read directly from that member. */
   async function rowsOn(id: string): Promise<number> {
     const { host, port } = memberOf(await cluster.status(), id);
     const { username, password } = new URL(cluster.url);
@@ -42,7 +42,7 @@ describe('members that do not simply follow the primary', () => {
     return rows[0]!.n;
   }
 
-  it('a delayed replica shows the past, takes no part in a failover, and the cluster is healthy before and after', async () => {
+  it('a delayed replica serves old data and takes no part in a failover, and the cluster is healthy before and after', async () => {
     const bad = await cluster.command('replica', 'add', '--delay', 'tomorrow');
     expect([bad.code, bad.stderr]).toEqual([2, expect.stringContaining('--delay: must be a time such as 30min or 1h')]);
     expect((await cluster.command('replica', 'add', '--delay', '1h')).code).toBe(0);
@@ -63,13 +63,13 @@ describe('members that do not simply follow the primary', () => {
     const after = await cluster.whenStatus('another primary', s => s.primary === 'n2' && s.verdict === 'healthy');
     expect(after.term).toBe(before.term + 1);
     expect(await rowsOn('n3')).toBe(3);
-    // The same PostgreSQL as before: to change its upstream it needed no restart.
+    // The postmaster is the same: changing the upstream needed no restart.
     expect(memberOf(after, 'n3').postmasterPid).toBe(memberOf(before, 'n3').postmasterPid);
     expect((await cluster.command('status')).stdout).toContain('running, 1 h delayed');
     expect((await cluster.command('replica', 'remove', 'n3', '--yes')).code).toBe(0);
   });
 
-  it('a cascading replica streams from its upstream, through a failover, and from the primary while that is away', async () => {
+  it('a cascading replica streams from its upstream across a failover, and from the primary while the upstream is down', async () => {
     const stranger = await cluster.command('replica', 'add', '--follows', 'n9');
     expect([stranger.code, stranger.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
     expect((await cluster.command('replica', 'add')).code).toBe(0);
@@ -80,12 +80,12 @@ describe('members that do not simply follow the primary', () => {
     const from = (who: string) => (s: StatusDocument) => s.verdict === 'healthy' && memberOf(s, id).cascade?.from === who;
     const before = await cluster.whenStatus('it streams from its upstream', from(upstream));
     expect(memberOf(before, id)).toMatchObject({ cascade: { upstream }, inCohort: false });
-    // Its first copy came from there, too.
+    // It was also cloned from its upstream.
     expect((await cluster.command('events')).stdout).toContain(`${id} has a verified copy of ${upstream} `);
     expect(before.durability.cohort).not.toContain(id);
     expect((await cluster.command('status')).stdout).toMatch(new RegExp(`─ ${upstream} [^]*─ ${id} `));
 
-    // Whoever wins, it goes on: from its upstream as a replica, or from its upstream as the primary.
+    // Whichever member wins the election, the replica keeps streaming from its upstream, be that a replica or the new primary.
     process.kill(memberOf(before, before.primary!).postmasterPid!, 'SIGKILL');
     await cluster.whenStatus('it streams from its upstream after a failover', s => s.term > before.term && from(upstream)(s));
     await onRouter('insert into t values (7)');
@@ -102,20 +102,20 @@ describe('members that do not simply follow the primary', () => {
     await cluster.whenStatus('it is back at its upstream', from(upstream));
   });
 
-  it('with acknowledgements from other zones, only replicas that stand elsewhere count, wherever the primary is', async () => {
+  it('with acksFrom other-zones, only replicas outside the zone of the current primary are synchronous', async () => {
     const before = await cluster.whenHealthy();
-    // A cascading replica never acknowledges.
+    // A cascading replica is never a synchronous standby.
     const ids = before.members.filter(({ cascade }) => cascade === undefined).map(({ id }) => id);
     const west = before.durability.cohort[0]!;
     expect((await cluster.command('down')).code).toBe(0);
-    // On one machine nobody says where members stand, so their zones are put where several machines have theirs.
+    // Zones cannot be configured on a single machine, so write them into the state, where a multi-machine cluster stores them.
     const path = join(cluster.data, 'state.json');
     const document = JSON.parse(readFileSync(path, 'utf8')) as { state: { members: Record<string, { zone: string | null }> } };
     for (const [id, member] of Object.entries(document.state.members)) member.zone = id === west ? 'west' : 'east';
     writeFileSync(path, JSON.stringify(document));
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'acksFrom: other-zones\n');
     expect((await cluster.up()).code).toBe(0);
-    // Whoever leads after the start: a slow machine may have taken its first server for lost.
+    // Do not assume which member is the primary after the start: on a slow machine the first server may have been considered lost.
     const elsewhere = (primary: string | null) => ids.filter(id => (id === west) !== (primary === west));
     const onlyElsewhere = (s: StatusDocument) =>
       s.verdict === 'healthy' && s.durability.cohort.join() === elsewhere(s.primary).sort().join();

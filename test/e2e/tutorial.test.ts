@@ -10,7 +10,7 @@ import { has } from '../support/requirements.ts';
 
 usePatientClusters();
 
-/** A command of docs/tutorial.md and what it prints there. */
+/** A command from docs/tutorial.md and the output shown there. */
 interface Step {
   readonly command: string;
   readonly output: string;
@@ -22,7 +22,7 @@ const STEPS: readonly Step[] = [...TUTORIAL.matchAll(/```sh\n([^`]+)\n```\n\n```
   output: output!,
 }));
 
-/** `…` stands for what differs from run to run: within a line for any text, alone on a line for any lines. Blanks of a table may be more or fewer. */
+/** Turns the documented output into a pattern. `…` stands for text that varies between runs: any text within a line, or any number of lines if it is alone on a line. Runs of spaces may have any length. */
 function patternOf(output: string): RegExp {
   const lines = output.split('\n').map(line => {
     if (line === '…') return '(?:.*\\n)*?';
@@ -39,7 +39,7 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
   beforeAll(async () => {
     parent = mkdtempSync(join(tmpdir(), 'understudy-tutorial-'));
     chmodSync(parent, 0o755);
-    // What `npx` finds in a checkout.
+    // A stand-in for `npx` that runs the command from this checkout.
     const bin = join(parent, 'bin');
     mkdirSync(bin);
     writeFileSync(join(bin, 'npx'), `#!/bin/sh\nshift\nexec "${process.execPath}" "${BIN}" "$@"\n`, { mode: 0o755 });
@@ -56,12 +56,12 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
     rmSync(parent, { recursive: true, force: true });
   });
 
-  /** What a person sees in a terminal: both streams. */
+  /** Runs a command and merges stderr into stdout, as a terminal shows them. */
   function type(command: string): Promise<Outcome> {
     return run('sh', ['-c', `${command} 2>&1`], { cwd: parent, env });
   }
 
-  it('has the commands that are run here', () => {
+  it('every shell block of the tutorial is run', () => {
     expect(STEPS.length).toBe([...TUTORIAL.matchAll(/^```sh$/gm)].length);
   });
 
@@ -72,7 +72,7 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
   });
 });
 
-describe('what the tutorial says is compared with', () => {
+describe('the pattern for documented output', () => {
   it.each([
     ['a\n…\nb', 'a\nb\n', true],
     ['a\n…\nb', 'a\nx\ny\nb\n', true],
@@ -80,5 +80,5 @@ describe('what the tutorial says is compared with', () => {
     ['a', 'a\nb\n', false],
     ['a.c', 'abc\n', false],
     ['a\n…', 'b\na\n', false],
-  ])('%j takes %j: %s', (output, real, fits) => expect(patternOf(output).test(real)).toBe(fits));
+  ])('%j matches %j: %s', (output, real, fits) => expect(patternOf(output).test(real)).toBe(fits));
 });

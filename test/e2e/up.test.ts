@@ -37,7 +37,7 @@ describe('one command starts a cluster', () => {
     expect(status.endpoints.router).toContain(`:${cluster.port}/`);
   });
 
-  it('answers a write and then a read on one connection, and on another', async () => {
+  it('a read sees a preceding write, on the same connection and on another', async () => {
     const writer = cluster.client();
     const reader = cluster.client();
     await writer.connect();
@@ -53,10 +53,10 @@ describe('one command starts a cluster', () => {
     await reader.end();
   });
 
-  it('lets replicas answer reads in autocommit, and the primary those in a transaction', async () => {
+  it('sends autocommit reads to replicas, and reads in a transaction to the primary', async () => {
     const pool = cluster.pool(8);
     const ports = new Set<number>();
-    // A replica whose first answer came late is passed over for some milliseconds, and then tried again; right after a write the primary may answer.
+    // Repeat, because a replica whose first response was slow is skipped for a few milliseconds, and the primary may serve reads right after a write.
     let areAllOnReplicas = false;
     while (ports.size < 2 || !areAllOnReplicas) {
       const answers = await Promise.all(
@@ -75,13 +75,13 @@ describe('one command starts a cluster', () => {
     await client.end();
   });
 
-  it('is idempotent: up again prints the status of what runs', async () => {
+  it('is idempotent: a second up prints the status of the running cluster', async () => {
     const outcome = await cluster.up();
     expect(outcome.code).toBe(0);
     expect(JSON.parse(outcome.stdout)).toMatchObject({ verdict: 'healthy', supervisorPid: status.supervisorPid });
   });
 
-  it('says the same in status --json, and a sentence in status', async () => {
+  it('reports the same in status --json, and a summary in status', async () => {
     const json = await cluster.command('status', '--json');
     expect([json.code, JSON.parse(json.stdout).primary]).toEqual([0, 'n1']);
     const text = await cluster.command('status');
@@ -93,7 +93,7 @@ describe('one command starts a cluster', () => {
     expect([outcome.code, outcome.stdout.trim()]).toEqual([0, '42']);
   });
 
-  it('keeps its data over down and up', async () => {
+  it('keeps its data across down and up', async () => {
     const down = await cluster.command('down');
     expect(down.code).toBe(0);
     expect((await cluster.command('status')).code).toBe(4);
@@ -105,7 +105,7 @@ describe('one command starts a cluster', () => {
     await client.end();
   });
 
-  it('is not called healthy before a router that was killed listens again', async () => {
+  it('is not reported as healthy until a killed router is listening again', async () => {
     const { pid } = (await cluster.status()).router;
     process.kill(pid!, 'SIGKILL');
     await cluster.whenStatus('another router', ({ router, verdict }) => router.pid !== pid && verdict === 'healthy');
@@ -114,10 +114,10 @@ describe('one command starts a cluster', () => {
     await client.end();
   });
 
-  it('is adopted when its supervisor was killed: PostgreSQL runs on and nothing is lost', async () => {
+  it('survives a killed supervisor: PostgreSQL keeps running and nothing is lost', async () => {
     const before = await cluster.status();
     process.kill(before.supervisorPid, 'SIGKILL');
-    // Nobody has to do anything: another one takes its place.
+    // A new supervisor takes over automatically.
     const after = await cluster.whenStatus(
       'another supervisor',
       ({ supervisorPid, verdict }) => supervisorPid !== before.supervisorPid && verdict === 'healthy',

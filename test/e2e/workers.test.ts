@@ -10,13 +10,13 @@ import { until } from '../support/wait.ts';
 
 usePatientClusters();
 
-/** A commit is replayed this much later than it is acknowledged: longer than any read of the test waits. */
+/** The replica's apply delay. It is longer than any read in these tests waits. */
 const REPLAY_DELAY_MS = 5_000;
 const ROUNDS = 20;
 
-describe('several workers are one proxy', () => {
+describe('several workers act as one proxy', () => {
   let cluster: Cluster;
-  /** One client of each worker. */
+  /** One client on each worker. */
   let a: pg.Client;
   let b: pg.Client;
 
@@ -32,7 +32,7 @@ describe('several workers are one proxy', () => {
     return rows.find(row => row.application_name === name)?.worker ?? '';
   };
 
-  /** The system spreads connections as it likes: opened until one is where it is wanted. */
+  /** Connects repeatedly until a connection lands on the given worker, because the kernel decides how connections are distributed. */
   async function clientOf(worker: string): Promise<pg.Client> {
     for (let i = 0; ; i++) {
       const name = `of ${worker}, ${i}`;
@@ -60,7 +60,7 @@ describe('several workers are one proxy', () => {
     await cluster.destroy();
   });
 
-  it('each tells of the clients, servers and reads of all', async () => {
+  it('each worker reports the clients, pools and counters of all workers', async () => {
     const before = (await cluster.status()).router;
     const seen = await Promise.all([a, b].map(async c => (await c.query<Row>('SHOW understudy.clients')).rows.map(row => row.worker)));
     for (const workers of seen) expect(workers.sort()).toEqual(['1', '2']);
@@ -75,7 +75,7 @@ describe('several workers are one proxy', () => {
     expect(primaries).toHaveLength(1);
   });
 
-  it('a write that one has acknowledged is seen by every strong read through another, however late it is replayed', async () => {
+  it('a write acknowledged by one worker is visible to strong reads through another, however late it is replayed', async () => {
     const replica = new pg.Client({ connectionString: (await cluster.command('url', '--role', 'replica')).stdout.trim() });
     await replica.connect();
     const delay = async (value: string): Promise<void> => {
@@ -83,7 +83,7 @@ describe('several workers are one proxy', () => {
       await replica.query('SELECT pg_reload_conf()');
     };
     try {
-      // The other one's reads do go to the replica as long as nobody has written.
+      // Make sure that the other worker's reads go to the replica while there are no writes.
       await until('a read on the replica', async () => {
         await b.query('SELECT count(*) FROM notes');
         const { rows } = await b.query('SHOW understudy.last_route');
@@ -104,8 +104,8 @@ describe('several workers are one proxy', () => {
     }
   });
 
-  it('a cancel finds its statement, whichever worker it comes to', async () => {
-    // Each request is a connection of its own, and comes to either.
+  it('a cancel request reaches its statement, whichever worker receives it', async () => {
+    // Each cancel request is a new connection, which may land on either worker.
     for (let round = 0; round < 8; round++) {
       const client = round % 2 === 0 ? a : b;
       const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
@@ -124,7 +124,7 @@ describe('several workers are one proxy', () => {
     }
   });
 
-  it('takes on changed settings without losing a client, by the file or by SIGHUP; what is wrong is told and changes nothing', async () => {
+  it('reloads settings on a file change or SIGHUP without losing a client, and reports invalid ones without applying them', async () => {
     const events = async (): Promise<string[]> => {
       const answer = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`);
       return ((await answer.json()) as { events: { kind: string; message: string }[] }).events
@@ -133,7 +133,7 @@ describe('several workers are one proxy', () => {
     };
     const told = (text: string): Promise<true> =>
       until(text, async () => ((await events()).some(message => message.includes(text)) ? true : null));
-    // A superuser would still be let in, on a place that is reserved for those.
+    // Use an ordinary role, because a superuser would still get a reserved connection slot.
     await b.query("CREATE ROLE app LOGIN PASSWORD 'app-secret'");
     const asApp = new URL(cluster.url);
     [asApp.username, asApp.password] = ['app', 'app-secret'];
@@ -148,7 +148,7 @@ describe('several workers are one proxy', () => {
 
     configure({ maxClients: 2, workers: 3 });
     await told('takes on proxy.maxClients. Only a restart takes on proxy.workers.');
-    // It is told when the settings are on their way to the workers.
+    // Retry, because the event is emitted while the settings are still on their way to the workers.
     expect(await until('a refusal', refusalOfThird)).toMatchObject({ code: '53300' });
 
     configure({}, { cert: 'missing.crt', key: 'missing.key' });
@@ -159,7 +159,7 @@ describe('several workers are one proxy', () => {
     process.kill(supervisorPid, 'SIGHUP');
     await told('reloaded its settings and certificates');
 
-    // The new limit holds for a transaction that was open before; the other client goes on.
+    // The new timeout also applies to a transaction that was already open. The other client is not affected.
     await until('the transaction was ended', async () => {
       const { rows } = await b.query<Row>('SHOW understudy.clients');
       return rows.every(row => row.worker === '2') ? true : null;

@@ -41,7 +41,7 @@ describe.runIf(has('postgresql-15')).each(['debian', 'plain'] as const)('one run
     own.remove();
   });
 
-  it('is left alone by a dry run', async () => {
+  it('is not changed by a dry run', async () => {
     const outcome = await adopt('--dry-run');
     expectDone(outcome);
     expect(outcome.stdout).toContain(`It stays in ${server.data}`);
@@ -58,7 +58,7 @@ describe.runIf(has('postgresql-15')).each(['debian', 'plain'] as const)('one run
   });
 
   it.each(['destroy --yes', 'replica remove n1 --yes', 'restore --to 1m-ago --yes', 'demote --standby-of host=other --yes'])(
-    'is safe from %s',
+    'is protected from %s',
     async command => {
       const { code, stderr } = await cluster.command(...command.split(' '));
       expect(stderr).toContain('is your own server');
@@ -89,7 +89,7 @@ describe.runIf(has('postgresql-15')).each(['debian', 'plain'] as const)('one run
     expectDone(await cluster.up());
   });
 
-  it('is given back with every row, and outlives the cluster', async () => {
+  it('is released with every row, and outlives the cluster', async () => {
     const pid = own.pid(server);
     expectDone(await cluster.command('release', '--yes'));
     expectDone(await cluster.command('destroy', '--yes'));

@@ -12,13 +12,13 @@ const [SERVERS, OTHERS] = [
   [4, 5, 6, 7],
 ];
 const page = (words: string): string => blockWith('adopting.md', words);
-/** With the variables of step 4; where a person is asked, the answer is yes. */
+/** Runs a documented command with the variables from step 4, and confirms any prompt with --yes. */
 const ask = (words: string): Promise<string> =>
   typeOn(1, page('UNDERSTUDY_TOKEN') + page(words).replace(/(restart|release) --url/, '$1 --yes --url'));
 const psql = async (n: number, sql: string): Promise<string> => (await typeOn(n, `cd /; runuser -u postgres -- psql -Atc "${sql}"`)).trim();
 let writer: DirectWriter;
 
-// What the reader has: Debian's own cluster, and two replicas of it.
+// The starting point of the guide: Debian's default cluster and two replicas of it.
 beforeAll(async () => {
   await begin([...SERVERS, ...OTHERS]);
   for (const n of OTHERS) await typeOn(n, 'systemctl disable --now etcd postgresql');
@@ -59,7 +59,7 @@ it('three running servers are adopted without a restart', async () => {
   expect(await starts()).toEqual(before);
 });
 
-it('they are restarted under a writer, and released', async () => {
+it('the servers are restarted under write load, and released', async () => {
   writer = new DirectWriter({ host: network.address(7), user: 'app', password: 'app', database: 'postgres' }, [5432]);
   await writer.start();
   await ask('understudy restart');

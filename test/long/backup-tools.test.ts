@@ -46,7 +46,7 @@ async function restartWith(tool: string): Promise<void> {
   expectDone(await cluster.up());
 }
 
-/** `collect`: what the tool does now and then. */
+/** Adds a replica from the tool's repository after a switchover. `collect` is the command that the tool would run periodically. */
 async function addReplicaAfterSwitchover(collect: string): Promise<void> {
   await sql('create table orders as select generate_series(1, 100000) as n');
   expectDone(await cluster.command('switchover'));

@@ -5,7 +5,7 @@ import { DirectWriter } from '../support/direct-writer.ts';
 import { expectDone } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
-// A cluster in two zones behind one address, by three-machines.md and topologies.md, loses the larger zone. Each test goes on with what the last has left.
+// A cluster in two zones behind one floating address, set up as in three-machines.md and topologies.md, loses the larger zone. Each test continues with the state that the previous test left.
 describe.runIf(isPossible)('a cluster in two zones', () => {
 const reader = newReader();
 const { network, machines, inSection, type, typeOn, operate, follow, whenStatus, whenHealthy, answerOf } = reader;
@@ -45,7 +45,7 @@ beforeAll(async () => {
   expectDone(await type(copy!.commands));
   await follow('3. Start', [...machines.values()]);
   await whenHealthy(3);
-  // The first to run keepalived gets the address.
+  // The first machine to run keepalived gets the address.
   for (const n of [3, 1, 2]) {
     await follow('One address for all proxies', [machines.get(network.address(n))!]);
     await answerOf(FLOATING, 'select 1');
@@ -59,7 +59,7 @@ afterAll(async () => {
   await network.remove();
 });
 
-it('commits wait for the other zone, whoever leads', async () => {
+it('commits wait for the other zone, whichever member is the primary', async () => {
   await leadBy('n3', 'n1,n2');
   await leadBy('n2', 'n3');
   await leadBy('n1', 'n3');
@@ -67,7 +67,7 @@ it('commits wait for the other zone, whoever leads', async () => {
   await expectNothingLost();
 });
 
-it('the address leaves a proxy that hangs', async () => {
+it('the floating address moves away from a hung proxy', async () => {
   await typeOn(3, 'systemctl kill --signal STOP understudy-proxy');
   await holderAmong([1, 2]);
   await expectNothingLost();
@@ -76,7 +76,7 @@ it('the address leaves a proxy that hangs', async () => {
 
 const [stop, files, recover, accept, newFiles, join] = inSection('When most machines are gone for good').map(({ commands }) => commands);
 
-it('the zone with the primary, the address and most of etcd is lost: the last machine goes on, with every write', async () => {
+it('the zone with the primary, the address and the etcd majority is lost: the last machine continues with every write', async () => {
   await leadBy('n1', 'n3');
   for (const n of [1, 2]) network.unplug(network.address(n));
   for (const n of [1, 2]) reader.destroy(n);
@@ -89,7 +89,7 @@ it('the zone with the primary, the address and most of etcd is lost: the last ma
   await expectNothingLost();
 });
 
-it('two fresh machines make the cluster and its etcd whole again', async () => {
+it('two new machines bring the cluster and etcd back to full size', async () => {
   await follow('1. Install', await Promise.all([4, 5].map(reader.boot)));
   expectDone(await type(newFiles!));
   for (const n of [4, 5]) await typeOn(n, `echo 'zone: east\n${PATIENT}' >>/etc/understudy/member.yaml\n${join}`);
@@ -99,7 +99,7 @@ it('two fresh machines make the cluster and its etcd whole again', async () => {
   await expectNothingLost();
 });
 
-it('a replica becomes a cascading one, then a delayed one', async () => {
+it('a replica becomes a cascading replica, then a delayed one', async () => {
   await leadBy('n3', 'n1,n2');
   for (const [words, shown] of [
     ['follows:', /"from":"n2"/],

@@ -14,21 +14,18 @@ import { until } from '../support/wait.ts';
 import { isPossible, newReader, PATIENT } from '../machines/reader.ts';
 
 const [OLDER, NEWER] = ['../older-postgres', '../..'].map(path => fileURLToPath(new URL(path, import.meta.url))) as [string, string];
-/** What all machines have mounted. */
+/** A directory that all machines have mounted. */
 const SHARE = '/opt/installed';
 const LIMIT = 'postgres: { max_connections: 300 }';
 const OWN_LINES = `${PATIENT}\nbinDir: ${SHARE}/postgres/bin\nbackups: { to: ${SHARE}/archive }`;
 
-/**
- * The life of a cluster under one writer, by the commands of docs/operating/three-machines.md, typed on machines with nothing but Debian, Node.js and the packages. Each test goes on
- * with what the last has left. The first cluster has a PostgreSQL that can be upgraded, and an archive; the restored one has the defaults.
- */
-describe.skipIf(!isPossible)('three machines by the book', () => {
+/** Takes a cluster through its life cycle under one writer, using the commands from docs/operating/three-machines.md on machines that have only Debian, Node.js and the packages. Each test continues with the state that the previous test left. The first cluster has an upgradable PostgreSQL and an archive; the restored one uses the defaults. */
+describe.skipIf(!isPossible)('the three-machine guide', () => {
   const reader = newReader();
   const { network, machines, layer, inSection, type, typeOn, operate, follow, whenStatus, whenHealthy, answerOf, secrets } = reader;
   const [write, copy] = inSection('2. Write the files');
   let writer: DirectWriter;
-  /** To go back to: what was acknowledged before it, and a row that was sent after it. */
+  /** The point in time to restore to, with the rows acknowledged before it and a row that was sent after it. */
   let moment: { readonly at: Date; readonly before: readonly number[]; readonly later: number };
 
   async function installPostgres(project: string): Promise<void> {
@@ -51,18 +48,18 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     mkdirSync(join(layer, 'archive'));
   });
   afterAll(async () => {
-    // The writer may be waiting for machines that are in trouble.
+    // Do not await the writer, which may be blocked on broken machines.
     void writer?.stop();
     await network.remove();
   });
 
-  it('from nothing to a healthy cluster, whoever comes first', async () => {
+  it('creates a healthy cluster from scratch, whichever machine starts first', async () => {
     await follow('1. Install', [...machines.values()]);
     expectDone(await type(`${write!.commands.trim()} --provider system`));
-    // The machine that comes later is told nothing of this limit.
+    // The machine that joins later is not configured with this limit.
     for (const n of [1, 2, 3]) reader.edit(n, `${OWN_LINES}\n${LIMIT}`);
     expectDone(await type(copy!.commands));
-    // Each command returns, though nobody else is there yet.
+    // Each command must return even though the other machines are not running yet.
     await follow(
       '3. Start',
       [3, 2, 1].map(n => machines.get(network.address(n))!),
@@ -79,7 +76,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     await writer.start();
   });
 
-  it("the primary's machine is destroyed, and a fresh one takes its place: its data, its node of etcd and its proxy", async () => {
+  it("the primary's machine is destroyed, and a new one replaces its member, its etcd node and its proxy", async () => {
     if ((await whenHealthy(3)).primary !== 'n2') await operate(3, 'switchover --yes --to n2');
     await whenStatus(3, 'n2 with two replicas', s => s.primary === 'n2' && s.verdict === 'healthy' && s.durability.cohort.length === 2);
     await expectUndisturbed();
@@ -89,7 +86,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     const [files, replace] = inSection('A machine that is gone for good');
     expect(await type(files!.commands)).toMatchObject({ code: 0, stdout: expect.stringContaining('member.yaml  was edited and stays') });
     await typeOn(4, `echo '${OWN_LINES}' >>/etc/understudy/member.yaml`);
-    // Not by its exit code: `machine status` comes right behind, when the new node may not answer yet.
+    // Ignore the exit code: `machine status` runs right afterwards, when the new node may not respond yet.
     expect((await fresh.run(replace!.commands)).stdout).toContain('Make e2 a node of the etcd that runs in the place of e2');
     reader.successors.set(2, 4);
     const status = await whenHealthy(4);
@@ -101,7 +98,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     });
     expect(nodes.map(({ url }) => url).toSorted()).toEqual([1, 3, 4].map(n => `https://${network.address(n)}:2379`));
     await writer.writes(5);
-    // The machine may have gone before it said which transaction the last write was: see docs/failover.md.
+    // The machine may have died before it reported the transaction ID of the last write. See docs/failover.md.
     expect(writer.errors.splice(0).join()).toMatch(/^$|^[^,]*outcome of the transaction is unknown$/);
     await expectUndisturbed();
   });
@@ -115,7 +112,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     );
   });
 
-  it('every password and the token are replaced, and the old ones open nothing', async () => {
+  it('every password and the token are rotated, and the old ones stop working', async () => {
     const before = secrets();
     await follow('New secrets', []);
     const after = secrets();
@@ -123,7 +120,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
       isPasswordOf(await answerOf(1, `select rolpassword from pg_authid where rolname = '${user}'`), password) || null;
     const url = (token: string) =>
       type(`UNDERSTUDY_TOKEN=${token} understudy url --ca understudy-machines/ca/ca.crt --url https://10.0.0.1:8008`);
-    // Not by trying to log in: a proxy makes each failed attempt wait longer.
+    // Do not poll by logging in, because the proxy backs off after each failed attempt.
     await until('the new password in the URL', async () => (await url(after.token)).stdout.includes(after.superuser) || null);
     for (const login of [
       agentLogin(after),
@@ -136,7 +133,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     await expectUndisturbed();
   });
 
-  it('a rolling restart, after which everybody has logged in with the new secrets', async () => {
+  it('a rolling restart, after which every connection uses the new secrets', async () => {
     const before = await whenHealthy(1);
     await operate(1, 'restart --all --yes');
     const after = await whenHealthy(1);
@@ -147,7 +144,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
   });
 
   it('a minor upgrade', async () => {
-    // Noted here, so that the archive has it by the time it is needed.
+    // Record the recovery target now, so that the archive covers it by the time it is needed.
     await whenStatus(1, 'a base backup', ({ archive }) => archive?.oldestAtMs != null);
     const before = [...writer.acknowledged];
     await writer.writes(2);
@@ -163,7 +160,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     await expectUndisturbed();
   });
 
-  it('the new certificates have come into use, though no service was restarted', async () => {
+  it('the new certificates are in use without a service restart', async () => {
     for (const machine of machines.values()) {
       const issued = new X509Certificate(readFileSync(join(reader.trusted, 'understudy-machines', machine.address, 'machine.crt')));
       const shown = () => run('openssl', ['s_client', '-connect', `${machine.address}:8008`]);
@@ -171,7 +168,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     }
   });
 
-  it('etcd is lost and made anew, and no write with it', async () => {
+  it('etcd is lost and recreated without losing a write', async () => {
     await writer.stop();
     expect(await follow('When etcd is lost', [...machines.values()])).toContain('Write the state of the cluster main into etcd');
     await whenHealthy(1);
@@ -179,7 +176,7 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     expect(await writer.lostAt(5432)).toEqual([]);
   });
 
-  it('G12: the machines go back to an earlier moment', async () => {
+  it('G12: the machines are restored to an earlier point in time', async () => {
     await whenStatus(1, 'the moment in the archive', ({ archive }) => (archive?.newestAtMs ?? 0) > moment.at.getTime());
     expect(JSON.parse(readFileSync(join(layer, 'archive', 'state-copy.json'), 'utf8'))).toMatchObject({ name: 'main' });
     const [stop, setAside, init] = inSection('Going back to an earlier moment');
@@ -192,11 +189,11 @@ describe.skipIf(!isPossible)('three machines by the book', () => {
     await whenHealthy(4);
     const there = new Set((await answerOf(3, 'select n from ledger')).split('\n').map(Number));
     expect(moment.before.filter(n => !there.has(n))).toEqual([]);
-    // As the application, whose password still holds.
+    // This logs in as the application, whose password is still valid.
     expect(await writer.lostAt(5432)).toContain(moment.later);
   });
 
-  it('a machine leaves by one command, also the one that leads', async () => {
+  it("a machine leaves with one command, even the primary's", async () => {
     const { primary, members } = await whenHealthy(4);
     const { host } = members.find(({ id }) => id === primary)!;
     const [leaving, ...others] = [...machines.values()].toSorted((a, b) => Number(b.address === host) - Number(a.address === host));

@@ -8,7 +8,7 @@ import { until } from '../support/wait.ts';
 const CONTENT = "select (select md5(string_agg(a::text, '' order by aid)) from pgbench_accounts a), count(*) from pgbench_history";
 
 // Needs pg_dump 18 or 19, or micromamba.
-it('a cluster goes from 18 to 19 with all that was written meanwhile', async () => {
+it('a cluster is upgraded from 18 to 19, including the writes made during the copy', async () => {
   const [old, next] = [await Cluster.start(), await Cluster.prepare()];
   onTestFinished(() => next.destroy().finally(() => old.destroy()));
   const answer = async (cluster: Cluster, sql: string): Promise<string> => (await cluster.command('psql', '--', '-Atc', sql)).stdout;

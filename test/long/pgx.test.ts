@@ -6,7 +6,7 @@ import { expectDone, run } from '../support/program.ts';
 import { DEBIAN_GOPATH, has } from '../support/requirements.ts';
 
 // Needs Debian's golang-go and golang-github-jackc-pgx-v4-dev.
-it.runIf(has('go', 'pgx'))('pgx sees the same as on the server itself, while tables change', async () => {
+it.runIf(has('go', 'pgx'))('pgx gets the same results as on a plain server while tables change', async () => {
   const cluster = await Cluster.start();
   onTestFinished(() => cluster.destroy());
   const [program, steps] = ['remembering.go', 'steps.txt'].map(name => join(here, 'migrations', name)) as [string, string];

@@ -19,7 +19,7 @@ const [MAKE_TOOLS = '', ...RUNS] = [
     .matchAll(/^RUN (.*)$/gm),
 ].map(([, line]) => line!);
 
-/** By the number of their machine. The nodes of etcd run beside the members. */
+/** The pods by machine number. The etcd nodes run on the same machines as the members. */
 const PODS = new Map([
   [1, { name: 'understudy-member-0', role: 'member', hosts: 'understudy-member-0.understudy-members etcd-0.etcd' }],
   [2, { name: 'understudy-member-1', role: 'member', hosts: 'understudy-member-1.understudy-members etcd-1.etcd' }],
@@ -28,7 +28,7 @@ const PODS = new Map([
 ]);
 const MEMBERS = [1, 2, 3];
 
-/** There is no engine here: the Dockerfile's RUN lines prepare machines in namespaces, and this test does what a kubelet does with the manifests. */
+/** No container engine is used. The Dockerfile's RUN lines prepare machines in namespaces, and the test plays the part of the kubelet for the manifests. */
 describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes manifests', () => {
   const reader = newReader();
   const { network, machines, trusted, layer, typeOn } = reader;
@@ -39,7 +39,7 @@ describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes
     const { name, hosts } = PODS.get(n)!;
     const [own, etcd] = hosts.split(' ');
     const names = [...PODS].map(([number, pod]) => `10.0.0.${number} ${pod.hosts}`).join('\n');
-    // The base image has neither Debian's PostgreSQL nor anybody with the ID 999.
+    // The base image has neither Debian's PostgreSQL nor a user or group with ID 999.
     await typeOn(
       n,
       `systemctl stop etcd 'postgresql*'; sed -i '/^postgres:/d; /:999:/d' /etc/passwd /etc/group /etc/shadow /etc/gshadow
@@ -58,7 +58,7 @@ describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes
     if (etcd) cpSync(made(etcd), machine(n).path('/srv/etcd'), { recursive: true });
   }
 
-  /** Volumes get the modes of `fsGroup` at every start, as drivers do that ignore its policy. */
+  /** Starts a pod. Its volumes get the `fsGroup` permissions at every start, as with storage drivers that ignore the change policy. */
   async function start(n: number): Promise<void> {
     const { name, role } = PODS.get(n)!;
     const { securityContext, containers, terminationGracePeriodSeconds } = podSpec(role);
@@ -95,13 +95,13 @@ describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes
   });
   afterAll(() => network.remove());
 
-  it('members are live, and not ready, while etcd is away', async () => {
+  it('members are live but not ready while etcd is down', async () => {
     await Promise.all([...PODS.keys()].map(start));
     for (const n of MEMBERS) await whenProbed(n, 'liveness');
     expect(await probe(1, 'readiness')).toBe(false);
   });
 
-  it('become a cluster by their DNS names', async () => {
+  it('the pods form a cluster using their DNS names', async () => {
     for (const n of MEMBERS)
       await typeOn(n, 'systemd-run --unit understudy-own-etcd --working-directory /srv/etcd etcd --config-file etcd.yaml');
     for (const n of MEMBERS) await whenProbed(n, 'readiness');
@@ -109,7 +109,7 @@ describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes
     expect(await client("psql -c 'create table kept(n int)'")).toContain('CREATE TABLE');
   });
 
-  it('are replaced one after the other, take writes meanwhile, and can be dumped', async () => {
+  it('the pods are replaced one at a time while writes continue, and the data can be dumped', async () => {
     for (const n of MEMBERS.toReversed()) {
       await typeOn(n, 'systemctl stop understudy-pod');
       await client(`psql -c 'insert into kept values (${n})'`);

@@ -21,7 +21,7 @@ beforeAll(async () => {
 });
 afterAll(() => network.remove());
 
-it('one machine follows three, by a certificate of theirs', async () => {
+it('one machine follows a three-machine cluster, using a certificate of that cluster', async () => {
   await follow('1. Install', [await boot(11)]);
   expectDone(await type('scp -r understudy-machines root@10.2.0.1:/srv/'));
   const up = page('understudy up')
@@ -34,7 +34,7 @@ it('one machine follows three, by a certificate of theirs', async () => {
   await typeOn(11, 'understudy down --data /srv/west');
 });
 
-it('three machines follow three, and the regions change places without a loss', async () => {
+it('three machines follow three others, and the regions swap roles without data loss', async () => {
   await follow('1. Install', await Promise.all([12, 13].map(boot)));
   expectDone(await type(`mkdir west-machines; cp -a understudy-machines/ca west-machines/\n${page('--cluster west')}`));
   for (const n of [11, 12, 13]) {

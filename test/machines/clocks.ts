@@ -1,3 +1,5 @@
+// Gives each simulated machine its own adjustable clock, through an LD_PRELOAD library (clock.c).
+
 import { spawnSync } from 'node:child_process';
 import { chmodSync, existsSync, mkdirSync, readdirSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -6,14 +8,11 @@ import { fileURLToPath } from 'node:url';
 const SOURCE = fileURLToPath(new URL('clock.c', import.meta.url));
 const POSTGRES = '/usr/lib/postgresql/15/bin';
 
-/**
- * A clock of its own for each machine, which can be set (see clock.c): for the agent, which is Node.js, and for PostgreSQL. Needs a C compiler and Debian's
- * PostgreSQL.
- */
+/** An adjustable clock per machine, which applies to both the agent and PostgreSQL. Needs a C compiler and Debian's PostgreSQL. */
 export class Clocks {
   readonly #directory: string;
 
-  /** `directory`: for the programs and the clocks; PostgreSQL's account can read in it. */
+  /** `directory` holds the programs and clock files, and must be readable by PostgreSQL's account. */
   constructor(directory: string) {
     this.#directory = directory;
     mkdirSync(directory, { mode: 0o755 });
@@ -21,22 +20,22 @@ export class Clocks {
     if (status !== 0) throw new Error(`the clock could not be compiled: ${stderr}`);
   }
 
-  /** Whether this system has what it takes. */
+  /** True if this system has the compiler and the PostgreSQL binaries. */
   static get canBe(): boolean {
     return existsSync(POSTGRES) && spawnSync('cc', ['--version']).status === 0;
   }
 
-  /** What the programs of this machine are started with. */
+  /** Returns the environment for this machine's programs. */
   environment(address: string): NodeJS.ProcessEnv {
     if (!existsSync(this.#file(address))) this.set(address, 0);
     return { ...this.#preload(address), UNDERSTUDY_PROVIDER: 'system', UNDERSTUDY_BIN_DIR: this.#programs(address) };
   }
 
-  /** So far is the machine's clock ahead of the others, or behind. */
+  /** Sets how far the machine's clock is ahead of the others. A negative value puts it behind. */
   set(address: string, aheadMs: number): void {
     const offset = Buffer.alloc(8);
     offset.writeBigInt64LE(BigInt(aheadMs) * 1000n);
-    // In place: the programs have mapped the file.
+    // Overwrite in place, because the programs have mapped the file.
     writeFileSync(this.#file(address), offset, { flag: existsSync(this.#file(address)) ? 'r+' : 'w', mode: 0o644 });
   }
 
@@ -52,7 +51,7 @@ export class Clocks {
     return { LD_PRELOAD: this.#library, MACHINE_CLOCK: this.#file(address) };
   }
 
-  /** The agent hands PostgreSQL no environment of its own, so that its programs are given here one that sets it. */
+  /** The agent does not pass its environment on to PostgreSQL, so `postgres` is wrapped in a script that sets it. */
   #programs(address: string): string {
     const directory = join(this.#directory, `${address}-bin`);
     if (existsSync(directory)) return directory;

@@ -1,3 +1,5 @@
+// Boots a Debian machine with systemd in Linux namespaces, for tests that follow the operating guides.
+
 import type { ChildProcess } from 'node:child_process';
 import { chmodSync, copyFileSync, cpSync, openSync, readFileSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
@@ -9,15 +11,13 @@ import type { Network } from './network.ts';
 const BOOT = fileURLToPath(new URL('boot.sh', import.meta.url));
 const PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 
-/**
- * What a machine without the internet has in the place of two programs: they look whether what they are asked for is there, as it is where tests run.
- */
+/** Offline stand-ins for two installers. They only check that the requested packages are already installed, as they are where tests run. */
 const INSTALLERS = {
   'apt-get': '#!/bin/bash\nshift; for name in "$@"; do [[ $name = -* ]] || dpkg-query -W "$name" || exit 1; done\n',
   npm: '#!/bin/bash\n[ "$1 $2" = "install -g" ] && understudy --version\n',
 };
 
-/** A Debian machine in namespaces of its own, with systemd, the packages of this one, and Understudy's npm packages installed. */
+/** A Debian machine in its own namespaces, with systemd, the host's packages, and Understudy's npm packages installed. */
 export class DebianMachine {
   readonly address: string;
   readonly #network: Network;
@@ -29,7 +29,7 @@ export class DebianMachine {
     this.#process = process_;
   }
 
-  /** `layer`: a directory that `npm install -g --prefix` has filled. `hosts`: lines of /etc/hosts, by which machines know each other's names. */
+  /** `layer` is a directory filled by `npm install -g --prefix`. `hosts` has the /etc/hosts lines by which the machines resolve each other. */
   static async boot(
     network: Network,
     address: string,
@@ -39,7 +39,7 @@ export class DebianMachine {
     const file = join(network.directory, `${name}.hosts`);
     writeFileSync(file, hosts);
     const log = openSync(join(network.directory, `${name}.log`), 'a');
-    // The group of processes must be one that the reaper finds.
+    // The control group's name must have the prefix that the reaper looks for.
     const group = `${network.prefix}-${name}`;
     const child = network.spawn(address, ['unshare', '--mount', '--ipc', BOOT, group, network.directory, layer, file], { cwd: '/', log });
     const machine = new DebianMachine(network, address, child);
@@ -54,7 +54,7 @@ export class DebianMachine {
     return machine;
   }
 
-  /** What root types there. */
+  /** Runs a shell script as root on the machine. */
   run(script: string, limitMs = 60_000): Promise<Outcome> {
     const pid = this.#init;
     if (pid === null) return Promise.resolve({ code: null, stdout: '', stderr: 'it does not run yet' });
@@ -63,27 +63,27 @@ export class DebianMachine {
     return run('nsenter', [...target, ...shell], { limitMs });
   }
 
-  /** Where a file of the machine is seen from here. */
+  /** Returns the host path of a file on the machine. */
   path(path: string): string {
     return `/proc/${this.#init}/root${path}`;
   }
 
-  /** As `scp -r` does. */
+  /** Copies files to the machine, like `scp -r`. */
   receive(source: string, directory: string): void {
     if (source.endsWith('/.')) cpSync(source.slice(0, -2), this.path(directory), { recursive: true });
     else copyFileSync(source, join(this.path(directory), basename(source)));
   }
 
-  /** It is gone for good, with its disk. */
+  /** Destroys the machine and its disk permanently. */
   destroy(): void {
     this.#network.cut(this.address, 'all');
     this.#network.signalAll(this.address, 'SIGKILL');
   }
 
-  /** The first process of the machine, as it is called here. */
+  /** The host PID of the machine's init process. */
   get #init(): string | null {
     let pid = String(this.#process.pid);
-    // ip, then unshare, then the machine's own systemd.
+    // The process chain is ip, unshare, and then the machine's systemd.
     try {
       for (;;) {
         const command = readFileSync(`/proc/${pid}/comm`, 'utf8').trim();

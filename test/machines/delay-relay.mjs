@@ -1,8 +1,7 @@
-// Delays what a machine sends to others and what they answer, each way by DELAY_MS: `delay-relay.mjs DELAY_MS OWN_ADDRESS PORT=HOST:PORT…`. It listens on
-// each PORT of the loopback and connects to its HOST:PORT from OWN_ADDRESS, by which the rules of the network know its connections. Says `ready` when it listens.
+// A TCP relay that delays traffic by DELAY_MS in each direction. Usage: `delay-relay.mjs DELAY_MS OWN_ADDRESS PORT=HOST:PORT…`. It listens on each loopback PORT and connects to HOST:PORT from OWN_ADDRESS, by which the firewall rules recognize its connections. Prints `ready` once it is listening.
 import { connect, createServer } from 'node:net';
 
-/** More than this on its way makes the sender wait. */
+/** The sender is paused while more than this is in transit. */
 const LIMIT_BYTES = 4 * 1024 * 1024;
 
 const [delay, localAddress, ...routes] = process.argv.slice(2);

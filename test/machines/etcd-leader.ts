@@ -1,9 +1,11 @@
+// Finds the leader of an etcd cluster.
+
 import { readFileSync } from 'node:fs';
 import { request as plain } from 'node:http';
 import { request as secure } from 'node:https';
 import { join } from 'node:path';
 
-/** Which of these nodes of etcd leads; `tlsDirectory`: where a machine's certificate is, null without TLS. Rejects when none says so. */
+/** Returns the host that is the etcd leader. `tlsDirectory` holds a machine's certificate, or is null without TLS. Rejects if no node reports being the leader. */
 export async function etcdLeader(hosts: readonly string[], tlsDirectory: string | null): Promise<string> {
   return await Promise.any(
     hosts.map(async host => {

@@ -1,18 +1,20 @@
+// The network, machine and clock faults of the multi-machine test, and whether each should cause a failover.
+
 import { setTimeout as pause } from 'node:timers/promises';
 import type { Machines } from './machines.ts';
 
-/** What a fault works on: addresses of the machines at that moment. */
+/** The addresses of the primary and the replicas when the fault starts. */
 interface Scene {
   readonly primary: string;
   readonly replicas: readonly string[];
 }
 
 export interface NetworkFault {
-  /** Whether another primary is to be expected: where the old one still has its replicas, none is; what is slow at random may be taken for lost. */
+  /** Whether a failover is expected. None is while the primary still has its replicas. With random delays or packet loss, one may happen. */
   readonly demotes: 'yes' | 'no' | 'perhaps';
-  /** How long it lasts; long enough for everybody to notice, and for everything that must not happen to happen. */
+  /** Long enough for every member to notice the fault, and for any wrong reaction to occur. */
   readonly lastsMs: number;
-  /** What it takes beyond a network. */
+  /** What the fault needs besides the network. */
   readonly needs: 'nothing' | 'own-clocks';
   begin(machines: Machines, scene: Scene): void | Promise<void>;
   end(machines: Machines, scene: Scene): void | Promise<void>;
@@ -44,7 +46,7 @@ const losing = (which: (machines: Machines, scene: Scene) => readonly string[], 
   },
 });
 
-/** Each way between the members, and between them and etcd. */
+/** Adds delay and packet loss in both directions between the members, and between them and etcd. */
 function slowing(demotes: Demotes, delayMs: number, lossPercent: number): NetworkFault {
   return {
     demotes,
@@ -65,7 +67,7 @@ function slowing(demotes: Demotes, delayMs: number, lossPercent: number): Networ
   };
 }
 
-/** Hours by which the clocks of machines are set, and set right again in the end. */
+/** Shifts the clocks of some machines by a number of hours, and resets them at the end. */
 function setting(
   demotes: Demotes,
   hours: (scene: Scene) => Readonly<Record<string, number>>,
@@ -93,7 +95,7 @@ const PRIMARY_LOST = losing((_, { primary }) => [primary], 'yes');
 
 const STARVED_MS = 120_000;
 
-/** Each machine stands still for most of the time, at its own pace, so that every watch of the store falls behind. Afterwards the loss of whoever leads must still be noticed. */
+/** Stops each machine most of the time, at different rhythms, so that every watch on the store falls behind. The loss of the primary must still be detected afterwards. */
 function starvingThenLosing(): NetworkFault {
   let lost = '';
   return {
@@ -120,15 +122,15 @@ function starvingThenLosing(): NetworkFault {
   };
 }
 
-/** Everything that is done to the machines, by name. */
+/** All faults, by name. */
 export const FAULTS = {
   'primary-lost': PRIMARY_LOST,
   'starved-then-primary-lost': starvingThenLosing(),
   'primary-cut-off': cutting('yes', ({ network }, { primary }) => network.cut(primary, 'all')),
   'primary-cut-from-etcd': cutting('no', ({ network, etcd }, { primary }) => network.cut(primary, etcd)),
-  // All of them still reach the store, and the replicas each other.
+  // All members still reach the store, and the replicas reach each other.
   'primary-cut-from-replicas': cutting('yes', ({ network }, { primary, replicas }) => network.cut(primary, replicas)),
-  // It still reaches the store, by which its replicas leave its cohort: then it goes on alone (whenAlone: continue).
+  // The primary still reaches the store, so it drops the replicas from its cohort and continues alone (whenAlone: continue).
   'members-cut-from-each-other': cutting('no', ({ network }, { primary, replicas }) => {
     network.cut(primary, replicas);
     network.cut(replicas[0]!, replicas.slice(1));
@@ -155,7 +157,7 @@ export function isFaultName(name: string): name is FaultName {
   return Object.hasOwn(FAULTS, name);
 }
 
-/** Whether what happened is what was to be expected. */
+/** True if the number of new terms matches what the fault should cause. */
 export function isExpected(fault: FaultName, termsPassed: number): boolean {
   const { demotes }: NetworkFault = FAULTS[fault];
   return demotes === 'perhaps' || (demotes === 'yes') === termsPassed > 0;

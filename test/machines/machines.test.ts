@@ -6,10 +6,10 @@ import { Machines } from './machines.ts';
 import { MachinesRun } from './run.ts';
 import { has } from '../support/requirements.ts';
 
-/** Faults of the short run, in this order; the rest are `npm run machines`. */
+/** The faults of the short run, in order. `npm run machines` runs the rest. */
 const SHORT = ['primary-cut-from-etcd', 'etcd-majority-lost', 'primary-cut-from-replicas', 'primary-cut-off'] as const;
 
-/** A machine that runs tests is slow at times, and nothing here is about how quickly something is noticed. */
+/** Test machines are sometimes slow, and these tests are not about detection speed. */
 const PATIENT = {
   UNDERSTUDY_FAILOVER_LEASE_MS: '4000',
   UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS: '6000',
@@ -18,15 +18,15 @@ const PATIENT = {
   UNDERSTUDY_FAILOVER_ELECTION_TIMEOUT_MS: '12000',
 };
 
-// One cluster for all of it, in this order: to set it up is most of the time. Root alone may make namespaces; in CI it is root.
-describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postgresql-15'))('three nodes of etcd, three members and two proxies, each on its own machine', () => {
+// All tests share one cluster and run in order, because setup takes most of the time. Only root can create namespaces, and CI runs as root.
+describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postgresql-15'))('three etcd nodes, three members and two proxies, each on its own machine', () => {
   let machines: Machines;
   beforeAll(async () => {
     machines = await Machines.start(PATIENT);
   }, 400_000);
   afterAll(() => machines?.stop());
 
-  it('every member tells the same, and an operation may be asked of any', async () => {
+  it('every member reports the same status, and any member accepts an operation', async () => {
     const status = await machines.whenHealthy();
     const [from, to] = [primaryOf(status).id, status.members.find(m => m.role === 'replica')!.id];
     const asked = status.members.findIndex(m => m.id !== from && m.id !== to);
@@ -39,7 +39,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postg
         60_000,
         [member],
       );
-      // In the order in which they joined, which is anybody's.
+      // Members are listed in the order in which they joined, which varies.
       expect(seen.members.map(({ id }) => id).sort()).toEqual(['n1', 'n2', 'n3']);
     }
     const events = await machines.command(asked, 'events', '--json');
@@ -47,22 +47,22 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postg
     expect((await machines.command(asked, 'replica', 'add')).code).toBe(6);
   }, 400_000);
 
-  it('G2, G3, G4: while the service of the primary is restarted, under partitions and the loss of the store nothing acknowledged is lost, and losing the store demotes nobody', async () => {
+  it("G2, G3, G4: no acknowledged write is lost by a restart of the primary's service, partitions or the loss of the store, and losing the store causes no failover", async () => {
     const run = new MachinesRun(machines, 'brief');
     await run.begin();
-    // A service that is stopped hands over first: by a switchover, of which no client notices anything.
+    // A service that is stopped first performs a switchover, which clients do not notice.
     expect(await run.restartPrimary()).toEqual({ exitCode: 0, termsPassed: 1, triggers: ['switchover'], unacknowledged: [] });
     for (const fault of SHORT) await run.inflict(fault);
     const report = await run.end();
     expect(report.surprises).toEqual([]);
     expect(report.verdict).toEqual({ lost: [], doubled: [], undead: [], stale: [], contradicted: [], splitTerms: [] });
     const unexpected = report.faults.filter(({ fault, termsPassed }) => !isExpected(fault, termsPassed));
-    // With how each term came to be, so that a failure says why.
+    // Include the term history, so that a failure shows its cause.
     expect({ unexpected, terms: unexpected.length > 0 ? report.terms : [] }).toEqual({ unexpected: [], terms: [] });
     expect(report.faults.map(({ fault }) => fault)).toEqual(SHORT);
   }, 400_000);
 
-  it('a router that is cut off together with an old primary stops strong reads, until it hears of the others again', async () => {
+  it('a router that is partitioned together with an old primary rejects strong reads until the partition heals', async () => {
     const status = await machines.whenHealthy();
     const old = machines.addressOf(primaryOf(status).id);
     const [, proxy] = machines.proxies as [string, string];
@@ -86,7 +86,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postg
     await machines.whenHealthy();
   }, 400_000);
 
-  it('a member moves to another machine and leads there if it led; asked again, there is nothing left to do', async () => {
+  it('a primary that moves to another machine is the primary there, and repeating the move does nothing', async () => {
     const before = await machines.whenHealthy();
     const old = primaryOf(before).id;
     const asked = machines.members.findIndex(address => address !== machines.addressOf(old));

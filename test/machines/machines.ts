@@ -1,3 +1,5 @@
+// Sets up and controls a multi-machine cluster in network namespaces.
+
 import type { ChildProcess } from 'node:child_process';
 import { mkdirSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -11,23 +13,23 @@ import { Clocks } from './clocks.ts';
 import { etcdLeader } from './etcd-leader.ts';
 import { Network } from './network.ts';
 
-/** Eight machines start at once, two of them with a copy of all data. */
+/** Eight machines start at once, and two of them clone all data. */
 const START_LIMIT_MS = 240_000;
 
 type ClocksOf = 'one-clock' | 'own-clocks';
 
-/** A cluster as docs/operating/three-machines.md sets it up: three nodes of etcd, three members, two proxies, each on a machine of its own. */
+/** A cluster as set up in docs/operating/three-machines.md: three etcd nodes, three members and two proxies, each on its own machine. */
 export class Machines {
   readonly network: Network;
   readonly etcd: readonly string[];
   readonly members: readonly string[];
-  /** A machine for a member more, n4, on which nothing runs until `startSpare`. */
+  /** A machine for a fourth member, n4. Nothing runs on it until `startSpare`. */
   readonly spare: string;
   readonly proxies: readonly string[];
   readonly #services = new Map<string, ChildProcess>();
   readonly #bin: string;
   readonly #environment: NodeJS.ProcessEnv;
-  /** Null: all machines go by the clock of this one. */
+  /** Null if all machines use the host's clock. */
   readonly clocks: Clocks | null;
   #token = '';
   #password = '';
@@ -43,7 +45,7 @@ export class Machines {
     this.proxies = [31, 32].map(n => this.network.address(n));
   }
 
-  /** `environment`: settings of all services, as variables. `own-clocks`: the members run Debian's PostgreSQL, each by a clock that can be set. */
+  /** `environment` holds settings for all services. With `own-clocks`, the members run Debian's PostgreSQL, each with an adjustable clock. */
   static async start(environment: NodeJS.ProcessEnv = {}, clocks: ClocksOf = 'one-clock', bin: string = BIN): Promise<Machines> {
     const machines = new Machines(environment, clocks, bin);
     try {
@@ -56,53 +58,53 @@ export class Machines {
     }
   }
 
-  /** Where clients connect: the proxy of that number. */
+  /** Returns the client connection URL for one of the proxies. */
   url(proxy: 0 | 1 = 0): string {
     return `postgres://postgres:${this.#password}@${this.proxies[proxy]}:5432/postgres`;
   }
 
-  /** Of the role `postgres`. */
+  /** The password of the role `postgres`. */
   get password(): string {
     return this.#password;
   }
 
-  /** The certificate of the cluster's authority, in PEM. */
+  /** The cluster's CA certificate, in PEM format. */
   get authority(): string {
     return readFileSync(join(this.#files(this.members[0]!), 'ca.crt'), 'utf8');
   }
 
-  /** A member's address by its name. */
+  /** Returns the address of the member with this name. */
   addressOf(member: string): string {
     return this.members[Number(member.slice(1)) - 1]!;
   }
 
-  /** `understudy …` against the API of a member. */
+  /** Runs `understudy …` against a member's API. */
   command(member: number, ...args: string[]): ReturnType<typeof run> {
     const ca = join(this.#files(this.members[member]!), 'ca.crt');
     const env = { UNDERSTUDY_TOKEN: this.#token, UNDERSTUDY_CA: ca, NODE_EXTRA_CA_CERTS: ca, NO_COLOR: '1' };
     return run(process.execPath, [this.#bin, ...args, '--url', this.#api(member)], { env, limitMs: 120_000 });
   }
 
-  /** The status as the member of that number tells it; null when it does not answer. */
+  /** Returns the status that this member reports, or null if it responds with an error. */
   async status(member: number): Promise<StatusDocument | null> {
     const answer = await this.#get(member, '/status', 1000);
     return answer.ok ? ((await answer.json()) as StatusDocument) : null;
   }
 
-  /** What the member of that number has in its log. */
+  /** Returns the events in this member's log. */
   async events(member: number): Promise<readonly ClusterEvent[]> {
     const answer = await this.#get(member, '/events?limit=1000', 5000);
     return ((await answer.json()) as { events: readonly ClusterEvent[] }).events;
   }
 
-  /** As the first member that answers has it. */
+  /** Returns the term history from the first member that responds. */
   async history(): Promise<HistoryAnswer['terms']> {
     const asked = [0, 1, 2].map(member => this.#get(member, '/history', 5000));
     const answer = await Promise.any(asked);
     return ((await answer.json()) as HistoryAnswer).terms;
   }
 
-  /** One statement through the proxy on this machine, by a client on it; after three seconds it counts as not answered. */
+  /** Runs one statement with psql on a proxy's machine, through that proxy. Times out after three seconds. */
   psqlOn(proxy: string, sql: string, pgOptions: string): Promise<Outcome> {
     const child = this.network.spawn(proxy, ['psql', '-X', '-At', '-h', proxy, '-U', 'postgres', '-c', sql, 'postgres'], {
       cwd: this.network.directory,
@@ -112,12 +114,12 @@ export class Machines {
     return outcomeOf(child, undefined, 3000);
   }
 
-  /** The node of etcd that leads the others. */
+  /** Returns the address of the etcd leader. */
   etcdLeader(): Promise<string> {
     return etcdLeader(this.etcd, this.#files(this.etcd[0]!));
   }
 
-  /** Waits until one of the members tells a status that fits. */
+  /** Waits until one of the members reports a status that satisfies the predicate. */
   whenStatus(
     what: string,
     fits: (status: StatusDocument) => boolean,
@@ -128,7 +130,7 @@ export class Machines {
     return untilStatus(what, fits, each, limitMs);
   }
 
-  /** As all three tell it, of one term: a member that was cut off goes on for a while telling how well everything was. */
+  /** Waits until all three members report a healthy cluster in the same term. A member that was cut off keeps reporting its old healthy status for a while. */
   async whenHealthy(limitMs?: number): Promise<StatusDocument> {
     const isHealthy = ({ verdict, members }: StatusDocument): boolean => verdict === 'healthy' && members.length === 3;
     for (let term = 0; ; ) {
@@ -140,7 +142,7 @@ export class Machines {
     }
   }
 
-  /** Starts what runs on this machine, as its unit file would. */
+  /** Starts this machine's service, as its unit file would. */
   startService(address: string): void {
     const cwd = this.#files(address);
     const log = openSync(join(this.network.directory, `${address}.log`), 'a');
@@ -156,26 +158,26 @@ export class Machines {
     this.startService(this.spare);
   }
 
-  /** Stops what runs on this machine as its unit file would; resolves with its exit code. */
+  /** Stops this machine's service as systemd would, and resolves with its exit code. */
   stopService(address: string): Promise<number | null> {
     const service = this.#services.get(address)!;
     service.kill('SIGTERM');
     return this.whenEnded(address);
   }
 
-  /** Resolves with the exit code of what runs on this machine. */
+  /** Resolves with the exit code of this machine's service. */
   whenEnded(address: string): Promise<number | null> {
     const service = this.#services.get(address)!;
     return service.exitCode === null ? new Promise(resolve => service.once('exit', resolve)) : Promise.resolve(service.exitCode);
   }
 
-  /** The machine is gone: no process is left, and nothing answers. */
+  /** Simulates the loss of a machine: kills its processes and drops all its packets. */
   lose(address: string): void {
     this.network.cut(address, 'all');
     this.network.signalAll(address, 'SIGKILL');
   }
 
-  /** The machine comes back. */
+  /** Brings a lost machine back. */
   bringBack(address: string): void {
     this.network.heal(address);
     this.startService(address);

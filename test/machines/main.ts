@@ -1,4 +1,7 @@
-// npm run machines -- [--rounds 1] [--only fault,fault]: every fault, round by round, as root. Prints what was seen as JSON.
+// Runs every multi-machine fault, round by round, and prints a JSON report. Needs root.
+//
+//     npm run machines -- [--rounds 1] [--only fault,fault]
+
 import { parseArgs } from 'node:util';
 import { Clocks } from './clocks.ts';
 import { type FaultName, FAULTS, isExpected, isFaultName } from './faults.ts';

@@ -1,3 +1,5 @@
+// Simulates machines as Linux network namespaces on a bridge, with partitions, packet loss and delay.
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { chmodSync, mkdtempSync } from 'node:fs';
@@ -7,21 +9,18 @@ import { fileURLToPath } from 'node:url';
 
 const RELAY = fileURLToPath(new URL('delay-relay.mjs', import.meta.url));
 const FIRST_RELAY_PORT = 20_001;
-/** Last byte of the address of a machine's relay, beyond that of the machine. */
+/** Added to the last byte of a machine's address to get the address of its relay. */
 const RELAYS_FROM = 100;
 
-/** Which way packets are thrown away, seen from the machine where it happens. */
+/** The direction in which packets are dropped, as seen from the affected machine. */
 export type Direction = 'both' | 'out' | 'in';
 
-/**
- * A network of this machine's own: a bridge, and a namespace for each "machine" on it. Needs root. Whatever happens to the test, a process of its own
- * (reaper.mjs) removes it all in the end.
- */
+/** A private network on the host: a bridge, and one namespace per simulated machine. Needs root. A separate process (reaper.mjs) removes everything however the test ends. */
 export class Network {
   readonly directory: string;
-  /** First three bytes of all addresses. */
+  /** The first three bytes of all addresses. */
   readonly #subnet: string;
-  /** Of all that belongs to this network. */
+  /** The name prefix of everything that belongs to this network. */
   readonly prefix: string;
   readonly #reaper: ChildProcess;
   readonly #names = new Map<string, string>();
@@ -31,7 +30,7 @@ export class Network {
     this.prefix = `us${process.pid}`;
     this.#subnet = `10.77.${1 + (process.pid % 250)}`;
     this.directory = mkdtempSync(join(tmpdir(), 'understudy-machines-'));
-    // PostgreSQL's account must be able to pass through.
+    // PostgreSQL's account must be able to traverse the directory.
     chmodSync(this.directory, 0o755);
     const reaper = fileURLToPath(new URL('reaper.mjs', import.meta.url));
     this.#reaper = spawn(process.execPath, [reaper, this.prefix, this.directory], {
@@ -47,7 +46,7 @@ export class Network {
     return `${this.#subnet}.${number}`;
   }
 
-  /** A machine with one address. */
+  /** Adds a machine with this address. */
   add(address: string): void {
     const namespace = `${this.prefix}-${address.split('.').at(-1)}`;
     const [outside, inside] = [`v${namespace.slice(2)}`.slice(0, 15), 'eth0'];
@@ -62,7 +61,7 @@ export class Network {
     this.heal(address);
   }
 
-  /** From now on packets between this machine and the others (all, when none are named) vanish without a trace, also those of open connections. */
+  /** Silently drops all packets between this machine and the others, including those of open connections. */
   cut(address: string, others: readonly string[] | 'all', direction: Direction = 'both'): void {
     const rules: string[] = [];
     for (const [chain, side, device] of [
@@ -76,12 +75,12 @@ export class Network {
     this.#nft(address, rules);
   }
 
-  /** Pulls its cable. Behind a cut its kernel still answers ARP, also for an address that has moved to another machine. */
+  /** Takes the machine's link down. After a mere `cut` its kernel still answers ARP, even for an address that has moved to another machine. */
   unplug(address: string): void {
     ip('-n', this.#namespace(address), 'link', 'set', 'eth0', 'down');
   }
 
-  /** Takes all cuts of this machine back. */
+  /** Removes all cuts of this machine. */
   heal(address: string): void {
     this.#nft(address, [
       'add table inet cut',
@@ -91,15 +90,12 @@ export class Network {
     ]);
   }
 
-  /** Throws away so many of a hundred packets that leave this machine. */
+  /** Drops this percentage of the packets that leave the machine. */
   lose(address: string, percent: number): void {
     this.#nft(address, [`add rule inet cut out oifname eth0 numgen random mod 100 < ${percent} drop`]);
   }
 
-  /**
-   * From now on what this machine sends to those ports of others takes so long, and what they answer, too; connections that were open are reset. This kernel
-   * need not have netem: what is sent is led through a relay on the machine.
-   */
+  /** Delays this machine's traffic to those ports of the others, in both directions, and resets open connections. The traffic goes through a relay on the machine, so the kernel does not need netem. */
   async delay(address: string, others: readonly string[], ports: readonly number[], delayMs: number): Promise<void> {
     const own = this.#relayAddress(address);
     const routes = others.filter(other => other !== address).flatMap(host => ports.map(port => ({ host, port })));
@@ -119,7 +115,7 @@ export class Network {
     ]);
   }
 
-  /** Takes the delay of this machine back; connections that were open end. */
+  /** Removes this machine's delay, which closes the connections that went through the relay. */
   async undelay(address: string): Promise<void> {
     const relay = this.#relays.get(address);
     if (!relay) return;
@@ -148,19 +144,19 @@ export class Network {
     });
   }
 
-  /** All processes of a machine get the signal at once: SIGKILL is its loss, SIGSTOP its hang. */
+  /** Signals all processes of a machine. SIGKILL simulates its loss, and SIGSTOP a hang. */
   signalAll(address: string, signal: NodeJS.Signals): void {
     const pids = ip('netns', 'pids', this.#namespace(address)).split('\n').filter(Boolean).map(Number);
     for (const pid of pids) {
       try {
         process.kill(pid, signal);
       } catch {
-        // It is gone.
+        // The process has already exited.
       }
     }
   }
 
-  /** Removes everything; resolves when it is done. */
+  /** Removes the whole network, and resolves when that is done. */
   async remove(): Promise<void> {
     const done = new Promise(resolve => this.#reaper.once('exit', resolve));
     this.#reaper.stdin!.end();

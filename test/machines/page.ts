@@ -1,6 +1,8 @@
+// Extracts the shell commands from the pages in docs/operating, so that tests can run exactly what the documentation says.
+
 import { readFileSync } from 'node:fs';
 
-/** Where the commands of a block are typed, by the words that a page has before it. */
+/** The phrases that say, in the text before a block, on which machine its commands are run. */
 const PLACES = {
   checkout: /in a checkout/i,
   each: /on each machine/i,
@@ -15,7 +17,7 @@ export interface Block {
   readonly commands: string;
 }
 
-/** The blocks of commands that a page tells its reader to type, in their order. Throws when it does not say where. */
+/** Returns a page's shell blocks in order. Throws if the page does not say where one is to be run. */
 export function blocksOf(page: string): readonly Block[] {
   const text = readFileSync(new URL(`../../docs/operating/${page}`, import.meta.url), 'utf8');
   const blocks: Block[] = [];
@@ -32,7 +34,7 @@ export function blocksOf(page: string): readonly Block[] {
   return blocks;
 }
 
-/** The one that is named last. */
+/** Returns the location that the text mentions last. */
 function placeOf(before: string, section: string): Block['place'] {
   const found = Object.entries(PLACES).map(([place, words]) => [place, lastIndexOf(before, words)] as const);
   const [place, at] = found.toSorted((a, b) => b[1] - a[1])[0]!;
@@ -44,7 +46,7 @@ function lastIndexOf(text: string, words: RegExp): number {
   return [...text.matchAll(new RegExp(words, 'gi'))].at(-1)?.index ?? -1;
 }
 
-/** The first block of a page, in whatever language, that has these words. Throws when there is none. */
+/** Returns the first code block of a page, in any language, that contains this text. Throws if there is none. */
 export function blockWith(page: string, words: string): string {
   const text = readFileSync(new URL(`../../docs/operating/${page}`, import.meta.url), 'utf8');
   const found = [...text.matchAll(/^```\w+\n([\s\S]*?)^```$/gm)].find(([, block]) => block!.includes(words));

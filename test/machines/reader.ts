@@ -1,3 +1,5 @@
+// Runs the commands of the operating guides on simulated Debian machines, as a reader of the guides would.
+
 import { appendFileSync, chmodSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -15,11 +17,11 @@ import { has } from '../support/requirements.ts';
 const ROOT = fileURLToPath(new URL('../..', import.meta.url));
 const ANSWER_MS = 10_000;
 
-/** For member.yaml: all machines share a few cores, and one that stands still for a moment is not to be taken for lost. */
+/** Settings for member.yaml. All machines share a few cores, so a short stall must not count as a failure. */
 export const PATIENT =
   'failover: { leaseMs: 4000, hangTimeoutMs: 10000, streamVetoMs: 4000, electionTimeoutMs: 12000, replicaTimeoutMs: 10000 }';
 
-/** Copies to a machine instead of ssh, which is nothing of ours. */
+/** A stand-in for scp that copies directly to a machine, since ssh is not under test. */
 const SCP = `#!/bin/bash
 [ "$1" = -r ] && shift
 target=\${!#}
@@ -28,10 +30,10 @@ root=$(cat "$MACHINES/\${host%%:*}")
 mkdir -p "$root\${host#*:}" && cp -r "\${@:1:$#-1}" "$root\${host#*:}"
 `;
 
-/** Machines can be made here. */
+/** True if this host can simulate machines. */
 export const isPossible: boolean = has('root', 'etcd', 'nft', 'ip', 'nsenter', 'unshare', 'openssl');
 
-/** Somebody who types what the pages say. Machine n has the address that they call 10.0.0.n or 10.1.0.n; 10.2.0.n is machine 10 + n. Sections are those of three-machines.md. */
+/** Returns helpers that run the commands of the guides. Machine n has the address that the guides call 10.0.0.n or 10.1.0.n, and 10.2.0.n is machine 10 + n. Section names refer to three-machines.md. */
 export function newReader() {
   const network = new Network();
   const machines = new Map<string, DebianMachine>();
@@ -39,18 +41,18 @@ export function newReader() {
   const layer = join(network.directory, 'installed');
   const blocks = blocksOf('three-machines.md');
 
-  /** Machines that have taken the place of one that the pages name. */
+  /** Maps a machine that the guides name to the machine that has replaced it. */
   const successors = new Map<number, number>();
   const addressOf = (n: number): string => network.address(successors.get(n) ?? n);
   const addressed = (text: string): string =>
     text.replaceAll(/\b10\.([012])\.0\.(\d+)\b/g, (_, region: string, n: string) => addressOf(Number(n) + (region === '2' ? 10 : 0)));
   const written = (...path: string[]): string => join(trusted, 'understudy-machines', ...path);
   const secrets = (): Secrets => readSecrets(written('ca', 'secrets.json'));
-  /** Adds to the member.yaml of a machine, before it is copied there. */
+  /** Appends to a machine's member.yaml before it is copied there. */
   const edit = (n: number, lines: string): void => appendFileSync(written(addressOf(n), 'member.yaml'), `${lines}\n`);
   const inSection = (section: string): readonly Block[] => blocks.filter(block => block.section === section);
 
-  /** On the machine that the reader trusts: this one. */
+  /** Runs commands on the trusted machine, which is the host. */
   const type = (commands: string): Promise<Outcome> =>
     run('bash', ['-e', '-c', addressed(commands)], {
       cwd: trusted,
@@ -70,7 +72,7 @@ export function newReader() {
     machines.delete(network.address(n));
   };
 
-  /** `together`: on all machines at once, where their order is not what is tested. */
+  /** Runs the commands of a section. `together` runs them on all machines at once, for tests in which the order does not matter. */
   const follow = async (
     section: string,
     onMachines: readonly DebianMachine[],
@@ -93,7 +95,7 @@ export function newReader() {
     return said;
   };
 
-  // What is asked again and again is asked from this process: a program for each question would take a core from the machines.
+  // Poll from this process, because starting a program for each request would take a core from the machines.
   const statusAt = async (n: number): Promise<StatusDocument | null> => {
     const ask = fetchTrusting(readFileSync(written('ca', 'ca.crt'), 'utf8'));
     const answer = await ask(`https://${addressOf(n)}:8008/status`, { headers: {}, signal: AbortSignal.timeout(ANSWER_MS) });
@@ -112,7 +114,7 @@ export function newReader() {
   const whenHealthy = (asked: number, count = 3): Promise<StatusDocument> =>
     whenStatus(asked, `a healthy cluster of ${count}`, ({ verdict, members }) => verdict === 'healthy' && members.length === count);
 
-  /** What the proxy of a machine answers to one statement, as `psql -At` prints it. */
+  /** Runs one statement through a machine's proxy, and returns the result as `psql -At` prints it. */
   const query = async (n: number, text: string, password = secrets().superuser): Promise<string> => {
     const login = { host: addressOf(n), user: 'postgres', password, database: 'postgres' };
     const client = new pg.Client({ ...login, connectionTimeoutMillis: ANSWER_MS, types: { getTypeParser: () => String } });
@@ -124,7 +126,7 @@ export function newReader() {
     }
   };
 
-  /** The same, as soon as it answers. */
+  /** Like `query`, but retries until the proxy responds. */
   const answerOf = (n: number, sql: string): Promise<string> => {
     let last = '';
     const note = ({ message }: Error): null => {
@@ -156,14 +158,14 @@ export function newReader() {
     await Promise.all([install(), ...numbers.map(boot)]);
   };
 
-  /** As root on a machine; they must succeed. */
+  /** Runs commands as root on a machine, and expects them to succeed. */
   const typeOn = async (n: number, commands: string): Promise<string> => {
     const outcome = await machines.get(network.address(n))!.run(addressed(`set -e\n${commands}`), 300_000);
     expectDone(outcome);
     return outcome.stdout;
   };
 
-  /** A command for the cluster of this machine, with its token. */
+  /** Runs an `understudy` command against this machine's cluster, with its token. */
   const operate = (n: number, command: string): Promise<string> =>
     typeOn(
       n,

@@ -1,11 +1,10 @@
-// Cleans up after a test, in whatever way that ended: it reads its stdin, whose other end is in the test's process, and at its end kills what is
-// left in the namespaces of the prefix and removes them, the bridge and the directory.
+// Cleans up after a multi-machine test, however it ended. The test process holds the other end of stdin. When stdin closes, this kills the processes in all namespaces with the prefix, and removes the namespaces, the bridge and the directory.
 import { spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 
 const [prefix, directory] = process.argv.slice(2);
-// Ctrl-C reaches the whole group.
+// Ignore signals, because Ctrl-C reaches the whole process group.
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(signal, () => undefined);
 process.stdin.resume();
 process.stdin.once('close', () => {
@@ -19,10 +18,10 @@ process.stdin.once('close', () => {
       try {
         process.kill(Number(pid), 'SIGKILL');
       } catch {
-        // It is gone.
+        // The process has already exited.
       }
     }
-    // Sockets that are still closing keep a namespace and its link for a while, and the next network of this process wants the name.
+    // Delete the link explicitly. Closing sockets keep a namespace and its link alive for a while, and the test's next network needs the name.
     ip('link', 'delete', `v${name.slice(2)}`.slice(0, 15));
     ip('netns', 'delete', name);
   }
@@ -31,7 +30,7 @@ process.stdin.once('close', () => {
   rmSync(directory, { recursive: true, force: true });
 });
 
-/** Control groups of machines that had a systemd of their own (boot.sh). A group goes once those in it have, and its processes are gone. */
+/** Removes the control groups of machines that ran their own systemd (boot.sh). A group can be removed only when its subgroups and processes are gone. */
 function removeGroups() {
   const mounts = readFileSync('/proc/mounts', 'utf8').split('\n');
   const root = mounts.map(line => line.split(' ')).find(([, , type]) => type === 'cgroup2')?.[1];
@@ -41,7 +40,7 @@ function removeGroups() {
     rmdirSync(path);
   };
   for (const name of readdirSync(root).filter(each => each.startsWith(`${prefix}-`))) {
-    // A process that was killed is in its group for a moment more.
+    // A killed process stays in its group for a moment.
     for (let attempt = 1; attempt <= 100; attempt++) {
       try {
         remove(join(root, name));

@@ -1,3 +1,5 @@
+// Injects faults into a multi-machine cluster under the list-append workload, and checks the history.
+
 import pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { HistoryAnswer, StatusDocument } from '../../packages/server/src/api/types.ts';
@@ -10,7 +12,7 @@ import type { Machines } from './machines.ts';
 
 export interface MachinesReport {
   readonly faults: readonly { readonly fault: FaultName; readonly termsPassed: number; readonly outageMs: number }[];
-  /** How each term came to be, with the moments of its phases (wall clock). */
+  /** The cause of each term, and the wall-clock times of its phases. */
   readonly terms: HistoryAnswer['terms'];
   readonly acknowledged: number;
   readonly reads: number;
@@ -18,19 +20,19 @@ export interface MachinesReport {
   readonly surprises: readonly string[];
 }
 
-/** `brief`: a fault that another primary is to be expected of ends once that takes writes. `whole`: each lasts its time. */
+/** With `brief`, a fault that should cause a failover ends as soon as the new primary accepts writes. With `whole`, every fault lasts its full duration. */
 type Pace = 'brief' | 'whole';
 
-/** What a planned restart of the primary's service was like. */
+/** The result of a planned restart of the primary's service. */
 export interface RestartReport {
   readonly exitCode: number | null;
   readonly termsPassed: number;
   readonly triggers: readonly HistoryAnswer['terms'][number]['trigger'][];
-  /** What clients had to be told an error for. */
+  /** The appends that failed with an error. */
   readonly unacknowledged: History['appends'];
 }
 
-/** Writers and readers on the machines, and one fault after the other; then what was seen is held against what is there. */
+/** Injects one fault after another while writers and readers run, and then compares what they observed with the final state. */
 export class MachinesRun {
   readonly #machines: Machines;
   readonly #pace: Pace;
@@ -46,11 +48,11 @@ export class MachinesRun {
   async begin(): Promise<void> {
     await this.#workload.prepare();
     this.#workload.start({ writers: 3, readers: 2, direct: 0 });
-    // What a fault takes is the time between two acknowledgements.
+    // An outage is measured between two acknowledgements, so one must precede the first fault.
     await until('the first write', async () => (this.#workload.appends.some(isAcknowledged) ? true : null));
   }
 
-  /** From a healthy cluster to a healthy cluster. */
+  /** Injects a fault into a healthy cluster, and waits until the cluster is healthy again. */
   async inflict(fault: FaultName): Promise<void> {
     const machines = this.#machines;
     const before = await machines.whenHealthy(120_000);
@@ -63,7 +65,7 @@ export class MachinesRun {
     else await new Promise(resolve => setTimeout(resolve, lastsMs));
     const endedAtMs = performance.now();
     await end(machines, scene);
-    // A member that was cut off may not have heard yet of what passed meanwhile.
+    // A member that was cut off may not have caught up with the new term yet.
     const after = await machines.whenStatus(
       'a healthy cluster again',
       s => s.verdict === 'healthy' && s.members.length === 3 && s.term >= reached,
@@ -72,7 +74,7 @@ export class MachinesRun {
     this.#faults.push({ fault, termsPassed: after.term - before.term, atMs, endedAtMs });
   }
 
-  /** The term of the new primary, which takes writes. */
+  /** Waits until a new primary accepts writes, and returns its term. */
   async #whenReplaced(term: number): Promise<number> {
     const { term: next } = await this.#machines.whenStatus('another primary', status => status.term > term && status.primary !== null);
     const count = this.#workload.appends.length;
@@ -80,7 +82,7 @@ export class MachinesRun {
     return next;
   }
 
-  /** The primary's service is stopped as its unit would stop it, and started again when another member leads. */
+  /** Stops the primary's service as systemd would, and starts it again once another member is the primary. */
   async restartPrimary(): Promise<RestartReport> {
     const machines = this.#machines;
     const before = await machines.whenHealthy(120_000);
@@ -125,7 +127,7 @@ export class MachinesRun {
     return new Map(rows.map(row => [row.key, row.items]));
   }
 
-  /** As every member's log has them: each hears the others' events. */
+  /** Collects the elections from every member's log, each of which also contains the others' events. */
   async #elections(): Promise<History['elections']> {
     const all: { term: number; primary: string }[] = [];
     for (const member of [0, 1, 2]) {

@@ -1,11 +1,9 @@
-/**
- * PostgreSQL's own regression suite, on the primary itself and through the router: each file must be answered the same. What PostgreSQL expects matters only where they differ.
- *
- *   npm run regress -- [--data DIR] [TEST …]
- *
- * Needs Debian's postgresql-15, a C compiler, and a package archive, from which the suite is fetched the first time. Tests build on each other: one that is named alone wants
- * test_setup before it. The answers stay in DIR/direct and DIR/router.
- */
+// Runs PostgreSQL's regression suite directly on the primary and through the router, and requires the same output from both. PostgreSQL's expected output is consulted only where the two differ.
+//
+//     npm run regress -- [--data DIR] [TEST …]
+//
+// It needs Debian's postgresql-15, a C compiler, and a package archive from which to download the suite on the first run. Tests depend on each other, so name test_setup before a single test. The output is kept in DIR/direct and DIR/router.
+
 import { chmodSync, mkdirSync, readdirSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -23,7 +21,7 @@ const { values, positionals } = parseArgs({
 });
 const directory = resolve(values.data);
 mkdirSync(directory, { recursive: true });
-// PostgreSQL's account must be able to pass through.
+// The account that runs PostgreSQL needs to traverse this directory.
 chmodSync(directory, 0o755);
 const suite = await getSuite(join(directory, 'suite'));
 const [direct, router] = [join(directory, 'direct'), join(directory, 'router')];
@@ -42,7 +40,7 @@ const files = readdirSync(join(direct, 'results')).filter(name => name.endsWith(
 for (const name of files) {
   const { code, stdout } = await run('diff', ['-U2', join(direct, 'results', name), join(router, 'results', name)]);
   if (code === 0) continue;
-  // Plans depend on when vacuum could do its work, on either side.
+  // Plans depend on the timing of vacuum, so the direct run can be the one that deviates.
   const isAsExpected = (await run('cmp', [join(router, 'expected', name), join(router, 'results', name)])).code === 0;
   const reason = isAsExpected
     ? 'the router answered as PostgreSQL expects, and the direct run did not'

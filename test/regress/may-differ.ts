@@ -1,4 +1,6 @@
-/** Tests of PostgreSQL's regression suite that the router may answer otherwise than the server, each with its reason. */
+// The known differences in PostgreSQL's regression suite when it runs through the router.
+
+/** The tests whose output may differ through the router, each with the reason. */
 export const MAY_DIFFER: ReadonlyMap<string, string> = new Map([
   ['stats', 'counts the sessions of a database: clients share server connections, so a new client is no new session there'],
   [

@@ -1,3 +1,5 @@
+// Runs pg_regress against one address.
+
 import { chmodSync, cpSync, mkdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
@@ -5,10 +7,10 @@ import { run } from '../support/program.ts';
 import { BIN_DIRECTORY, PG_REGRESS, type Suite } from './suite.ts';
 
 const DATABASE = 'regression';
-/** The whole suite takes minutes where others use the machine, too. */
+/** The full suite takes minutes on a busy machine. */
 const LIMIT_MS = 1_800_000;
 
-/** As pg_regress itself makes its database, where it makes one. */
+/** The settings that pg_regress applies when it creates the database itself. */
 const SETTINGS: Readonly<Record<string, string>> = {
   lc_messages: 'C',
   lc_monetary: 'C',
@@ -18,16 +20,16 @@ const SETTINGS: Readonly<Record<string, string>> = {
   timezone_abbreviations: 'Default',
 };
 
-/** Runs the suite at an address, in a database that is new for it; `keep` is where the answers are left. */
+/** Runs the suite in a new database and moves the output to `outputDirectory`. */
 export async function runSuite(suite: Suite, tests: readonly string[], directory: string, address: URL, keep: string): Promise<void> {
   await renewDatabase(address);
-  // The answers name the directory: it must be the same each time.
+  // The output contains this path, so it must be the same for every run.
   const place = join(directory, 'run');
   rmSync(place, { recursive: true, force: true });
   rmSync(keep, { recursive: true, force: true });
   cpSync(suite.inputs, place, { recursive: true });
   mkdirSync(join(place, 'results'));
-  // The server writes files there, too.
+  // The server also writes files to this directory.
   chmodSync(join(place, 'results'), 0o777);
   const what = tests.length === 0 ? [`--schedule=${join(place, 'parallel_schedule')}`] : tests;
   const options = [
@@ -47,7 +49,7 @@ export async function runSuite(suite: Suite, tests: readonly string[], directory
   renameSync(place, keep);
 }
 
-/** What an earlier run has left would be in the way. */
+/** Drops the database and roles of an earlier run, and creates the database again. */
 async function renewDatabase(address: URL): Promise<void> {
   const client = new pg.Client({ connectionString: address.href });
   await client.connect();

@@ -1,21 +1,23 @@
+// Downloads and builds PostgreSQL's regression suite from Debian's packages.
+
 import { chmodSync, copyFileSync, existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expectDone, type Outcome, run } from '../support/program.ts';
 
 export const BIN_DIRECTORY = '/usr/lib/postgresql/15/bin';
 const LIBRARIES = '/usr/lib/postgresql/15/lib';
-/** The program that PostgreSQL runs its own tests with; Debian packs it with the server. */
+/** PostgreSQL's test driver, which Debian ships with the server. */
 export const PG_REGRESS: string = join(LIBRARIES, 'pgxs/src/test/regress/pg_regress');
 
-/** PostgreSQL's regression suite. */
+/** The local copy of the regression suite. */
 export interface Suite {
-  /** SQL, expected answers, data and schedule: src/test/regress of the source. */
+  /** The directory with the SQL, expected output, data and schedule (src/test/regress in the source). */
   readonly inputs: string;
-  /** Functions in C that the SQL loads. */
+  /** The directory with the C libraries that the tests load. */
   readonly libraries: string;
 }
 
-/** Gets the suite from the package archive that this machine uses, unless it is there: the SQL from PostgreSQL's source, and the headers that its C functions need. */
+/** Returns the suite, downloading it from the machine's package archive on first use. The tests come from PostgreSQL's source package, and their C functions are built against the development headers. */
 export async function getSuite(directory: string): Promise<Suite> {
   const suite = { inputs: join(directory, 'regress'), libraries: join(directory, 'libraries') };
   if (existsSync(join(suite.libraries, 'regress.so'))) return suite;
@@ -24,7 +26,7 @@ export async function getSuite(directory: string): Promise<Suite> {
   mkdirSync(suite.libraries, { recursive: true });
   chmodSync(directory, 0o755);
   const apt = sourcesOnly(directory);
-  // Archives of other programs may have no sources: whether there is one of PostgreSQL shows below.
+  // Ignore errors here, because other configured archives may have no sources. A missing PostgreSQL source fails below.
   await run('apt-get', [...apt, 'update']);
   await downloadSource(directory, apt);
   const archive = readdirSync(directory).find(name => /^postgresql-15_.*\.orig\.tar/.test(name)) ?? '';
@@ -35,7 +37,7 @@ export async function getSuite(directory: string): Promise<Suite> {
   return suite;
 }
 
-/** Options with which apt knows the sources of the packages that it installs, and leaves what it knows otherwise as it is. */
+/** Returns apt options that use the source archives of the configured repositories, without touching the system's apt state. */
 function sourcesOnly(directory: string): string[] {
   const parts = join(directory, 'sources');
   mkdirSync(parts, { recursive: true });
@@ -43,7 +45,7 @@ function sourcesOnly(directory: string): string[] {
   const files = [...readdirSync(configured).map(name => join(configured, name)), ...(existsSync(main) ? [main] : [])];
   for (const [i, file] of files.entries()) {
     const extension = /\.(list|sources)$/.exec(file)?.[0];
-    // Apt passes over files of other names.
+    // apt ignores files with other extensions.
     if (extension === undefined) continue;
     const text = readFileSync(file, 'utf8')
       .replaceAll(/^Types:.*$/gm, 'Types: deb-src')
@@ -53,7 +55,7 @@ function sourcesOnly(directory: string): string[] {
   return ['-o', 'Dir::Etc::sourcelist=/dev/null', '-o', `Dir::Etc::sourceparts=${parts}`, '-o', `Dir::State::lists=${directory}/lists`];
 }
 
-/** The newest version whose source is there: archives of security updates do not keep them all. */
+/** Downloads the newest version whose source is available. Security archives do not keep all versions. */
 async function downloadSource(directory: string, apt: readonly string[]): Promise<void> {
   const { stdout } = await run('apt-cache', [...apt, 'showsrc', 'postgresql-15']);
   let last: Outcome = { code: 1, stdout: '', stderr: 'no archive has the source of postgresql-15' };

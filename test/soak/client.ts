@@ -1,15 +1,17 @@
+// A soak test client that uses many kinds of session state and verifies that none leaks between clients.
+
 import pg from 'pg';
 
-/** A number from 0 to below 1; seeded, so that a run's plan can be repeated. */
+/** A seeded generator of numbers in [0, 1), which makes runs repeatable. */
 export type Random = () => number;
 
-/** What one client found wrong. The run goes on, so that one report names everything. */
+/** A problem that a client detected. The run continues, so that one report lists all problems. */
 export interface Finding {
   readonly client: number;
   readonly what: string;
 }
 
-/** Clients that count together under one lock. */
+/** Number of shared counters. Clients that share a counter increment it under the same lock. */
 export const COUNTERS = 50;
 
 export const SCHEMA = `
@@ -19,14 +21,14 @@ export const SCHEMA = `
 
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
-/** One client with settings, statements, locks and rows that are its own. It checks every answer against what it has asked itself. */
+/** A client with its own settings, prepared statements, locks and rows. It checks every result against what it expects. */
 export class SoakClient {
   readonly #id: number;
   readonly #url: string;
   readonly #random: Random;
   readonly #find: (finding: Finding) => void;
   #client: pg.Client | null = null;
-  /** Rows that were acknowledged. */
+  /** Number of acknowledged rows. */
   #rows = 0;
   #operations = 0;
   #counted = 0;
@@ -42,7 +44,7 @@ export class SoakClient {
     return this.#operations;
   }
 
-  /** How often this client has raised its counter. */
+  /** Number of times this client has incremented its counter. */
   get counted(): number {
     return this.#counted;
   }
@@ -116,7 +118,7 @@ export class SoakClient {
     this.#check('settings', rows, [{ mem: memory(1024 + this.#id), owner: String(this.#id), name: `soak ${this.#id}` }]);
   }
 
-  /** All clients use the same name for different statements. */
+  /** All clients use the same statement name for different SQL. */
   async #prepared(client: pg.Client): Promise<void> {
     const n = Math.floor(this.#random() * 1000);
     const { rows } = await client.query({ name: 'mine', text: `SELECT ${this.#id} AS owner, $1::int AS n`, values: [n] });
@@ -140,7 +142,7 @@ export class SoakClient {
     await this.#readSettings(client);
   }
 
-  /** Adds one under a lock of the session's, read and written in two statements: a lock that does not hold loses some. */
+  /** Increments a counter with a separate read and write under an advisory lock. If the lock fails to exclude other clients, updates are lost. */
   async #count(client: pg.Client): Promise<void> {
     await client.query('BEGIN');
     await client.query('SELECT pg_advisory_xact_lock(1000000 + $1)', [this.counter]);
@@ -184,7 +186,7 @@ export class SoakClient {
   }
 }
 
-/** As PostgreSQL writes an amount of memory given in kB. */
+/** Formats a size in kB the way PostgreSQL shows a memory setting. */
 function memory(kilobytes: number): string {
   return kilobytes % 1024 === 0 ? `${kilobytes / 1024}MB` : `${kilobytes}kB`;
 }

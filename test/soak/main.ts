@@ -1,3 +1,7 @@
+// Runs many clients over few backend connections for a long time and checks every result. It exits with 1 if a check fails or the proxy's memory grows.
+//
+//     npm run soak -- --minutes 10 --clients 2000
+
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { Cluster } from '../support/cluster.ts';
@@ -5,10 +9,6 @@ import { until } from '../support/wait.ts';
 import { COUNTERS, type Finding, SCHEMA, SoakClient } from './client.ts';
 import { slowReader } from './slow-reader.ts';
 
-/**
- * Many clients on few server connections for a long time: `npm run soak -- --minutes 10 --clients 2000`. Every answer is checked against what
- * its client asked. Ends with 1 when anything was wrong, or when the proxy's memory grew.
- */
 const { values } = parseArgs({
   options: {
     minutes: { type: 'string', default: '10' },
@@ -26,7 +26,7 @@ const [minutes, count, poolSize, thinkMs, seed] = [
   values.seed,
 ].map(Number) as [number, number, number, number, number];
 
-/** Growth of the proxy from the first third of the run to the last that is not taken for a leak: the heap's own breath. */
+/** The proxy's memory may grow this much between the second and last third of the run. Less than this is normal heap variation rather than a leak. */
 const ALLOWED_GROWTH_BYTES = 48 * 1024 * 1024;
 const SAMPLE_MS = 2_000;
 const SHOWN_FINDINGS = 20;
@@ -34,7 +34,7 @@ const SHOWN_FINDINGS = 20;
 const say = (text: string): void => void process.stdout.write(`${text}\n`);
 const megabytes = (bytes: number): string => `${(bytes / 1_048_576).toFixed(1)} MB`;
 
-/** mulberry32. */
+/** The mulberry32 generator. */
 function generator(start: number): () => number {
   let a = start;
   return () => {
@@ -45,7 +45,7 @@ function generator(start: number): () => number {
   };
 }
 
-/** Resident memory of a process, without what it shares with others. */
+/** Returns a process's anonymous resident memory in bytes, which excludes shared pages. */
 function memoryOf(pid: number): number {
   const [, kilobytes] = /RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8')) ?? [];
   return Number(kilobytes) * 1024;
@@ -92,7 +92,7 @@ async function main(): Promise<boolean> {
   }
 }
 
-/** What is left when all clients have gone. */
+/** Checks the counters, and that no lock or open transaction remains after all clients have disconnected. */
 async function audit(cluster: Cluster, clients: readonly SoakClient[], findings: Finding[]): Promise<void> {
   const admin = cluster.client();
   await admin.connect();

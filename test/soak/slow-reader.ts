@@ -1,20 +1,22 @@
+// Checks backpressure: a client that stops reading a large result must not make the proxy buffer it.
+
 import pg from 'pg';
 
 const ROW_BYTES = 1_000_000;
 const ROWS = 1_000;
-/** The reader has stopped long enough when nothing has arrived anywhere for so long. */
+/** How long the client stops reading. */
 const STOPPED_MS = 10_000;
 
 export interface SlowReading {
   readonly resultBytes: number;
-  /** The greatest growth of the proxy while the reader stood still. */
+  /** The proxy's peak memory growth while the client was not reading. */
   readonly costBytes: number;
   readonly complete: boolean;
 }
 
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
-/** Asks for a large result, stops reading, and reads the rest later. */
+/** Queries a large result, stops reading for a while, and then reads the rest. */
 export async function slowReader(url: string, memory: () => number): Promise<SlowReading> {
   const client = new pg.Client({ connectionString: url });
   await client.connect();
@@ -24,7 +26,7 @@ export async function slowReader(url: string, memory: () => number): Promise<Slo
   let bytes = 0;
   const query = new pg.Query(`SELECT repeat('x', ${ROW_BYTES}) AS t FROM generate_series(1, ${ROWS})`);
   const done = new Promise<void>((resolve, reject) => {
-    // Rows are counted and dropped: without a listener of its own, pg would keep them.
+    // Count the rows and discard them. Without a row listener, pg would keep them all.
     query.on('row', row => {
       bytes += (row.t as string).length;
     });

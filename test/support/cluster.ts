@@ -1,3 +1,5 @@
+// Runs a single-machine cluster through the real `understudy` command, for end-to-end tests and benchmarks.
+
 import { spawnSync } from 'node:child_process';
 import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -12,27 +14,27 @@ import { reportMissing } from './requirements.ts';
 
 export const BIN: string = fileURLToPath(new URL('../../packages/server/bin/understudy.mjs', import.meta.url));
 
-/** The product as its users meet it: the command, a data directory of its own, free ports. */
+/** A cluster that is operated as a user would operate it: through the command line, with its own data directory and free ports. */
 export class Cluster {
   readonly parent: string;
   readonly data: string;
   readonly port: number;
   readonly httpPort: number;
   readonly memberPort: number;
-  /** The program; a benchmark may put another checkout's here. */
+  /** Path of the command. A benchmark may point this at another checkout. */
   bin: string = BIN;
   #url = '';
   #isMounted = false;
 
   private constructor(ports: readonly [number, number, number]) {
     this.parent = mkdtempSync(join(tmpdir(), 'understudy-e2e-'));
-    // PostgreSQL's account must be able to pass through.
+    // The PostgreSQL account must be able to traverse the directory.
     chmodSync(this.parent, 0o755);
     this.data = join(this.parent, 'data');
     [this.port, this.httpPort, this.memberPort] = ports;
   }
 
-  /** A directory and ports; nothing runs yet. */
+  /** Creates the temporary directory and picks ports, without starting anything. */
   static async prepare(): Promise<Cluster> {
     return new Cluster([await freePort(), await freePort(), await freePort()]);
   }
@@ -44,9 +46,7 @@ export class Cluster {
     return cluster;
   }
 
-  /**
-   * Puts the data on a small disk of its own (a file system in memory), so that it can be filled. Before anything is there. False: nothing may be mounted here, which in CI is an error.
-   */
+  /** Mounts a small tmpfs as the data directory, so that a test can fill it. Must be called before the cluster is created. Returns false if mounting is not permitted; in CI it throws instead. */
   mountDisk(sizeMb: number): boolean {
     mkdirSync(this.data, { mode: 0o755 });
     const { status, stderr } = spawnSync('mount', ['-t', 'tmpfs', '-o', `size=${sizeMb}m,mode=755`, 'understudy-e2e', this.data]);
@@ -59,7 +59,7 @@ export class Cluster {
     return this.#url;
   }
 
-  /** `understudy <args> --data …`; what follows `--` stays last. */
+  /** Runs `understudy <args> --data …`. Arguments after `--` stay at the end. */
   command(...args: string[]): Promise<Outcome> {
     const end = args.includes('--') ? args.indexOf('--') : args.length;
     const all = [this.bin, ...args.slice(0, end), '--data', this.data, ...args.slice(end)];
@@ -86,7 +86,7 @@ export class Cluster {
     return (await response.json()) as StatusDocument;
   }
 
-  /** Waits for a status that fits. */
+  /** Waits for a status that satisfies `matches`, and returns it. */
   async whenStatus(what: string, fits: (status: StatusDocument) => boolean, limitMs?: number): Promise<StatusDocument> {
     return untilStatus(what, fits, [() => this.status()], limitMs);
   }
@@ -116,13 +116,13 @@ export class Cluster {
   }
 
   #environment(args: readonly string[]): NodeJS.ProcessEnv {
-    // Where that is set, each of a cluster's processes reads all certificates at its start. Only to fetch another PostgreSQL needs them.
+    // If this variable is set, every process of the cluster reads all certificates at startup. They are needed only to download another PostgreSQL version.
     const offline = args.includes('--postgres') ? {} : { NODE_EXTRA_CA_CERTS: '' };
     return { UNDERSTUDY_MEMBER_PORT: String(this.memberPort), NO_COLOR: '1', ...offline };
   }
 }
 
-/** The member that leads, with its pid. */
+/** Returns the status of the primary member. Throws if there is none. */
 export function primaryOf(status: StatusDocument): StatusDocument['members'][number] {
   const primary = status.members.find(member => member.role === 'primary');
   if (!primary) throw new Error(`no primary: ${status.summary}`);

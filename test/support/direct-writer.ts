@@ -1,11 +1,13 @@
+// A background writer that connects straight to the given ports, for tests that check that no acknowledged write is lost.
+
 import { setTimeout as pause } from 'node:timers/promises';
 import pg from 'pg';
 import { until } from './wait.ts';
 
-/** Between two rows, and two logins: without it the writer takes a core from what is tested. */
+/** Pause between rows and between logins. Without it the writer would take a CPU core from the system under test. */
 const PACE_MS = 5;
 
-/** An application that writes one row after the other to whichever of its servers takes writes, past every router, and counts what was acknowledged. */
+/** An application that inserts one row at a time into whichever of its servers accepts writes, and records which rows were acknowledged. */
 export class DirectWriter {
   readonly acknowledged: number[] = [];
   readonly errors: string[] = [];
@@ -20,7 +22,7 @@ export class DirectWriter {
     this.#ports = ports;
   }
 
-  /** Makes its table first. */
+  /** Creates the table, then starts writing. */
   async start(): Promise<void> {
     await this.#on(this.#ports[0]!, client => client.query('create table ledger(n int primary key)'));
     this.#done = this.#run();
@@ -31,13 +33,13 @@ export class DirectWriter {
     await this.#done;
   }
 
-  /** So many rows more, from now on. */
+  /** Waits until `count` more rows have been acknowledged. */
   async writes(count: number): Promise<void> {
     const goal = this.acknowledged.length + count;
     await until(`${count} rows more`, () => (this.acknowledged.length >= goal ? true : null), 60_000);
   }
 
-  /** What was acknowledged and is not on the server at this port. */
+  /** Returns the acknowledged rows that are missing on the server at this port. */
   async lostAt(port: number): Promise<number[]> {
     const acknowledged = [...this.acknowledged];
     const { rows } = await this.#on(port, client => client.query<{ n: number }>('select n from ledger'));

@@ -1,18 +1,17 @@
+// Hands out TCP ports that do not collide between concurrently running test processes.
+
 import { createServer, type Server } from 'node:net';
 
-/**
- * Below the ports that Linux gives to outgoing connections (32768 and up): one of those could be taken before the server starts that is meant to have it.
- * Above 10080, the last of the ports to which `fetch` and browsers refuse to connect (Fetch Standard, "Port blocking").
- */
+/** The range ends below Linux's ephemeral ports (32768 and up), because an outgoing connection could take one of those before the server starts. It begins above 10080, the highest port that `fetch` and browsers refuse to connect to (Fetch Standard, "Port blocking"). */
 const FIRST = 10_088;
 const END = 32_000;
-/** A cluster's members take the ports that follow their first one. */
+/** Ports are reserved in blocks, because a cluster's members use consecutive ports. */
 const STRIDE = 8;
 
-/** Held until this process ends. */
+/** Reservations are held until this process exits. */
 const held: Server[] = [];
 
-/** A port that is free, with seven behind it, and that no other test gets as long as this process lives. Throws when there is none. */
+/** Returns a free port. It and the seven ports after it are reserved against other tests for the lifetime of this process. Throws if none is free. */
 export async function freePort(): Promise<number> {
   const places = (END - FIRST) / STRIDE;
   for (let i = 0; i < places; i++) {
@@ -26,7 +25,7 @@ export async function freePort(): Promise<number> {
   throw new Error(`no port from ${FIRST} to ${END} is free`);
 }
 
-/** Linux forgets a socket in its abstract namespace with the process that listens there; elsewhere only the port itself is tried. */
+/** Reserves a port with a socket in Linux's abstract namespace, which disappears when the process exits. On other systems nothing is reserved, and only the port itself is checked. */
 async function reserve(port: number): Promise<boolean> {
   if (process.platform !== 'linux') return true;
   const place = await listening({ path: `\0understudy-test-port-${port}` });

@@ -1,8 +1,10 @@
+// Sends signals to a member's processes, to simulate crashed or frozen machines.
+
 import { join } from 'node:path';
 import { serverProcesses } from '../../packages/server/src/postgres/processes.ts';
 import type { Cluster } from './cluster.ts';
 
-/** Signals processes; one that has ended meanwhile, as PostgreSQL's workers do at any time, is passed over. */
+/** Signals the processes, and ignores any that have already exited, as PostgreSQL's workers may do at any time. */
 export function signalAll(pids: readonly number[], name: NodeJS.Signals): void {
   for (const pid of pids) {
     try {
@@ -13,17 +15,14 @@ export function signalAll(pids: readonly number[], name: NodeJS.Signals): void {
   }
 }
 
-/**
- * The pids of a member's PostgreSQL, the postmaster first: who kills them one after the other must not leave it the time to take the first for a process that has crashed by
- * itself, and to say so.
- */
+/** Returns the PIDs of a member's PostgreSQL, the postmaster first. A caller that kills them in order then leaves the postmaster no time to notice a dead child and report it as a crash. */
 export async function postgresPids(cluster: Cluster, member: string): Promise<number[]> {
   const found = await serverProcesses(join(cluster.data, 'members', member, 'data'));
   const isChild = (parentPid: number): number => Number(found.some(({ pid }) => pid === parentPid));
   return [...found].sort((a, b) => isChild(a.parentPid) - isChild(b.parentPid)).map(({ pid }) => pid);
 }
 
-/** Stops an agent and all of its PostgreSQL, as a machine that stands still. Resolves to how it goes on. */
+/** Suspends an agent and all its PostgreSQL processes, to simulate a frozen machine. Resolves to a function that resumes them. */
 export async function freeze(
   cluster: Cluster,
   { id, agentPid }: { readonly id: string; readonly agentPid: number | null },

@@ -1,3 +1,5 @@
+// Sets up PostgreSQL servers with Debian's own tools and without Understudy, as the starting point of adoption and import tests.
+
 import { spawnSync } from 'node:child_process';
 import { chmodSync, chownSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -9,12 +11,12 @@ import { DEBIAN_BIN } from './requirements.ts';
 
 export const PASSWORD = 'chosen by the operator';
 
-/** A server as people set it up: initdb or pg_basebackup, files to edit, pg_ctl. */
+/** A server set up the way a DBA would: with initdb or pg_basebackup, edited configuration files, and pg_ctl. */
 export interface HandMadeServer {
   readonly name: string;
   readonly port: number;
   readonly data: string;
-  /** Where postgresql.conf and pg_hba.conf are: as Debian has it, apart from the data; or with it. */
+  /** The directory with postgresql.conf and pg_hba.conf. It is separate from the data directory in Debian's layout, and the same otherwise. */
   readonly config: string;
 }
 
@@ -24,7 +26,7 @@ host  shop legacy 127.0.0.1/32 md5
 host  replication copier 127.0.0.1/32 scram-sha-256
 `;
 
-/** A primary with streaming replicas that Understudy has nothing to do with. */
+/** A primary with streaming replicas that Understudy does not manage. */
 export class HandMadeCluster {
   readonly directory: string;
   readonly #account: Account | null;
@@ -65,7 +67,7 @@ export class HandMadeCluster {
     return server;
   }
 
-  /** With a slot of its own on the primary. */
+  /** Clones and starts a replica, with its own replication slot on the primary. */
   async replica(name: string, primary: HandMadeServer, layout: 'debian' | 'plain'): Promise<HandMadeServer> {
     const server = await this.#place(name, layout);
     await this.asSuperuser(primary, client => client.query('select pg_create_physical_replication_slot($1)', [name]));
@@ -85,7 +87,7 @@ export class HandMadeCluster {
     this.#run('pg_ctl', 'stop', '-w', '-m', 'fast', '-D', data);
   }
 
-  /** By peer, as somebody who is logged in as postgres. */
+  /** Connects with peer authentication, as the operating system user postgres. */
   async asSuperuser<T>({ config, port }: HandMadeServer, use: (client: pg.Client) => Promise<T>): Promise<T> {
     const gid = process.getegid!();
     const client = new pg.Client({ host: dirname(config), port, user: 'postgres', database: 'postgres' });
@@ -93,7 +95,7 @@ export class HandMadeCluster {
       process.setegid!(this.#account.gid);
       process.seteuid!(this.#account.uid);
     }
-    // connect(2) is called before this returns, and the kernel notes who calls it.
+    // connect(2) is called before this returns, and the kernel records the caller's credentials at that point.
     const connected = client.connect();
     if (this.#account) {
       process.seteuid!(0);

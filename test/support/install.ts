@@ -1,8 +1,10 @@
+// Installs npm packages that only some tests need, and that are therefore not dependencies of the project.
+
 import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
-/** Installs the packages of a directory that has a lock file of its own: what only some tests need is no part of the project. Once for each lock file. */
+/** Runs `npm ci` in a directory that has its own lock file. Does nothing if that lock file is already installed. */
 export function installLocked(directory: string): void {
   const lock = readFileSync(join(directory, 'package-lock.json'), 'utf8');
   const mark = join(directory, 'node_modules', '.understudy-lock');

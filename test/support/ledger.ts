@@ -1,9 +1,8 @@
+// A write workload and its audit, for tests that check that no acknowledged row is lost or duplicated.
+
 import type pg from 'pg';
 
-/**
- * A client that writes numbered rows, one commit each, and remembers which were acknowledged. What got an error is neither: its
- * outcome is unknown, so it may be there or not, but never twice.
- */
+/** Inserts numbered rows, one per commit, and records which were acknowledged. A row whose insert failed has an unknown outcome: it may or may not exist, but never twice. */
 export class LedgerWriter {
   readonly #client: pg.Client;
   readonly #writer: number;
@@ -44,7 +43,7 @@ export class LedgerWriter {
 
 export const LEDGER_TABLE = 'create table ledger(writer int, n int, at timestamptz default clock_timestamp())';
 
-/** Acknowledged rows that are not there, and rows that are there more than once. */
+/** Returns the acknowledged rows that are missing, and the rows that exist more than once. */
 export async function auditLedger(
   client: pg.Client,
   writers: readonly { readonly id: number; readonly acknowledged: readonly number[] }[],

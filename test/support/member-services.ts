@@ -1,3 +1,5 @@
+// Runs several `understudy member` services on this machine, as if each had a machine of its own.
+
 import { type ChildProcess, spawn } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -10,7 +12,7 @@ import { type Outcome, outcomeOf, run } from './program.ts';
 import { untilStatus } from './wait.ts';
 import { freePort } from './free-port.ts';
 
-/** One machine's member: its file, and its service while it runs. */
+/** One member: its configuration file, and its service process while that runs. */
 export class MemberService {
   readonly name: string;
   readonly file: string;
@@ -30,7 +32,7 @@ export class MemberService {
     this.#secrets = options.secrets;
   }
 
-  /** Of the cluster's own superuser, and of operations. */
+  /** The cluster's secrets, including the superuser password and the API token. */
   get secrets(): Secrets {
     return this.#secrets;
   }
@@ -43,7 +45,7 @@ export class MemberService {
     return run(process.execPath, this.#adoption(args), { env: { NO_COLOR: '1', ...env } });
   }
 
-  /** Kills an adoption the moment it says what it does. */
+  /** Starts an adoption and kills it as soon as it prints its first output. */
   async adoptCutOff(): Promise<void> {
     const child = spawn(process.execPath, this.#adoption([]));
     child.stderr.once('data', () => child.kill('SIGKILL'));
@@ -61,13 +63,13 @@ export class MemberService {
     this.#service = null;
   }
 
-  /** An operation, asked of this machine. */
+  /** Runs a command against this member's HTTP API. */
   operate(...args: string[]): Promise<Outcome> {
     const env = { NO_COLOR: '1', UNDERSTUDY_TOKEN: this.#secrets.token };
     return run(process.execPath, [BIN, ...args, '--url', `http://127.0.0.1:${this.#httpPort}`], { env });
   }
 
-  /** Waits for a status, as this machine tells it, that fits. */
+  /** Waits until the status that this member reports satisfies `matches`. */
   whenStatus(what: string, fits: (status: StatusDocument) => boolean): Promise<StatusDocument> {
     const ask = async (): Promise<StatusDocument> => {
       const answer = await fetch(`http://127.0.0.1:${this.#httpPort}/status`);
@@ -84,7 +86,7 @@ export class MemberService {
 
 type Programs = { readonly provider: 'embedded' } | { readonly provider: 'system'; readonly binDir: string };
 
-/** Members on one machine, as files of several say it: those of `understudy init` without certificates. */
+/** Writes configuration files for members that all run on this machine. They resemble those of `understudy init`, by default without certificates. */
 export class MemberServices {
   readonly #directory: string;
   readonly #etcd: readonly string[];
@@ -93,7 +95,7 @@ export class MemberServices {
 
   #machineTls: object | null = null;
 
-  /** `superuserRole`: Understudy's own. */
+  /** `superuserRole` is the name of the superuser role that Understudy manages. */
   constructor(directory: string, etcd: readonly string[], programs: Programs, superuserRole: string) {
     this.#directory = directory;
     this.#etcd = etcd;
@@ -101,7 +103,7 @@ export class MemberServices {
     this.#secrets = createSecrets(join(directory, 'secrets.json'), superuserRole);
   }
 
-  /** Members know each other by certificates, as `understudy init` writes them. */
+  /** Enables mutual TLS between the members, with certificates like those that `understudy init` writes. */
   async useTls(): Promise<void> {
     const at = (name: string): string => join(this.#directory, name);
     const authority = await createAuthority('shop', Date.now());
@@ -112,7 +114,7 @@ export class MemberServices {
     this.#machineTls = { ca: at('ca.crt'), cert: at('machine.crt'), key: at('machine.key') };
   }
 
-  /** Writes the file of a member for a server that runs there; null: Understudy is to make it. `more`: settings beside the usual ones, or in place of them. */
+  /** Writes a member's configuration file. `server` is an existing server to adopt, or null if Understudy should create one. `overrides` adds to or replaces the default settings. */
   async write(name: string, server: { readonly data: string; readonly port: number } | null, more: object = {}): Promise<MemberService> {
     const home = join(this.#directory, name);
     mkdirSync(home, { mode: 0o755 });

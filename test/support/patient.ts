@@ -1,3 +1,5 @@
+// Relaxes the failure detection timeouts of test clusters, so that a busy machine does not cause failovers.
+
 import { afterAll, beforeAll, vi } from 'vitest';
 import type { FailoverConfig } from '../../packages/core/src/cluster/config.ts';
 import { environmentName } from '../../packages/server/src/settings/environment.ts';
@@ -5,9 +7,9 @@ import { environmentName } from '../../packages/server/src/settings/environment.
 const PATIENT: Partial<FailoverConfig> = { leaseMs: 4000, hangTimeoutMs: 10_000, streamVetoMs: 4000, electionTimeoutMs: 6000 };
 
 /**
- * The clusters of this file take nobody for lost who stands still for a second or two, as processes of a busy machine do. With the defaults that is reason enough for a term more,
- * for a primary without replicas to stop itself, or for a killed one to be started again in place of a successor. A server that exits is noticed at once all the same.
- * By the environment, which beats understudy.yaml. To be called before the hook that starts a cluster.
+ * Makes the clusters of the calling test file tolerate a process that stalls for a second or two, as happens on a busy machine. With the default timeouts such a stall can start a new term, make a primary without replicas stop itself, or get a killed primary restarted instead of replaced. A server that exits is still detected immediately.
+ *
+ * The timeouts are set in the environment, which overrides understudy.yaml. Call this before the hook that starts a cluster.
  */
 export function usePatientClusters(own: Partial<FailoverConfig> = {}): void {
   beforeAll(() => {

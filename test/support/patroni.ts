@@ -1,3 +1,5 @@
+// Runs a Patroni cluster on this machine, as the starting point of adoption tests.
+
 import { type ChildProcess, spawn } from 'node:child_process';
 import { chownSync, closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -10,7 +12,7 @@ import { type Outcome, run } from './program.ts';
 import { until } from './wait.ts';
 import { freePort } from './free-port.ts';
 
-/** Quick to act, and slow to give up its lock: a busy machine must not make it fail over. */
+/** A short loop makes Patroni react quickly. The default lock timeout stays, so that a busy machine does not make it fail over. */
 const TIMES = { ...PATRONI_DEFAULTS, loopWait: 1 };
 
 interface Node extends PatroniNode {
@@ -18,7 +20,7 @@ interface Node extends PatroniNode {
   readonly file: string;
 }
 
-/** Debian's Patroni with members on this machine. */
+/** Debian's Patroni, with all its members on this machine. */
 export class PatroniCluster {
   readonly directory: string;
   readonly nodes: Node[] = [];
@@ -30,7 +32,7 @@ export class PatroniCluster {
     this.#give(this.directory);
   }
 
-  /** `etcd`: host:port. Returns when the last of them streams. */
+  /** Starts the nodes in order, and returns when the last one is running or streaming. `etcd` is host:port. */
   static async start(etcd: string, names: readonly string[]): Promise<PatroniCluster> {
     const cluster = new PatroniCluster(await chooseAccount());
     for (const name of names) {
@@ -40,7 +42,7 @@ export class PatroniCluster {
     return cluster;
   }
 
-  /** As Patroni's REST API of this member tells it. */
+  /** Waits until the member's REST API reports a state that matches. */
   async whenState(name: string, state: RegExp): Promise<void> {
     const node = this.nodes.find(each => each.name === name)!;
     await until(
@@ -54,12 +56,12 @@ export class PatroniCluster {
     );
   }
 
-  /** patronictl, as somebody types it. */
+  /** Runs patronictl with the configuration of the first node. */
   control(...args: string[]): Promise<Outcome> {
     return run('patronictl', ['-c', this.nodes[0]!.file, ...args], { env: { LC_ALL: 'C.UTF-8' } });
   }
 
-  /** Ends Patroni on every node, as systemctl stop does. */
+  /** Stops Patroni on every node with SIGTERM, as `systemctl stop` does. */
   async stopPatroni(): Promise<void> {
     await Promise.all(
       this.nodes.map(async ({ agent }) => {

@@ -6,12 +6,12 @@ export interface Outcome {
   readonly stderr: string;
 }
 
-/** Throws with what it said when it did not end well. */
+/** Throws an error with the program's output unless it exited with code 0. */
 export function expectDone({ code, stdout, stderr }: Outcome): void {
   if (code !== 0) throw new Error(`it ended with ${code}: ${stdout}${stderr}`);
 }
 
-/** Runs a program to its end, at most `limitMs`. */
+/** Runs a program to completion. It is killed after `timeoutMs`. */
 export function run(
   command: string,
   args: readonly string[],
@@ -24,7 +24,7 @@ export function run(
   );
 }
 
-/** `input` null: whoever has the child writes to it. */
+/** Collects a child's output until it exits, and kills it after `timeoutMs`. If `input` is null, stdin stays open for the caller to write to. */
 export function outcomeOf(child: ChildProcess, input: string | null | undefined, limitMs: number): Promise<Outcome> {
   return new Promise((resolve, reject) => {
     let stdout = '';
@@ -37,7 +37,7 @@ export function outcomeOf(child: ChildProcess, input: string | null | undefined,
       clearTimeout(timer);
       resolve({ code, stdout, stderr });
     });
-    // A program that reads nothing may be gone before.
+    // A program that reads no input may exit before it is written.
     child.stdin?.on('error', () => undefined);
     if (input !== null) child.stdin?.end(input ?? '');
   });

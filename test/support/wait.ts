@@ -1,9 +1,11 @@
+// Polling helpers for end-to-end tests.
+
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 
-/** Machines that test are slow at times. */
+/** Generous, because test machines can be slow. */
 const LIMIT_MS = 120_000;
 
-/** Asks until the answer is not null, or fails with a sentence after the deadline. `lastSeen`: what there was instead. */
+/** Polls until the result is not null, and returns it. Throws after `timeoutMs`; the message includes `lastSeen()`, which describes the last observed state. */
 export async function until<T>(
   what: string,
   ask: () => T | null | Promise<T | null>,
@@ -19,7 +21,7 @@ export async function until<T>(
   }
 }
 
-/** Asks until one of these answers a status that fits. */
+/** Polls the sources until one of them returns a status that satisfies `matches`. */
 export function untilStatus(
   what: string,
   fits: (status: StatusDocument) => boolean,

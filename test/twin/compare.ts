@@ -1,27 +1,29 @@
+// Compares the protocol messages from the plain server with those from the router, after masking values that legitimately differ, such as OIDs and process IDs.
+
 import { Backend, backend, HEADER_BYTES, MessageReader } from '@understudy/wire';
 
-/** OIDs from here on are given out as objects are made: tables made twice have two. */
+/** OIDs from this value on are assigned as objects are created, so they differ between the two sides. */
 const FIRST_OWN_OID = 16_384;
 
-/** Fields of errors and notices that tell of the server's source code (file, line, routine): the router, which answers some itself, has none. */
+/** The error and notice fields for source file, line and routine. Errors that the router generates itself do not have them. */
 const OF_SOURCE = 'FLR';
 
-/** The name of an exported snapshot, which is made of numbers of the server's own. */
+/** The name of an exported snapshot, which consists of server-specific numbers. */
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/g;
 
-/** In the context of an error a server names a function as it did when it first ran in the connection, which others may have had since: with its schema, or without. */
+/** The schema of a function in an error context. Whether it appears depends on the function's first call on the connection, which may have come from another client. */
 const FUNCTION = /(?<=function )[\w$#]+\.(?=[\w$#]+\()/g;
 
-/** Where a row is, in the context of an error. */
+/** A tuple ID in an error context. */
 const PLACE = /\(\d+,\d+\)/g;
 
-/** What log_duration says. */
+/** The time that log_duration reports. */
 const DURATION = /(?<=^duration: )[\d.]+/;
 
-/** OIDs, process IDs, and the number of a server process's temporary schema, in the words of errors and notices. */
+/** OIDs, process IDs and temporary schema numbers in the text of errors and notices. */
 const NUMBER = /\d{5,}|(?<=pg_temp_|PID )\d+/g;
 
-/** A message as text that can be compared, and the OIDs that were in it. */
+/** A message as comparable text, with the OIDs that it contained. */
 interface Told {
   readonly text: string;
   readonly oids: readonly number[];
@@ -76,10 +78,10 @@ function wordsOf(field: string, value: string): string {
   return field === 'W' ? words.replace(FUNCTION, '') : words;
 }
 
-/** The answer for people. */
+/** Formats messages as readable lines. */
 export const show = (frames: readonly Buffer[]): string[] => frames.map(frame => tell(frame).text);
 
-/** Compares what two servers have told, message by message, over one run: an object of one side must stay the same one of the other. */
+/** Compares the responses of both sides message by message. It maps OIDs between the sides and requires that mapping to stay consistent for the whole run. */
 export class Comparison {
   readonly #toRouter = new Map<number, number>();
   readonly #toPlain = new Map<number, number>();
@@ -106,10 +108,10 @@ export class Comparison {
   }
 }
 
-/** What a process says of its own caches, at level DEBUG, is about whoever had it before, too. */
+/** Excludes DEBUG notices, which describe the backend's caches and so depend on its earlier clients. */
 const isOfClient = (frame: Buffer): boolean => frame[0] !== Backend.noticeResponse || !/\0V(?:DEBUG\d?)\0/.test(frame.toString('latin1'));
 
-/** Rows that follow each other are put into one order: a query without ORDER BY promises none. So are settings that have changed together. */
+/** Sorts consecutive DataRow messages, since a query without ORDER BY guarantees no order. Consecutive ParameterStatus messages are sorted too. */
 function inAnyOrder(frames: readonly Buffer[]): readonly Buffer[] {
   const isAlike = (a: Buffer | undefined, b: Buffer | undefined): boolean =>
     (a?.[0] === Backend.dataRow || a?.[0] === Backend.parameterStatus) && a[0] === b?.[0];

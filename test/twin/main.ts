@@ -1,13 +1,16 @@
-/**
- * The same random sessions on a plain PostgreSQL server and through the router of a real cluster; every answer is compared.
- *
- *   npm run twin -- [--statements 10000] [--seed 1] [--only FEATURE,… | --without FEATURE,…] [--shrink 1] [--findings DIR]
- *   npm run twin -- --script FILE        scenarios that are written down, as a shrunk difference is shown: see scenario.ts
- *   npm run twin -- --scripts            all of ./scripts: what was found once, and its relatives; with `--named WORD` those whose name has it
- *
- * `--batch N` seeds or scripts have their objects made at once; with `--batch 1 --statements 1` one seed is run. `--shrink N` makes the first N differences of each kind short, `--findings` puts them into files. `--against primary` compares with the primary
- * itself, past the router: what differs then is the tester's own fault. `--data DIR --keep` leaves both servers running for the next run.
- */
+// The differential test. It runs the same random sessions on a plain PostgreSQL server and through the router of a real cluster, and compares every response.
+//
+//     npm run twin -- [--statements 10000] [--seed 1] [--only FEATURE,… | --without FEATURE,…] [--shrink 1] [--findings DIR]
+//     npm run twin -- --script FILE
+//     npm run twin -- --scripts [--named WORD]
+//
+// - `--script` runs the scenarios in a file, in the format described in scenario.ts.
+// - `--scripts` runs the regression scenarios in ./scripts; `--named` filters them by name.
+// - `--batch N` creates the objects of N seeds or scripts at once. `--batch 1 --statements 1` runs a single seed.
+// - `--shrink N` minimizes the first N differences of each kind, and `--findings` saves them to files.
+// - `--against primary` bypasses the router, so any difference is a bug in the tester.
+// - `--data DIR --keep` leaves the servers running for the next run.
+
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -41,10 +44,10 @@ const { values } = parseArgs({
 const batch = Number(values.batch);
 const say = (line: string): void => void process.stderr.write(`${line}\n`);
 
-/** Of one kind. */
+/** Maximum number of differences of one kind to print. */
 const MOST_TOLD = 20;
 
-/** What was found, by kind, with the seeds. */
+/** The seeds that produced each kind of difference. */
 const found = new Map<string, number[]>();
 
 function save(name: string, text: string): void {
@@ -87,7 +90,7 @@ async function runSeeds(twin: Twin): Promise<void> {
     process.stdout.write(`${String(seeds.length).padStart(6)}  ${kind}  (seeds ${seeds.slice(0, 5).join(', ')})\n`);
 }
 
-/** Those of the files whose name has the word; what differs is told, and put into `--findings`. */
+/** Runs the scripts in these files that match `--named`. Differences are printed and saved to `--findings`. */
 async function runScripts(twin: Twin, files: readonly string[]): Promise<void> {
   const scripts = files.flatMap(readScripts).filter(({ name }) => name.includes(values.named));
   const differences: (Difference | null)[] = [];

@@ -1,28 +1,27 @@
-/**
- * All that may differ between a plain PostgreSQL server and the router, each with its reason. The twin lets pass what this list allows and nothing else,
- * and a part of docs/compatibility.md is made from it (`npm run reference`).
- */
+// The complete list of allowed differences between a plain PostgreSQL server and the router. The differential test accepts only these, and `npm run reference` generates part of docs/compatibility.md from them.
+
+/** One allowed difference, with its documentation and the predicate that recognizes it. */
 export interface Exception {
-  /** What a client meets, in Markdown. */
+  /** The affected feature, in Markdown. */
   readonly what: string;
   readonly how: string;
   readonly why: string;
-  /** Null: the twin never comes there. */
+  /** Null if the differential test never produces this difference. */
   readonly allows: ((seen: Seen) => boolean) | null;
 }
 
-/** One step that was answered differently; each message as compare.ts tells it. */
+/** A step whose responses differed. Messages are in the text form that compare.ts produces. */
 export interface Seen {
-  /** What was sent, and the definitions that it met. */
+  /** The step that was sent, and the scenario's setup. */
   readonly step: string;
   readonly setup: string;
-  /** The session has asked for repeatable read, and the router has moved its open transaction to the primary. */
+  /** True if the session requested REPEATABLE READ and the router moved its open transaction to the primary. */
   readonly hasNewSnapshot?: boolean;
-  /** The session has made a temporary table with the name of another. */
+  /** True if the session created a temporary table that hides another table. */
   readonly hidesTable?: boolean;
-  /** The session has sent UNLISTEN in an open transaction. */
+  /** True if the session sent UNLISTEN in an open transaction. */
   readonly hasUnlistened?: boolean;
-  /** Settings whose default for a role was changed before this step. */
+  /** The settings whose role default was changed before this step. */
   readonly altered?: readonly string[];
   readonly plain: readonly string[];
   readonly router: readonly string[];
@@ -31,13 +30,13 @@ export interface Seen {
 const hasError = (lines: readonly string[], code: string): boolean =>
   lines.some(line => line.startsWith('E ') && line.includes(`C:${code} `));
 
-/** The same but for rows like this, of which the router has more, and for how many there are. */
+/** Returns true if the responses differ only in extra matching rows from the router, and in the row counts. */
 function sameWithout(row: RegExp, plain: readonly string[], router: readonly string[]): boolean {
   const rest = (lines: readonly string[]): string => lines.filter(line => !row.test(line) && !/^(?:C SELECT \d+|s)$/.test(line)).join('\n');
   return router.length > plain.length && rest(plain) === rest(router);
 }
 
-/** The same, but where the plain server has one of these errors the router may have one of those. */
+/** Returns a predicate that accepts one of `routerCodes` wherever the plain server returned one of `plainCodes`. */
 const sameBut =
   (these: readonly string[], those: readonly string[]) =>
   ({ plain, router }: Seen): boolean =>
@@ -55,12 +54,12 @@ const OF_LOGIN = /^D "(search_path|TimeZone|DateStyle|application_name|transacti
 const withoutSources = (lines: readonly string[]): readonly string[] =>
   lines.filter(line => !/^(?:D "transaction_(?:isolation|read_only|deferrable)" |C SELECT |s$)/.test(line));
 
-/** One answer may show this difference together with those of the login's settings and of a role's old defaults. */
+/** Accepts differences in pg_settings.source. One response may combine those for transaction modes, login settings and old role defaults. */
 function sameButSources({ plain, router, step, altered = [] }: Seen): boolean {
   const more = new RegExp([OF_LOGIN.source, ...altered.map(name => `^D "${name}" `)].join('|'));
   const [ours, theirs] = [withoutSources(plain), withoutSources(router)];
   if (!step.includes("source = 'session'")) return false;
-  // Under a row limit such a row takes the place of another.
+  // With a row limit, an extra row displaces another one.
   if (router.includes('s') && router.some(line => more.test(line)) && withoutRows(plain) === withoutRows(router)) return true;
   return ours.join() === theirs.join() || sameWithout(more, ours, theirs);
 }
@@ -69,7 +68,7 @@ const ANSWERED_BY_ROUTER = /^C (BEGIN|START TRANSACTION|COMMIT|ROLLBACK|SET)$/;
 
 const isLog = (line: string): boolean => line.startsWith('N V:LOG ');
 
-/** What is logged behind its tag, or behind the Parse and Bind that lead to it. */
+/** Removes the log messages next to the command tag of a statement that the router answers, or next to its Parse and Bind responses. */
 const withoutLogOfControl = (lines: readonly string[]): string => {
   const nextAnswer = (i: number): string => lines.slice(i).find(line => !isLog(line) && !/^[12nt] ?$/.test(line)) ?? '';
   return lines
@@ -79,13 +78,13 @@ const withoutLogOfControl = (lines: readonly string[]): string => {
 
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
-/** The same notification, from a process that nobody knows. */
+/** Returns true for the same notification with a sender process ID that no client was given. */
 const isOfAnother = (router: string, plain: string): boolean =>
   router.startsWith('A from somebody:') &&
   !plain.startsWith('A from itself:') &&
   router.replace(/^A from somebody/, '') === plain.replace(/^A from \w+/, '');
 
-/** All of these notifications are among those, in their order. */
+/** Returns true if all the plain server's notifications appear among the router's, in order. */
 const isAmong = (plain: readonly string[], router: readonly string[]): boolean =>
   router.reduce((at, line) => at + Number(at < plain.length && (line === plain[at] || isOfAnother(line, plain[at]!))), 0) === plain.length;
 
@@ -473,10 +472,10 @@ export const MAY_DIFFER: readonly Exception[] = [
   },
 ];
 
-/** The exception that covers what was seen; null: it must not be. */
+/** Returns the entry that allows this difference, or null if none does. */
 export const exceptionFor = (seen: Seen): Exception | null => MAY_DIFFER.find(({ allows }) => allows?.(seen)) ?? null;
 
-/** The same for a step of several groups, each of which may differ for a reason of its own. Null: one of them must not. */
+/** Like {@link findAllowedDifference}, for a step with several groups that may each differ for their own reason. Returns null if any difference is not allowed. */
 export function exceptionsFor(seen: Seen): readonly Exception[] | null {
   const ofAll = exceptionFor(seen);
   if (ofAll !== null) return [ofAll];
@@ -488,7 +487,7 @@ export function exceptionsFor(seen: Seen): readonly Exception[] | null {
   return each.length > 1 && each.every(exception => exception !== null) ? each : null;
 }
 
-/** Each ends with its ReadyForQuery. */
+/** Splits a response after each ReadyForQuery. */
 function groupsOf(lines: readonly string[]): string[][] {
   const groups: string[][] = [[]];
   for (const line of lines) {

@@ -1,7 +1,9 @@
+// Encodes the messages of a scenario in PostgreSQL's wire protocol.
+
 import { Frontend, frontend, MessageWriter } from '@understudy/wire';
 import { type Message, type Names, named } from './scenario.ts';
 
-/** The bytes of a message. */
+/** Returns the bytes of a message, with its placeholders replaced. */
 export function encode(message: Message, names: Names): Buffer {
   const text = (template: string): string => named(template, names);
   switch (message.type) {
@@ -48,5 +50,5 @@ function bind(portal: string, statement: string, values: readonly (string | null
   return (binary ? w.int16(1).int16(1) : w.int16(0)).frame(Frontend.bind);
 }
 
-/** How many ReadyForQuery the messages bring. */
+/** Returns the number of ReadyForQuery messages that these messages produce. */
 export const readyCount = (messages: readonly Message[]): number => messages.filter(({ type }) => type === 'Q' || type === 'S').length;

@@ -1,18 +1,20 @@
+// A minimal protocol client for the differential test.
+
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import { Backend, backend, type FrameHandler, FrameScanner, frontend, SCRAM_SHA_256, ScramClient, startupMessage } from '@understudy/wire';
 
-/** Where a side of the twin is. */
+/** The address and credentials of one side of the test. */
 export interface Door {
   readonly port: number;
   readonly database: string;
   passwordOf(user: string): string;
 }
 
-/** Longer than any answer takes: what is not there by then never comes. */
+/** A response that takes longer than this is treated as missing. */
 const ANSWER_MS = 10_000;
 
-/** One client of one side: it sends exactly what it is told, and keeps every message that comes back. */
+/** A client of one side. It sends exactly the bytes it is given and records every message it receives. */
 export class Peer implements FrameHandler {
   readonly #socket: Socket;
   readonly #scanner: FrameScanner = new FrameScanner(this, { streamed: new Set(), streamedFromBytes: 0, maxAssembledBytes: 1 << 28 });
@@ -22,7 +24,7 @@ export class Peer implements FrameHandler {
   #asked = false;
   #wanted: 'login' | 'data' | number = 'login';
   #done: () => void = () => undefined;
-  /** As the server told it, by which notifications name their sender. */
+  /** The process ID from BackendKeyData, used to identify the sender of a notification. */
   processId = 0;
   closed = false;
 
@@ -36,7 +38,7 @@ export class Peer implements FrameHandler {
     });
   }
 
-  /** Resolves with the client and what it was told until it was ready, or refused. */
+  /** Logs in. Resolves with the client and the messages received until it was ready or rejected. */
   static async login(door: Door, user: string, settings: Readonly<Record<string, string>>): Promise<{ peer: Peer; frames: Buffer[] }> {
     const socket = connect({ host: '127.0.0.1', port: door.port, noDelay: true });
     await once(socket, 'connect');
@@ -76,7 +78,7 @@ export class Peer implements FrameHandler {
     throw new Error('nothing is streamed here');
   }
 
-  /** Sends the groups one after the other, each when the server has asked for data or refused; resolves when so many ReadyForQuery have come. */
+  /** Sends the groups in order, each after the server has requested COPY data or rejected the previous one. Resolves with the responses once `ready` ReadyForQuery messages have arrived. */
   async say(groups: readonly Buffer[], ready: number): Promise<Buffer[]> {
     const all: Buffer[] = [];
     this.#ready = 0;
@@ -88,7 +90,7 @@ export class Peer implements FrameHandler {
     return all;
   }
 
-  /** What has been notified since the last call. */
+  /** Returns and clears the notifications received since the last call. */
   takeNotifications(): Buffer[] {
     const taken = this.#notifications;
     this.#notifications = [];
@@ -136,6 +138,6 @@ export class Peer implements FrameHandler {
   }
 }
 
-/** Made here, not sent by anybody: types that the protocol does not have. */
+/** Synthetic messages whose types do not exist in the protocol. */
 const CLOSED = Buffer.from('!\0\0\0\u0004');
 const NO_ANSWER = Buffer.from('?\0\0\0\u0004');

@@ -1,13 +1,15 @@
+// Creates the objects of a batch of scenarios on both sides of the differential test.
+
 import { setTimeout as pause } from 'node:timers/promises';
 import { frontend } from '@understudy/wire';
 import { show } from './compare.ts';
 import { type Door, Peer } from './peer.ts';
 import { type Names, named, type Scenario } from './scenario.ts';
 
-/** Longer than a router takes to learn of new functions. */
+/** Longer than a router takes to notice new functions. */
 const KNOWN_MS = 30_000;
 
-/** Makes the objects of these runs on both sides, and waits until the router knows them. For each, the error of its setup; null: none. */
+/** Runs each scenario's setup on both sides and waits until the router has loaded the new objects. `refusals` holds each setup's error, or null if it succeeded. */
 export async function prepareRuns(
   plain: Door,
   other: Door,
@@ -28,14 +30,15 @@ export async function prepareRuns(
 }
 
 /**
- * A router asks the catalogue from time to time, and sends what it does not know to the primary, where nothing can go wrong. Once it lets a replica run
- * the function that was made last it knows the others, too. A server that is no router says at once that it has no routes. False: not even that read is for replicas.
+ * Waits until the router's catalog snapshot includes the new objects. Until then it sends statements that use them to the primary, which would hide routing bugs. Once a replica runs the function created last, the others are loaded too.
+ *
+ * Returns false if even that read does not go to a replica, or if the endpoint is not a router.
  */
 async function whenKnown(door: Door, maker: Peer): Promise<boolean> {
   const name = `twin_known_${process.pid}_${Math.trunc(performance.now())}`;
-  // It stays: to drop it would be another change to learn of.
+  // The function is never dropped, because that would be another catalog change to wait for.
   await maker.say([frontend.query(`create function ${name}() returns int stable language sql as 'select 1'`)], 1);
-  // Who has changed definitions may be kept on the primary.
+  // Use a new session, because one that ran DDL may be kept on the primary.
   const { peer: reader } = await Peer.login(door, 'postgres', {});
   const ask = async (sql: string): Promise<string> => show(await reader.say([frontend.query(sql)], 1)).join(' ');
   try {

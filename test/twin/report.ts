@@ -1,14 +1,16 @@
+// Formats the differences that the differential test finds.
+
 import { type Difference, printScenario, type Scenario } from './scenario.ts';
 
 const MOST_LINES = 40;
 
-/** The two answers, side by side in time. */
+/** Formats the step followed by both sides' responses. */
 export function tell({ step, plain, router, route }: Difference): string {
   const lines = (who: string, answer: readonly string[]): string[] => answer.slice(0, MOST_LINES).map(line => `  ${who}  ${line}`);
   return [step, ...lines('plain ', plain), ...lines('router', router), ...(route === '' ? [] : [`  route   ${route}`])].join('\n');
 }
 
-/** A difference as a page for whoever mends it. */
+/** Formats a Markdown page with the script that reproduces a difference. */
 export function report(kind: string, scenario: Scenario, difference: Difference, isSeenAgain: boolean): string {
   const certain = isSeenAgain ? '' : ' It was not seen again in the last run: what is below is from the first.';
   return `# ${kind}

@@ -1,3 +1,5 @@
+// Runs one scenario on both sides of the differential test and compares the responses after each step.
+
 import { setTimeout as pause } from 'node:timers/promises';
 import { Backend, backend, frontend } from '@understudy/wire';
 import { Comparison, show } from './compare.ts';
@@ -8,7 +10,7 @@ import { type Difference, type Message, type Names, named, printStep, type Scena
 import type { TwinServers } from './servers.ts';
 
 export interface Outcome {
-  /** Those that clients have run. */
+  /** Number of statements that the clients ran. */
   readonly statements: number;
   readonly difference: Difference | null;
 }
@@ -16,7 +18,7 @@ export interface Outcome {
 interface Pair {
   readonly plain: Peer;
   readonly router: Peer;
-  /** `asked`: for repeatable read; `moved`: and its transaction has changed servers; `over`: and has ended with the last step. */
+  /** Tracks a REPEATABLE READ transaction: `asked` once requested, `moved` once it has changed servers, and `over` if it then ended in the last step. */
   snapshot?: 'asked' | 'moved' | 'over';
   inTransaction?: boolean;
   hidesTable?: boolean;
@@ -26,22 +28,22 @@ interface Pair {
 type Side = 'plain' | 'router';
 type Answers = readonly [plain: readonly Buffer[], router: readonly Buffer[]];
 
-/** What was notified is there by then. */
+/** Notifications arrive within this time. */
 const NOTIFIED_MS = 2000;
 const ENDED_MS = 1000;
 const HELD_MS = 1000;
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/;
 
-/** Runs a scenario on a plain server and through a router, step by step, until an answer differs. */
+/** Runs a scenario on a plain server and through a router, step by step, until a response differs. */
 export class TwinRun {
-  /** For each answer that differed as it may, the entry of the list that says so. */
+  /** For each allowed difference that occurred, the entry that allowed it. */
   readonly allowed: string[] = [];
   readonly #servers: TwinServers;
   readonly #other: Door;
   readonly #names: Names;
   readonly #sessions = new Map<string, Pair>();
   readonly #comparison = new Comparison();
-  /** The snapshot that was exported last, by its name on either side. */
+  /** The name of the last exported snapshot on each side. */
   readonly #snapshots: Record<Side, string> = { plain: '', router: '' };
   #job: Pair | null = null;
   #statements = 0;
@@ -49,7 +51,7 @@ export class TwinRun {
   #isExact = false;
   readonly #altered: string[] = [];
 
-  /** `other`: what is compared with the plain server. */
+  /** @param other The endpoint to compare with the plain server. */
   constructor(servers: TwinServers, other: Door, names: Names) {
     this.#servers = servers;
     this.#other = other;
@@ -105,7 +107,7 @@ export class TwinRun {
     }
   }
 
-  /** Behind an answer the router may still ask what the statement has left on its connection, and what comes next waits for that. */
+  /** Waits until the router has finished auditing each idle session's connection, which can continue after the response. A Sync queues behind the audit. */
   async #whenSettled(): Promise<void> {
     for (const { router, inTransaction } of this.#sessions.values())
       if (inTransaction === false && !router.closed) await router.say([frontend.SYNC], 1);
@@ -141,7 +143,7 @@ export class TwinRun {
     pair.hidesTable ||= says('create temp table item ');
     pair.hasUnlistened ||= pair.inTransaction === true && says('unlisten ');
     const moves = pair.snapshot === 'asked' ? await this.#servers.moves() : null;
-    // A transaction that cannot leave its replica waits for it.
+    // A transaction that cannot leave its replica waits for replay, so resume replay after a while.
     const patience = pair.inTransaction ? setTimeout(() => this.#servers.release(), HELD_MS) : undefined;
     const answers = await Promise.all(sides.map(side => pair[side].say(this.#encode(messages, side), ready)));
     clearTimeout(patience);
@@ -159,7 +161,7 @@ export class TwinRun {
     return split(messages).map(group => Buffer.concat(group.map(message => encode(message, names))));
   }
 
-  /** A job with a connection of its own to the primary. Whoever is notified of what it wrote must find it. */
+  /** Writes through a direct connection to the primary. A session that is notified of the write must then be able to read it. */
   async #writePast(sql: string): Promise<void> {
     if (this.#job === null) {
       const [plain, primary] = await this.#login(this.#servers.primary, 'postgres', {});
@@ -170,7 +172,7 @@ export class TwinRun {
     await this.#whenEvenlyNotified();
   }
 
-  /** Null: allowed, and the run ends here, since the two sessions are not in the same state any more. */
+  /** Returns the difference if it is not allowed. An allowed one returns `goes on`, or null to end the run if the two sessions are no longer in the same state. */
   async #judge(at: number, step: Step, [plain, router]: Answers): Promise<Difference | 'goes on' | null> {
     const told = { plain: show(plain), router: show(router) };
     const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
@@ -185,7 +187,7 @@ export class TwinRun {
     return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
   }
 
-  /** In the router's own words. */
+  /** Returns the router's explanation of the session's last route. */
   async #routeOf(session: string): Promise<string> {
     const router = this.#sessions.get(session)?.router;
     if (router === undefined || router.closed) return '';
@@ -198,7 +200,7 @@ export class TwinRun {
     while (!isEven() && performance.now() < end) await pause(2);
   }
 
-  /** A server ends a connection when it likes: what is compared is who has one in the end. */
+  /** Compares which connections are open at the end, since the timing of a close is not deterministic. */
   async #compareEnds(at: number): Promise<Difference | null> {
     const pairs = [...this.#sessions];
     const isEven = (): boolean => pairs.every(([, { plain, router }]) => plain.closed === router.closed);
@@ -210,9 +212,9 @@ export class TwinRun {
     return { at, step: `${session} is left`, plain: told('plain'), router: told('router'), route: '' };
   }
 
-  /** They come when they come; what is compared is who was told what, in which order, by whom. */
+  /** Compares each session's notifications by content, order and sender, but not by timing. */
   async #compareNotifications(at: number): Promise<Difference | null> {
-    // One that was on its way when a transaction began comes after that.
+    // A notification in flight when a transaction began is delivered only after it ends.
     for (const [session, { plain, router, inTransaction }] of this.#sessions)
       if (inTransaction && plain.notified !== router.notified) await this.#say(session, [{ type: 'Q', sql: 'rollback' }]);
     await this.#whenEvenlyNotified();
@@ -226,7 +228,7 @@ export class TwinRun {
     return null;
   }
 
-  /** Senders by the names of their sessions. */
+  /** Formats a session's notifications, naming each sender by its session. */
   #notifications(pair: Pair, side: Side): string[] {
     return pair[side].takeNotifications().map(frame => {
       const sender = frame.readInt32BE(5);
@@ -241,7 +243,7 @@ function firstValue(frames: readonly Buffer[]): string | null {
   return row === undefined ? null : (backend.readDataRow(row)[0] ?? null);
 }
 
-/** What may be sent without waiting for an invitation to copy. */
+/** Splits messages into the groups that can be sent without waiting for CopyInResponse. */
 function split(messages: readonly Message[]): Message[][] {
   const groups: Message[][] = [[]];
   for (const message of messages) {

@@ -1,25 +1,21 @@
-/**
- * What the twin runs: sessions that take turns, one line a turn. The same text is what a shrunk difference is told as, and what
- * `npm run twin -- --script FILE` reads, so that it can be changed and run by hand.
- *
- *     setup create table w§a.item(id int)        on both sides, as the superuser, in one transaction
- *     a connect twin_app application_name=web
- *     a Q select 1                               a simple query
- *     a P s1 select $1::int | B p1 s1 ["1"] | E p1 0 | S
- *     - hold                                     replay on the replicas stands still
- *     - release
- *     - cut                                      idle connections between router and servers are ended
- *
- * `§` stands for a number that no other run has, so that a script can run again; `¤` for a small one, for names that stay on server connections;
- * `£` for the snapshot that was exported last.
- */
+// The scenarios of the differential test and their text format. Sessions take turns, one line per step. Minimized differences are printed in this format and `npm run twin -- --script FILE` reads it, so a scenario can be edited and rerun by hand.
+//
+//     setup create table w§a.item(id int)        on both sides, as superuser, in one transaction
+//     a connect twin_app application_name=web
+//     a Q select 1                               a simple query
+//     a P s1 select $1::int | B p1 s1 ["1"] | E p1 0 | S
+//     - hold                                     pauses replay on the replicas
+//     - release                                  resumes replay
+//     - cut                                      terminates the router's idle backend connections
+//
+// `§` stands for a number unique to the run, so that a script can be repeated. `¤` stands for a small number, for names that persist on backend connections. `£` stands for the last exported snapshot.
 
-/** One message of a client. Letters are those of the protocol. */
+/** A client message. The type letters are those of the protocol. */
 export type Message =
   | { readonly type: 'Q'; readonly sql: string }
-  /** `types`: OIDs of the first parameters; 0 leaves one to the server. Written behind the name: `s1{23,0}`. */
+  /** `types` holds the OIDs of the leading parameters, with 0 for unspecified. It is written after the name: `s1{23,0}`. */
   | { readonly type: 'P'; readonly name: string; readonly sql: string; readonly types?: readonly number[] }
-  /** `binary`: the format of results. */
+  /** `binary` selects the result format. */
   | {
       readonly type: 'B';
       readonly portal: string;
@@ -31,45 +27,45 @@ export type Message =
   | { readonly type: 'E'; readonly portal: string; readonly maxRows: number }
   | { readonly type: 'd' | 'f'; readonly text: string }
   | { readonly type: 'H' | 'S' | 'c' }
-  /** Not sent: the client waits here until it is asked for the data of a COPY, or told of an error. */
+  /** Not a real message: the client waits here for CopyInResponse or an error. */
   | { readonly type: 'wait' };
 
 export type Step =
   | { readonly kind: 'connect'; readonly session: string; readonly user: string; readonly settings: Readonly<Record<string, string>> }
   | { readonly kind: 'leave'; readonly session: string }
   | { readonly kind: 'say'; readonly session: string; readonly messages: readonly Message[] }
-  /** `cut`: connections of the router that no statement and no transaction is on are ended, as an administrator does it. */
+  /** `cut` terminates the router's idle backend connections, as an administrator might. */
   | { readonly kind: 'hold' | 'release' | 'cut' }
-  /** A job that is connected to the primary itself. */
+  /** A write sent directly to the primary. */
   | { readonly kind: 'past'; readonly sql: string };
 
 export interface Scenario {
-  /** No exception of may-differ.ts applies to its steps. */
+  /** If true, no entry of may-differ.ts applies to this scenario. */
   readonly isExact?: boolean;
   readonly seed: number;
   readonly setup: readonly string[];
   readonly steps: readonly Step[];
 }
 
-/** The first step of a run whose answers were not the same. */
+/** The first step of a run whose responses differed. */
 export interface Difference {
-  /** Index of the step; the number of steps when it was seen at the end. */
+  /** The index of the step, or the number of steps if the difference was found at the end. */
   readonly at: number;
   readonly step: string;
   readonly plain: readonly string[];
   readonly router: readonly string[];
-  /** Where the router sent what was answered differently, in its own words. */
+  /** The router's explanation of where it sent the statement. */
   readonly route: string;
 }
 
-/** What `§` and `¤` stand for in one run. */
+/** The values of `§`, `¤` and `£` in one run. */
 export interface Names {
   readonly run: number;
   readonly slot: number;
   readonly snapshot?: string;
 }
 
-/** How many different `¤` there are: settings of so many prefixes may be known to a server connection. */
+/** Number of distinct values of `¤`, which limits how many custom setting prefixes accumulate on a backend connection. */
 export const SLOTS = 50;
 
 export const named = (text: string, { run, slot, snapshot = '' }: Names): string =>
@@ -172,7 +168,7 @@ export function printScenario({ setup, steps }: Pick<Scenario, 'setup' | 'steps'
   return [...setup.map(sql => `setup ${sql}`), ...steps.map(printStep)].join('\n');
 }
 
-/** Lines that are empty or begin with # say nothing. */
+/** Parses a scenario. Blank lines and lines that start with `#` are ignored. */
 export function parseScenario(text: string): Scenario {
   const lines = text.split('\n').filter(line => line.trim() !== '' && !line.startsWith('#'));
   const isSetup = (line: string): boolean => line.startsWith('setup ');

@@ -1,9 +1,11 @@
+// Loads the hand-written regression scenarios of the differential test from ./scripts.
+
 import { readdirSync, readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseScenario, type Scenario } from './scenario.ts';
 
-/** A scenario with a name. Files hold several; each begins with `== NAME`, and with `== NAME (open)` while the router is known to answer differently, or with `== NAME (exact)` where nothing may differ, whatever the list allows. */
+/** A named scenario. In a file, each starts with `== NAME`. The suffix `(open)` marks a known, unfixed difference, and `(exact)` forbids even the allowed differences. */
 export interface Script {
   readonly name: string;
   readonly isOpen: boolean;
@@ -13,12 +15,12 @@ export interface Script {
 const OPEN = ' (open)';
 const EXACT = ' (exact)';
 
-/** What was found once, and its relatives. */
+/** The files with scenarios for past bugs and related cases. */
 export const SCRIPTS: readonly string[] = filesIn(fileURLToPath(new URL('./scripts', import.meta.url)));
-/** The same, with definitions that make the router careful with every statement of their database: they would hide the faults of the others, so each file gets a database. */
+/** Files whose definitions make the router cautious with every statement in the database. That would mask bugs in other scripts, so each of these files gets its own database. */
 export const CAREFUL_SCRIPTS: readonly string[] = filesIn(fileURLToPath(new URL('./scripts/careful', import.meta.url)));
 
-/** The scripts of a file; one without a heading is one script, which is called as the file. */
+/** Reads the scripts in a file. A file without a heading is a single script named after the file. */
 export function readScripts(file: string): readonly Script[] {
   const text = readFileSync(file, 'utf8');
   const parts = text.startsWith('== ') ? text.slice('== '.length).split(/\n== /) : [`${basename(file, '.txt')}\n${text}`];

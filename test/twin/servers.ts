@@ -1,3 +1,5 @@
+// Starts and controls the two sides of the differential test: a plain PostgreSQL server and a real cluster.
+
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
@@ -22,10 +24,10 @@ import { freePort } from '../support/free-port.ts';
 
 const PASSWORD = 'twin';
 
-/** Who logs in. The first owns what the setup makes and is subject to no policy; the others are. */
+/** The login roles. The first owns the objects of the setup and so bypasses row security; the others do not. */
 export const ROLES = ['twin_owner', 'twin_app', 'twin_ann'] as const;
 
-/** The same on both sides: nothing is to survive a crash, and what a plain server would say is not to depend on what runs beside it. */
+/** Settings for both sides. Autovacuum is off so that results do not depend on background activity. */
 const POSTGRES = {
   shared_buffers: '64MB',
   max_connections: 200,
@@ -49,20 +51,20 @@ interface Ports {
   readonly members: number;
 }
 
-/** One plain server, and one real cluster, whose compiled router is on the other side. Both stay for the next run when `directory` is kept. */
+/** A plain server, and a real cluster with the compiled router. Both can be left running and reused by the next run with the same `directory`. */
 export class TwinServers {
   readonly #directory: string;
   readonly #ports: Ports;
   #plain: PostgresServer | null = null;
   #password = '';
-  /** Of the runs: another one from time to time, for their objects would pile up. */
+  /** The current test database. It is replaced periodically, because objects would otherwise accumulate. */
   #database = '';
   #held: number[] = [];
-  /** Startup processes of the replicas: those that replay. */
+  /** The process IDs of the replicas' startup processes, which replay WAL. */
   #replaying: number[] = [];
   #primaryPort = 0;
   readonly #memberPorts: number[] = [];
-  /** One to each server of the cluster, past the router; the primary's is the first. */
+  /** A direct connection to each server of the cluster, the primary's first. */
   #operators: pg.Client[] = [];
   #plainOperator: pg.Client | null = null;
   #routerOperator: pg.Client | null = null;
@@ -74,7 +76,7 @@ export class TwinServers {
 
   static async start(directory: string): Promise<TwinServers> {
     mkdirSync(directory, { recursive: true });
-    // PostgreSQL's account must be able to pass through.
+    // The account that runs PostgreSQL needs to traverse this directory.
     chmodSync(directory, 0o755);
     const servers = new TwinServers(directory, await portsOf(directory));
     try {
@@ -96,12 +98,12 @@ export class TwinServers {
     return this.#ofCluster(this.#ports.router);
   }
 
-  /** Past the router. */
+  /** The primary itself, bypassing the router. */
   get primary(): Door {
     return this.#ofCluster(this.#primaryPort);
   }
 
-  /** Replicas get WAL and acknowledge it, and replay none. */
+  /** Pauses replay. The replicas still receive and acknowledge WAL. */
   hold(): void {
     if (this.#held.length > 0) return;
     this.#held = this.#replaying;
@@ -113,24 +115,24 @@ export class TwinServers {
     this.#held = [];
   }
 
-  /** Ends the connections that the router keeps, so that what a run finds there comes from the run itself. */
+  /** Terminates the router's backend connections, so that a run sees only state that it created itself. */
   async endServerConnections(state: 'idle' | null = null): Promise<void> {
     const whose = [this.#database, [...ROLES, 'postgres'], state];
     const end = async (operator: pg.Client): Promise<void> => {
-      // PostgreSQL's own way to wait for the end looks every 100 ms.
+      // Poll in a tight loop, because the wait built into pg_terminate_backend() checks only every 100 ms.
       while ((await operator.query(END_CONNECTIONS, whose)).rowCount! > 0);
     };
     await Promise.all(this.#operators.map(end));
   }
 
-  /** Transactions that the router has moved from a replica to the primary so far. */
+  /** Returns the number of transactions that the router has moved from a replica to the primary. */
   async moves(): Promise<number> {
     this.#routerOperator ??= await connect(this.#ports.router, this.#password);
     const { rows } = await this.#routerOperator.query<{ name: string; value: string }>('show understudy.stats');
     return Number(rows.find(({ name }) => name === 'retries.moved')?.value ?? 0);
   }
 
-  /** An empty database on both sides, in place of the one before. */
+  /** Replaces the test database with an empty one on both sides. */
   async renewDatabase(): Promise<void> {
     this.#database = `twin_${Date.now()}`;
     for (const operator of [this.#plainOperator!, this.#operators[0]!]) {
@@ -138,14 +140,14 @@ export class TwinServers {
       if (rowCount === 0) for (const sql of MAKE_ROLES) await operator.query(sql);
       const { rows } = await operator.query<{ datname: string }>(`select datname from pg_database where datname like 'twin\\_%'`);
       await operator.query(`create database ${this.#database} owner ${ROLES[0]}`);
-      // Turns are fixed: whoever holds a lock has none while another one waits for it.
+      // Sessions take turns, so a lock holder cannot continue while another session waits. Lock waits must therefore time out.
       await operator.query(`alter database ${this.#database} set lock_timeout = '12ms'`);
       await endPrepared(operator);
       for (const { datname } of rows) await operator.query(`drop database ${datname} with (force)`);
     }
   }
 
-  /** The cluster and the plain server stay; `start` finds them again. */
+  /** Disconnects and leaves the servers running, so that `start` can reuse them. */
   async letGo(): Promise<void> {
     this.release();
     await Promise.all([...this.#operators, this.#plainOperator, this.#routerOperator].map(operator => operator?.end()));
@@ -179,9 +181,9 @@ export class TwinServers {
   }
 
   async #startCluster(): Promise<void> {
-    // A read that finds no fresh replica goes to the primary soon: that is waited for often here.
+    // Reads often find no fresh replica in this test, so fall back to the primary quickly.
     const routing = { freshWaitMs: 2 };
-    // A run of hours counts on its primary, whatever else the machine has to do.
+    // Long timeouts prevent a spurious failover on a busy machine during a run of several hours.
     const failover = { leaseMs: 10_000, hangTimeoutMs: 30_000, streamVetoMs: 10_000 };
     const settings = { postgres: POSTGRES, routing, failover };
     writeFileSync(join(this.#directory, 'understudy.yaml'), stringify(settings));
@@ -222,7 +224,7 @@ export class TwinServers {
   }
 }
 
-/** The same for each start of one directory; a file `ports.json` chooses them. */
+/** Returns the ports stored in the directory's `ports.json`, choosing free ones on first use. */
 async function portsOf(directory: string): Promise<Ports> {
   const file = join(directory, 'ports.json');
   if (existsSync(file)) return JSON.parse(readFileSync(file, 'utf8')) as Ports;
@@ -238,7 +240,7 @@ async function connect(port: number, password: string, database = 'postgres'): P
   return client;
 }
 
-/** Transactions of two phases that nobody has ended outlive their sessions, and keep their database. */
+/** Rolls back leftover prepared transactions, which outlive their sessions and prevent dropping their database. */
 async function endPrepared(operator: pg.Client): Promise<void> {
   const { rows } = await operator.query<{ gid: string; database: string }>('select gid, database from pg_prepared_xacts');
   for (const { gid, database } of rows) {

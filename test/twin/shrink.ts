@@ -1,9 +1,11 @@
+// Minimizes a failing scenario by removing steps, messages and objects for as long as the same kind of difference remains.
+
 import type { Difference, Message, Scenario, Step } from './scenario.ts';
 
-/** Runs scenarios on fresh objects, and says what differed in each. */
+/** Runs scenarios on new objects and returns each one's difference, or null if it had none. */
 export type Try = (scenarios: readonly Scenario[]) => Promise<readonly (Difference | null)[]>;
 
-/** What a difference is about, roughly: the types of the first two messages that are not the same, and what errors and settings are called. */
+/** Returns a rough category for a difference: the types of the first differing messages, with any SQLSTATE or setting name. */
 export function kindOf({ plain, router }: Pick<Difference, 'plain' | 'router'>): string {
   const first = plain.findIndex((line, i) => line !== router[i]);
   const at = first < 0 ? plain.length : first;
@@ -12,10 +14,7 @@ export function kindOf({ plain, router }: Pick<Difference, 'plain' | 'router'>):
   return `${about(plain[at])} / ${about(router[at])}`;
 }
 
-/**
- * The shortest scenario that is found to differ in the same way: steps go first, then messages of a step, then objects. Every round tries all
- * removals of one size at once, since objects cost more to make than statements to run.
- */
+/** Returns the smallest scenario found that has the same kind of difference. It removes steps first, then messages, then objects. Each round tries all removals of one size as a batch, because creating objects costs more than running statements. */
 export async function shrink(scenario: Scenario, difference: Difference, tryAll: Try): Promise<Scenario> {
   const kind = kindOf(difference);
   const fails: Fails = async scenarios => (await tryAll(scenarios)).map(found => found !== null && kindOf(found) === kind);
@@ -29,7 +28,7 @@ export async function shrink(scenario: Scenario, difference: Difference, tryAll:
 
 type Fails = (scenarios: readonly Scenario[]) => Promise<readonly boolean[]>;
 
-/** Takes out what can be spared, in ever smaller pieces. */
+/** Removes chunks of decreasing size for as long as the scenario still fails. */
 async function remove<T>(all: readonly T[], put: (items: readonly T[]) => Scenario, fails: Fails): Promise<readonly T[]> {
   let items = all;
   for (let size = Math.ceil(items.length / 2); size >= 1 && items.length > 0; ) {
@@ -38,7 +37,7 @@ async function remove<T>(all: readonly T[], put: (items: readonly T[]) => Scenar
     const verdicts = await fails(starts.map(start => put(without(new Set([start])))));
     const spared = starts.filter((_, i) => verdicts[i]);
     if (spared.length > 0) {
-      // All of them at once, or half, or one: what can go alone need not go together.
+      // Chunks that can be removed individually may not be removable together, so try all, then each half, then one.
       const choices = [spared, spared.slice(0, Math.ceil(spared.length / 2)), spared.slice(Math.ceil(spared.length / 2))].filter(
         each => each.length > 1,
       );
@@ -68,7 +67,7 @@ async function shortenSteps(scenario: Scenario, fails: Fails): Promise<Scenario>
   return shorter;
 }
 
-/** The same step with something less in it. */
+/** Returns variants of a step with one part removed. */
 function shorterSteps(step: Step): Step[] {
   if (step.kind === 'connect') return Object.keys(step.settings).map(name => ({ ...step, settings: without(step.settings, name) }));
   if (step.kind !== 'say') return [];
@@ -79,14 +78,14 @@ function shorterSteps(step: Step): Step[] {
     const parts = message.sql.split('; ');
     return parts.map((_, gone) => say(messages.toSpliced(i, 1, { type: 'Q', sql: parts.filter((__, j) => j !== gone).join('; ') })));
   });
-  // A simple query says the same in one word, if it does.
+  // Try replacing an extended-protocol group with the equivalent simple query.
   const parsed = messages.filter(message => message.type === 'P');
   const simple =
     parsed.length === 1 && parsed[0]!.name === '' && !parsed[0]!.sql.includes('$1') ? [say([{ type: 'Q', sql: parsed[0]!.sql }])] : [];
   return [...simple, ...texts, ...pieces(messages).map(say)];
 }
 
-/** Without one of the groups, one of the statements in a group, or one message that need not be there. */
+/** Returns variants without one group, one statement of a group, or one optional message. */
 function pieces(messages: readonly Message[]): Message[][] {
   const less: Message[][] = [];
   const drop = (from: number, to: number): void => void less.push(messages.toSpliced(from, to - from));

@@ -20,7 +20,7 @@ usePatientClusters();
 const ALL = featuresOf(undefined);
 
 describe('the generator', () => {
-  it('makes the same scenario of a seed every time, and it can be written down and read back', () => {
+  it('is deterministic, and its scenarios survive printing and parsing', () => {
     for (let seed = 1; seed <= 200; seed++) {
       const scenario = generate(seed, ALL);
       expect(generate(seed, ALL)).toEqual(scenario);
@@ -36,13 +36,13 @@ describe('the comparison', () => {
     return frame;
   };
 
-  it('lets rows come in any order, but not others, nor more of them', () => {
+  it('accepts rows in any order, but not different or additional rows', () => {
     const [one, two] = [backend.dataRow(['1']), backend.dataRow(['2'])];
     const same = (plain: Buffer[], router: Buffer[]): boolean => new Comparison().same(plain, router);
     expect([same([one, two], [two, one]), same([one, two], [two, two]), same([one], [one, one])]).toEqual([true, false, false]);
   });
 
-  it('knows a table again by its number, which is another one on each side', () => {
+  it('requires a consistent mapping between the table OIDs of both sides', () => {
     const comparison = new Comparison();
     expect(comparison.same([column(20_001)], [column(30_001)])).toBe(true);
     expect(comparison.same([column(20_001)], [column(30_001)])).toBe(true);
@@ -50,21 +50,21 @@ describe('the comparison', () => {
     expect(comparison.same([column(20_002)], [column(30_001)])).toBe(false);
   });
 
-  it('allows what the list allows, and only then', () => {
+  it('accepts only the listed differences', () => {
     const refused = ['E S:ERROR C:55P03 M:could not obtain lock on row in relation "t"', 'Z I'];
     const answered = ['D "1"', 'C SELECT 1', 'Z I'];
     expect(exceptionFor({ step: '', setup: '', plain: refused, router: answered })?.what).toBe('Locks and reads');
     expect(exceptionFor({ step: '', setup: '', plain: answered, router: refused })).toBeNull();
   });
 
-  it('allows a step of several groups only where it allows each of them', () => {
+  it('accepts a step with several groups only if the difference in each is allowed', () => {
     const invalid = ['E V:ERROR C:0A000 M:cached plan must not change result type', 'Z I'];
     const plain = ['E V:ERROR C:08P01 M:bind message supplies 0 parameters', 'Z I', 't 23', ...invalid, 'D "1"', 'Z I'];
     const endingWith = (row: string) => exceptionsFor({ step: '', setup: '', plain, router: [...invalid, ...invalid, row, 'Z I'] });
     expect([endingWith('D "1"')?.length, endingWith('D "2"')]).toEqual([2, null]);
   });
 
-  it('allows a notification more behind an UNLISTEN, and never one less', () => {
+  it('accepts an extra notification after UNLISTEN, but never a missing one', () => {
     const [one, two] = ['A from somebody: c 1', 'A from somebody: c 2'];
     const allows = (plain: string[], router: string[], hasUnlistened: boolean): boolean =>
       exceptionFor({ step: '', setup: '', plain, router, hasUnlistened }) !== null;
@@ -75,7 +75,7 @@ describe('the comparison', () => {
     ]);
   });
 
-  it('allows other rows behind a row limit only where that has stopped a write', () => {
+  it('accepts different rows after a row limit only if the limit interrupted a write', () => {
     const seen = {
       setup: '',
       plain: ['2', 'D "6"', 's', '2', 'C UPDATE 0', 'Z I'],
@@ -88,7 +88,7 @@ describe('the comparison', () => {
 });
 
 describe('the shrinker', () => {
-  it('leaves the steps and objects that a difference needs, and nothing else', async () => {
+  it('keeps only the steps and objects needed to reproduce a difference', async () => {
     const scenario = generate(7, featuresOf('transactions,settings,extended'));
     const steps = [...scenario.steps, ...parseScenario('a Q one\nb Q select 1\na Q two; three').steps];
     const whole: Scenario = { ...scenario, setup: ['x', 'needed', 'y'], steps };
@@ -116,7 +116,7 @@ describe('a cluster and a plain server', () => {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('are told apart where a read may be old', async () => {
+  it('differ when an eventual read is stale', async () => {
     const script = `setup create table t§(i int)
 a connect postgres
 b connect postgres understudy.consistency=eventual
@@ -124,7 +124,7 @@ b Q select * from t§
 - hold
 a Q insert into t§ values (1)
 b Q select * from t§`;
-    // The router is free to give such a read to the primary.
+    // Retry, because the router may send such a read to the primary.
     const difference = await until('a read on a replica', async () => (await twin.tryAll([parseScenario(script)]))[0] ?? null);
     expect(difference).toMatchObject({
       at: 5,
@@ -136,18 +136,18 @@ b Q select * from t§`;
   it.each([
     { what: 'ordinary definitions', files: SCRIPTS, least: 200 },
     ...CAREFUL_SCRIPTS.map(file => ({ what: basename(file, '.txt'), files: [file], least: 0 })),
-  ])('answer the same where they once did not: $what', async ({ what, files, least }) => {
+  ])('respond identically to the regression scripts: $what', async ({ what, files, least }) => {
     const scripts = files.flatMap(readScripts).filter(({ isOpen }) => !isOpen);
     expect(scripts.length).toBeGreaterThan(least);
     const first = await twin.tryAll(scripts.map(({ scenario }) => scenario));
     expect(twin.usesReplicas).toBe(!what.startsWith('every-'));
-    // What a connection's former clients leave in sight, such as a portal's number, differs from run to run; a fault stays.
+    // Rerun the scripts that differed. Traces of a connection's earlier clients, such as portal numbers, vary between runs, whereas a real bug persists.
     const suspects = scripts.filter((_, i) => first[i] !== null);
     const again = await twin.tryAll(suspects.map(({ scenario }) => scenario));
     expect(suspects.flatMap(({ name }, i) => (again[i] === null ? [] : [{ name, ...again[i] }]))).toEqual([]);
   });
 
-  it('answer random sessions the same', async () => {
+  it('respond identically to random sessions', async () => {
     const features = featuresOf(CLEAN);
     const scenarios = Array.from({ length: 40 }, (_, i) => generate(i + 1, features));
     const before = twin.statements;
@@ -156,5 +156,5 @@ b Q select * from t§`;
   });
 });
 
-/** The features of the short run. `npm run twin` has all: with some of the others, what differs depends on which connection a client is given. */
+/** The features of the short run. `npm run twin` uses all features; with some of the others, differences depend on which connection a client gets. */
 const CLEAN = 'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';

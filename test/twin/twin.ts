@@ -1,18 +1,20 @@
+// Runs batches of scenarios for the differential test and collects statistics about them.
+
 import { prepareRuns } from './prepare.ts';
 import { TwinRun } from './run.ts';
 import { type Difference, type Scenario, SLOTS } from './scenario.ts';
 import type { TwinServers } from './servers.ts';
 
-/** Runs scenarios, each on objects of its own. */
+/** Runs scenarios, each on its own database objects. */
 export class Twin {
   readonly #servers: TwinServers;
   readonly #against: 'router' | 'primary';
-  /** Beyond those of any earlier process on the same servers. */
+  /** Starts above the run IDs of any earlier process that used the same servers. */
   #next = (Math.trunc(Date.now() / 100) % 1e8) * 100;
   statements = 0;
-  /** How often each entry of the list of what may differ was needed: one that is needed often may hide a fault. */
+  /** How often each allowed difference occurred. A frequent one may be masking a bug. */
   readonly allowed: Map<string, number> = new Map();
-  /** False: a definition of the last scenarios has sent all reads to the primary, where little can go wrong. */
+  /** False if a definition in the last batch sent all reads to the primary, so that routing was barely tested. */
   usesReplicas = false;
   #isUsed = false;
   #preparingMs = 0;
@@ -23,9 +25,9 @@ export class Twin {
     this.#against = against;
   }
 
-  /** What differed in each; null: nothing. A setup that is refused counts, too: nothing has been compared then. */
+  /** Returns each scenario's difference, or null if it had none. A failed setup counts as a difference, because nothing was compared. */
   async tryAll(scenarios: readonly Scenario[]): Promise<(Difference | null)[]> {
-    // Definitions of earlier runs would make the router more careful than these alone do.
+    // Use a new database, because definitions from earlier batches would make the router more cautious than these alone do.
     if (this.#isUsed) await this.#servers.renewDatabase();
     this.#isUsed = true;
     const other = this.#servers[this.#against];

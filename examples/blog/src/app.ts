@@ -1,3 +1,5 @@
+// The blog's HTTP routes, built with Hono.
+
 import { readFileSync } from 'node:fs';
 import { honoSessions, type Pool } from '@understudy/client';
 import { type Context, Hono } from 'hono';
@@ -6,11 +8,11 @@ import { feed, frontPage, listPage, missingPage, postPage, writePage } from './p
 
 const STYLE = readFileSync(new URL('../public/letters.css', import.meta.url), 'utf8');
 
-/** The blog as an HTTP application. Each request is a session: with the cookie, what its reader has written and seen comes along. */
+/** Creates the blog's HTTP application. Each request is a session, and a cookie carries its token, so that a visitor always sees their own earlier writes and reads. */
 export function makeApp(blog: Blog, pool: Pool): Hono {
   const app = new Hono();
   app.use(honoSessions(pool) as never);
-  // In a failover a write may have an unknown outcome: its author is told, and looks.
+  // During a failover a write may have an unknown outcome, so ask the author to check.
   app.onError((error, c) => c.text(`That did not work: ${error.message}. Please look, and try again.`, 503));
   app.get('/', async c => c.html(frontPage(await blog.newest())));
   app.get('/letters.css', c => c.body(STYLE, 200, { 'content-type': 'text/css', 'cache-control': 'max-age=60' }));

@@ -1,3 +1,5 @@
+// The blog's queries. They do not mention servers: the pool sends reads to a replica and writes to the primary.
+
 import { sql } from 'kysely';
 import type { Database } from './database.ts';
 
@@ -6,7 +8,7 @@ export interface PostLine {
   readonly author: string;
   readonly title: string;
   readonly published_at: Date;
-  /** How it begins. */
+  /** The beginning of the body. */
   readonly excerpt: string;
 }
 
@@ -22,7 +24,7 @@ export interface Comment {
 
 const PAGE = 13;
 
-/** What the blog does. No word of servers in it: reads find a replica, writes the primary, by what they are. */
+/** Reads and writes posts and comments. */
 export class Blog {
   readonly #db: Database;
 

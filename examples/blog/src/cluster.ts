@@ -1,3 +1,5 @@
+// Starts and controls the example's local cluster through the `understudy` command and the HTTP API.
+
 import { execFile } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { promisify } from 'node:util';
@@ -11,7 +13,7 @@ export interface Member {
   readonly host: string;
   readonly port: number;
   readonly postmasterPid: number | null;
-  /** Written (the primary) or replayed, in PostgreSQL's text form; null while it is not known. */
+  /** The WAL position written (primary) or replayed (replica), in PostgreSQL's text form. Null while it is unknown. */
   readonly replayLsn: string | null;
 }
 
@@ -20,11 +22,11 @@ function bytesOf(lsn: string | null): bigint {
   return (BigInt(`0x${high}`) << 32n) | BigInt(`0x${low}`);
 }
 
-/** A cluster of one's own, by Understudy's command. */
+/** The local cluster that the blog runs on. */
 export class BlogCluster {
   readonly #data: string;
   #api = '';
-  /** For the in-process client: servers by the cluster's HTTP API. */
+  /** Connection string for the in-process client, which discovers the servers through the cluster's HTTP API. */
   clientUrl = '';
   password = '';
 
@@ -45,12 +47,12 @@ export class BlogCluster {
     return ((await answer.json()) as { members: readonly Member[] }).members;
   }
 
-  /** The name of the primary; `nobody` while there is none. */
+  /** Returns the primary's name, or `nobody` while there is none. */
   async primary(): Promise<string> {
     return (await this.members()).find(member => member.role === 'primary')?.id ?? 'nobody';
   }
 
-  /** How far each member has written (the primary) or replayed (a replica), in bytes of the WAL. */
+  /** Returns the WAL position that each member has written (primary) or replayed (replica), in bytes. */
   async walPositions(): Promise<ReadonlyMap<string, bigint>> {
     return new Map((await this.members()).map(({ id, replayLsn }) => [id, bytesOf(replayLsn)]));
   }
@@ -59,7 +61,7 @@ export class BlogCluster {
     await this.run('replica', 'add');
   }
 
-  /** As a crash would: every process of the primary's PostgreSQL loses its head. */
+  /** Simulates a crash by killing the primary's postmaster. Returns the member's name. */
   async killPrimary(): Promise<string> {
     const primary = (await this.members()).find(member => member.role === 'primary');
     if (primary?.postmasterPid) process.kill(primary.postmasterPid, 'SIGKILL');
@@ -77,7 +79,7 @@ export class BlogCluster {
       });
       return stdout;
     } catch (error) {
-      // The command says in words what is wrong, and what to do.
+      // The command's stderr explains the problem and how to fix it.
       throw new Error((error as { stderr?: string }).stderr?.trim() || (error as Error).message, { cause: error });
     }
   }

@@ -1,8 +1,10 @@
+// The blog's schema and seed data.
+
 import type { Pool } from '@understudy/client';
 import { type Generated, Kysely, PostgresDialect, sql } from 'kysely';
 import { authorOf, bodyOf, titleOf } from './words.ts';
 
-/** Letters that are there from the beginning. */
+/** Number of posts in a new database. */
 export const FIRST_POSTS = 500;
 
 export interface Tables {
@@ -12,12 +14,12 @@ export interface Tables {
 
 export type Database = Kysely<Tables>;
 
-/** Kysely as it always is: which server answers is the pool's business. */
+/** Creates an ordinary Kysely instance. The pool chooses the server for each query. */
 export function openDatabase(pool: Pool): Database {
   return new Kysely<Tables>({ dialect: new PostgresDialect({ pool }) });
 }
 
-/** Tables, and something to read in them. Does nothing when they are there. */
+/** Creates the tables and seeds them with posts, unless they already exist. */
 export async function prepareDatabase(db: Database): Promise<void> {
   await sql`
     create table if not exists posts (

@@ -1,3 +1,5 @@
+// Wires the blog to a cluster at one consistency level, and runs simulated traffic against it.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Hono } from 'hono';
 import { Pool, type RouteCounts } from '@understudy/client';
@@ -6,24 +8,24 @@ import { Blog } from './blog.ts';
 import { openDatabase, prepareDatabase } from './database.ts';
 import { type Tally, Traffic, type TrafficPlan } from './traffic.ts';
 
-/** Before the first look, so that connections are open and every floor is known. */
+/** Time before measuring, so that connections are open and all floors are known. */
 const WARM_UP_MS = 1_000;
 
 export interface Run {
   readonly tally: Tally;
-  /** Where the statements of that time went. */
+  /** The pool's route counts before and after the run. */
   readonly before: RouteCounts;
   readonly after: RouteCounts;
   readonly seconds: number;
 }
 
-/** The blog on a cluster, at a level of consistency, and visitors for it. */
+/** One instance of the blog with its own pool. */
 export class Door {
   readonly pool: Pool;
   readonly #db: ReturnType<typeof openDatabase>;
   readonly app: Hono;
 
-  /** `freshWaitMs`: how long a read waits for a fresh replica before it goes to the primary. */
+  /** `freshWaitMs` is how long a read waits for a fresh replica before it goes to the primary. */
   constructor(url: string, consistency: 'strong' | 'session' | 'eventual', freshWaitMs: number = 20) {
     this.pool = new Pool({ connectionString: url, consistency, freshWaitMs, max: 20 });
     this.pool.on('error', () => undefined);
@@ -39,12 +41,12 @@ export class Door {
     return new Traffic(request => this.handle(request), plan);
   }
 
-  /** Answers as the blog does. */
+  /** Passes an HTTP request to the blog. */
   handle(request: Request): Response | Promise<Response> {
     return this.app.fetch(request);
   }
 
-  /** What the visitors met while `meanwhile` went on. */
+  /** Runs traffic for as long as `scenario` takes, and returns its statistics. */
   async run(plan: TrafficPlan, meanwhile: () => Promise<unknown>): Promise<Run> {
     const traffic = this.visitors(plan);
     traffic.start();

@@ -1,3 +1,5 @@
+// The interactive lab at /lab. It runs simulated visitors against the blog, shows each server's load, and lets the user add traffic, add replicas, delay replay or kill the primary.
+
 import { readFileSync } from 'node:fs';
 import type { Hono } from 'hono';
 import type { BlogCluster, Member } from './cluster.ts';
@@ -6,16 +8,16 @@ import { replayLate } from './late.ts';
 import { quantile } from './live.ts';
 import { Traffic } from './traffic.ts';
 
-/** How many readers there are before a post goes viral. */
+/** Number of visitors before a post goes viral. */
 const VISITORS = 40;
 const MAX_TIMES = 16;
-/** Servers, blog, readers and browser share one machine here: the usual 20 ms would often be over before anybody had its turn. */
+/** The servers, the blog, the visitors and the browser share one machine, so the default of 20 ms would often expire while waiting for a CPU. */
 const FRESH_WAIT_MS = 500;
 const TICK_MS = 1000;
 const SAMPLES_KEPT = 60;
 const NOTES_KEPT = 6;
 
-/** One second of the blog. Rates are per second. */
+/** One second of activity. Rates are per second. */
 interface Sample {
   readonly atMs: number;
   readonly reads: Readonly<Record<string, number>>;
@@ -29,7 +31,7 @@ interface Note {
   readonly text: string;
 }
 
-/** The blog under traffic that can be changed while it runs, and what each server does for it. */
+/** The blog under adjustable traffic, with statistics for each server. */
 export class Lab {
   readonly #cluster: BlogCluster;
   readonly #doors: Readonly<Record<'strong' | 'eventual', Door>>;
@@ -54,7 +56,7 @@ export class Lab {
     this.#traffic = new Traffic(request => this.#doors[this.#level].handle(request), plan);
   }
 
-  /** The blog itself, for people: always fresh. */
+  /** The blog for human visitors, always at consistency level `strong`. */
   get app(): Hono {
     return this.#doors.strong.app;
   }
@@ -83,7 +85,7 @@ export class Lab {
     await Promise.all(Object.values(this.#doors).map(door => door.close()));
   }
 
-  /** So many times the usual number of readers. */
+  /** Sets the number of visitors to this multiple of the usual number. */
   crowd(times: number): void {
     this.#times = Math.min(MAX_TIMES, Math.max(1, Math.round(times) || 1));
     this.#traffic.change({ visitors: VISITORS * this.#times });
@@ -105,7 +107,7 @@ export class Lab {
     this.#work('The primary is killed…', async () => `${await this.#cluster.killPrimary()} was killed`);
   }
 
-  /** To be called before the first request: a router takes no routes after that. */
+  /** Call this before the first request, because Hono accepts no routes after that. */
   routes(app: Hono): void {
     const files = {
       '/lab': ['lab.html', 'text/html'],
@@ -118,7 +120,7 @@ export class Lab {
     }
     app.get('/lab/state', c => c.json(this.#state()));
     app.post('/lab/:what/:value', async c => {
-      // The page of somebody else may not kill servers here.
+      // Another site's page must not be able to kill servers here.
       if (c.req.header('sec-fetch-site') === 'cross-site') return c.notFound();
       const { what, value } = c.req.param();
       if (what === 'crowd') this.crowd(Number(value));
@@ -170,7 +172,7 @@ export class Lab {
     this.#say(text);
   }
 
-  /** One thing at a time. */
+  /** Runs one cluster operation at a time, and ignores others meanwhile. */
   #work(begun: string, work: () => Promise<string>): void {
     if (this.#busy !== null) return;
     this.#busy = begun;

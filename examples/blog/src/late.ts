@@ -1,3 +1,5 @@
+// Simulates replica lag with `recovery_min_apply_delay`.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
 import type { BlogCluster } from './cluster.ts';
@@ -5,7 +7,7 @@ import type { BlogCluster } from './cluster.ts';
 const LATE_MS = 250;
 const LOOK_EVERY_MS = 200;
 
-/** Lets the replicas that there are now show each commit late until it is ended: what a busy or distant replica does by itself. */
+/** Delays replay on the current replicas until `signal` aborts, as if they were busy or far away. */
 export async function replayLate(cluster: BlogCluster, ended: AbortSignal): Promise<void> {
   const replicas = (await cluster.members()).filter(member => member.role === 'replica');
   const clients = replicas.map(
@@ -17,7 +19,7 @@ export async function replayLate(cluster: BlogCluster, ended: AbortSignal): Prom
   await Promise.all(clients.map(client => client.end().catch(() => undefined)));
 }
 
-/** Its agent takes back a setting that it does not know of, within seconds. A server that goes away is late no longer. */
+/** Keeps reapplying the delay, because the agent reverts unmanaged settings within seconds. Stops if the server goes away. */
 async function keepLate(client: pg.Client, ended: AbortSignal): Promise<void> {
   try {
     while (!ended.aborted) {
@@ -31,6 +33,6 @@ async function keepLate(client: pg.Client, ended: AbortSignal): Promise<void> {
     await client.query('alter system reset recovery_min_apply_delay');
     await client.query('select pg_reload_conf()');
   } catch {
-    // It was killed, or removed.
+    // The server was killed or removed.
   }
 }

@@ -1,9 +1,9 @@
-/**
- * npm run blog -- [--data ./blog-data] [--port 3000] [--seconds N]
- *
- * Starts a cluster, the blog on it and its readers; says once a second how it goes. The page /lab shows it in pictures, with the blog beside them. In a terminal: v doubles the
- * readers, c halves them, r adds a replica, k kills the primary, q ends. With --seconds it ends by itself.
- */
+// Starts a cluster, the blog and simulated visitors, and prints statistics every second. The page /lab shows them as charts.
+//
+//     npm run blog -- [--data ./blog-data] [--port 3000] [--seconds N]
+//
+// Keys in a terminal: v doubles the visitors, c halves them, r adds a replica, k kills the primary, q quits. With `--seconds` it quits by itself.
+
 import { parseArgs } from 'node:util';
 import { serve } from '@hono/node-server';
 import { BlogCluster } from './cluster.ts';
@@ -34,7 +34,7 @@ async function main(): Promise<void> {
   await cluster.down();
 }
 
-/** Until somebody wants it to end. */
+/** Resolves on a signal, on the quit key, or when `--seconds` has passed. */
 function ended(lab: Lab): Promise<void> {
   return new Promise(resolve => {
     if (values.seconds !== undefined) setTimeout(resolve, Number(values.seconds) * 1000);

@@ -1,9 +1,9 @@
-/**
- * npm run blog:measure -- [--seconds 8]
- *
- * The three questions of the README, with numbers. All servers share this machine, so what is told is the load of each and not how much more they could bear together: that is
- * `npm run bench:scaling`, where each server has a part of a core.
- */
+// Produces the numbers for the README's three questions.
+//
+//     npm run blog:measure -- [--seconds 8]
+//
+// All servers share one machine, so this shows the load on each, not their combined capacity. For that, see `npm run bench:scaling`, which gives each server a fixed share of a core.
+
 import { mkdtempSync, rmSync, chmodSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -23,7 +23,7 @@ const say = (line: string): void => void process.stdout.write(`${line}\n`);
 
 const ms = (latencies: readonly number[], share: number): string => `${quantile(latencies, share).toFixed(1)} ms`;
 
-/** One line of the first two questions: what the visitors got, and what each server did for it. */
+/** Runs one traffic plan, and prints the visitors' results and each server's load. */
 async function measure(cluster: BlogCluster, door: Door, name: string, plan: TrafficPlan): Promise<void> {
   const wal = await cluster.walPositions();
   const start = performance.now();
@@ -47,7 +47,7 @@ async function doubling(cluster: BlogCluster, door: Door): Promise<void> {
   await measure(cluster, door, '1 replica, 40 visitors', CALM);
   await measure(cluster, door, '1 replica, 80 visitors', viral);
   await cluster.addReplica();
-  // A new replica gets its full share after a while.
+  // A new replica takes a while to receive its full share of reads.
   await door.run(viral, () => sleep(6_000));
   await measure(cluster, door, '2 replicas, 80 visitors', viral);
 }

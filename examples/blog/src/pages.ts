@@ -1,3 +1,5 @@
+// The blog's HTML pages and Atom feed.
+
 import { html } from 'hono/html';
 import type { Comment, Post, PostLine } from './blog.ts';
 
@@ -24,7 +26,7 @@ function page(title: string, content: Html): Html {
     </html>`;
 }
 
-/** A sun over hills, in the colours of the number. */
+/** A cover picture of a sun over hills, with colours derived from the post's ID. */
 const cover = (id: number): Html => html`<span class="cover" style="--hue:${(id * 47) % 360};--x:${18 + ((id * 29) % 64)}%"></span>`;
 
 const by = ({ author, published_at }: PostLine): Html => {
@@ -35,7 +37,7 @@ const by = ({ author, published_at }: PostLine): Html => {
 const card = (post: PostLine): Html =>
   html`<article><a href="/posts/${post.id}">${cover(post.id)}<h2>${post.title}</h2></a>${by(post)}</article>`;
 
-/** The newest letter large, the others below it. */
+/** The front page: the newest post in large, and the others below it. */
 export const frontPage = ([first, ...others]: readonly PostLine[]): Html =>
   page(
     'Newest',

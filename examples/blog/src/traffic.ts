@@ -1,33 +1,34 @@
+// Simulates the blog's visitors. Most read; some publish and then check that they can see their own write.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 import { FIRST_POSTS } from './database.ts';
 import { authorOf, bodyOf, sentenceOf, titleOf, topicOf } from './words.ts';
 
-/** What handles a request: the application itself, so that the generator measures it and not sockets. */
+/** Handles an HTTP request. The generator calls the application directly, so that it does not measure sockets. */
 export type Handle = (request: Request) => Response | Promise<Response>;
 
 export interface TrafficPlan {
   readonly visitors: number;
-  /** Mean pause of a visitor between two requests; 0: none. */
+  /** Mean pause between a visitor's requests. 0 means none. */
   readonly thinkMs: number;
-  /** So many reads for one write. Infinity: only reads; 0: only writes. */
+  /** Reads per write. Infinity means only reads, and 0 only writes. */
   readonly readsPerWrite: number;
-  /** Whether a visitor's browser keeps cookies, and with them its session's token. */
+  /** Whether visitors keep cookies, and with them their session token. */
   readonly cookies: boolean;
 }
 
-/** What happened since the last look. */
+/** Counts since the statistics were last taken. */
 export interface Tally {
   reads: number;
   writes: number;
-  /** An author published or commented, looked, and did not see it. */
+  /** Writes that their author did not see on the next read. */
   stale: number;
-  /** A read that failed. */
   failedReads: number;
-  /** A write that failed and was made again, once. */
+  /** Writes that failed and were retried once. */
   retriedWrites: number;
-  /** The most of them that one author had, since the beginning. */
+  /** The highest number of retries by one author since the start. */
   retriedWritesOfOne: number;
-  /** A write that failed then as well. */
+  /** Writes whose retry failed too. */
   failedWrites: number;
   latenciesMs: number[];
 }
@@ -43,7 +44,7 @@ const newTally = (): Tally => ({
   latenciesMs: [],
 });
 
-/** Visitors of the blog: most of them read; authors publish and refresh. */
+/** Runs a changeable number of simulated visitors. */
 export class Traffic {
   readonly #handle: Handle;
   #plan: TrafficPlan;
@@ -87,7 +88,7 @@ export class Traffic {
     this.#visits.add(visit);
   }
 
-  /** One visitor, until there are too many of them. */
+  /** Runs one visitor until traffic stops or the number of visitors is reduced. */
   async #visit(browser: Browser): Promise<void> {
     while (!this.#stopped && this.#running <= this.#plan.visitors) {
       const { readsPerWrite, thinkMs, cookies } = this.#plan;
@@ -117,10 +118,10 @@ export class Traffic {
     return answer.status === 200 ? await answer.text() : null;
   }
 
-  /** Publishes a letter or a comment, and goes where the answer points: its author expects to see it there. */
+  /** Publishes a post or a comment, follows the redirect, and checks that the text is there. */
   async #write(browser: Browser): Promise<void> {
     const dice = Math.floor(Math.random() * 1000);
-    // Nobody else writes the same, so its author knows it again.
+    // A unique marker by which the author recognizes the text.
     const words = `letter ${Math.random().toString(36).slice(2, 8)}`;
     const comments = Math.random() < 0.5;
     const [path, form] = comments
@@ -143,7 +144,7 @@ export class Traffic {
   }
 }
 
-/** A visitor's browser: sends forms, keeps the cookie. */
+/** A visitor's browser, which submits forms and keeps the cookie. */
 class Browser {
   readonly name: string;
   readonly #handle: Handle;

@@ -1,4 +1,5 @@
-/** What the letters of the example are made of: enough of it to look like a blog, and the same for the same number. */
+// Generates sample authors, titles and text for the blog. The same number always gives the same text.
+
 export const AUTHORS = [
   'Ada Lindqvist',
   'Bruno Keller',
@@ -57,9 +58,9 @@ export const titleOf = (n: number): string => `${pick(TITLES, n)} ${pick(SUBJECT
 
 export const sentenceOf = (n: number): string => pick(SENTENCES, n);
 
-/** Three paragraphs. */
+/** Returns three paragraphs. */
 export const bodyOf = (n: number): string =>
   [0, 1, 2].map(part => [0, 1, 2, 3].map(i => sentenceOf(n * 3 + part * 7 + i * 3)).join(' ')).join('\n\n');
 
-/** Something to look for. */
+/** Returns a word that occurs in the sample text. */
 export const topicOf = (n: number): string => pick(['harbour', 'notebook', 'patience', 'window', 'fields', 'dishes', 'memory', 'light'], n);

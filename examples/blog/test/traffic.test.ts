@@ -5,7 +5,7 @@ import { type Handle, Traffic } from '../src/traffic.ts';
 
 const PLAN = { visitors: 1, thinkMs: 1, readsPerWrite: 0, cookies: true };
 
-/** A blog in memory: what it is told is there at once, or never. */
+/** An in-memory blog that shows writes either immediately or never. */
 function blog(shows: boolean): { handle: Handle; news: EventEmitter; cookies: (string | null)[] } {
   const news = new EventEmitter();
   const cookies: (string | null)[] = [];
@@ -25,7 +25,7 @@ function blog(shows: boolean): { handle: Handle; news: EventEmitter; cookies: (s
 it.each([
   ['sees', true],
   ['does not see', false],
-])('counts what its author %s', async (_what, shows) => {
+])('counts writes that their author %s', async (_what, shows) => {
   const { handle, news, cookies } = blog(shows);
   const traffic = new Traffic(handle, PLAN);
   traffic.start();
@@ -39,7 +39,7 @@ it.each([
   expect(cookies.at(-1)).toBe('understudy=seen');
 });
 
-it('makes a write that failed once more, and counts reads that fail', async () => {
+it('retries a failed write once, and counts failed reads', async () => {
   const news = new EventEmitter();
   const traffic = new Traffic(
     () => {
@@ -58,7 +58,7 @@ it('makes a write that failed once more, and counts reads that fail', async () =
   expect(retriedWrites + reads).toBeGreaterThan(0);
 });
 
-it('escapes what people write', () => {
+it('escapes user content', () => {
   const post = { id: 1, author: 'a', title: '<b>&', body: '<script>', excerpt: '', published_at: new Date(0) };
   expect(String(postPage(post, []))).not.toContain('<script>');
   expect(feed([post])).toContain('<title>&lt;b&gt;&amp;</title>');

@@ -1,11 +1,13 @@
+// Process-wide cluster definitions. They let a pool or client that is configured with a single host find the other servers of its cluster.
+
 import { addressName, readAddress } from '@understudy/core/routing';
 import type { RoutingConfig } from './options.ts';
 
-/** Servers that belong together, and how they are to be used. */
+/** The servers of one cluster and the routing options to use with them. */
 export interface ClusterDefinition extends RoutingConfig {
-  /** `host`, `host:port` or connection strings, of which only host and port are taken. */
+  /** Each entry is `host`, `host:port` or a connection string. Only the host and port of a connection string are used. */
   readonly servers: readonly string[];
-  /** `host:port` of the HTTP API of an Understudy cluster, which then says who leads, and what has become of a commit that was lost with its server. */
+  /** `host:port` addresses of an Understudy cluster's HTTP API. If set, the API reports which server is the primary, and lets the client determine the status of a commit whose server was lost. */
   readonly api?: readonly string[];
 }
 
@@ -17,14 +19,19 @@ interface Defined {
 const defined: Defined[] = [];
 
 /**
- * Says which servers belong together, once for the process: each pool and client that names one of them by `host` and `port`, and no `servers`, uses them all.
- * For libraries that make their own clients and hand no further options on. The environment variable `UNDERSTUDY_SERVERS` says the same without code.
+ * Registers a cluster for the whole process. Every pool or client whose `host` and `port` match one of the servers, and that has no `servers` option, then uses all of them.
+ *
+ * Use this with libraries that create their own clients and do not pass extra options through. The environment variable `UNDERSTUDY_SERVERS` (a comma-separated list) does the same without code.
+ *
+ * @example
+ * defineCluster({ servers: ['db1', 'db2', 'db3:5433'] });
+ * const pool = new Pool({ host: 'db1' }); // uses all three servers
  */
 export function defineCluster(config: ClusterDefinition): void {
   defined.unshift(toDefined(config));
 }
 
-/** What was said of the cluster that the server `host:port` belongs to; null: nothing. */
+/** Returns the definition of the cluster that contains the server `name` (`host:port`), or null if there is none. */
 export function clusterOf(name: string): ClusterDefinition | null {
   const found = defined.find(({ names }) => names.has(name)) ?? fromEnvironment();
   return found?.names.has(name) ? found.config : null;

@@ -1,3 +1,5 @@
+// Turns the options of a pool or client, including multi-host and `understudy://` connection strings, into the router's configuration and pg's connection options.
+
 import { type Address, addressName, DEFAULT_PORT, readAddress, type ReadPolicy, URL_PARTS } from '@understudy/core/routing';
 import type { ConsistencyWish } from '@understudy/core/sql';
 import type { ServerSource } from '@understudy/router/topology/asked-topology';
@@ -7,15 +9,15 @@ import type { ApiTransport } from './topology/http.ts';
 import { clusterOf } from './clusters.ts';
 import type { PoolConfig, RoutingConfig } from './options.ts';
 
-/** Where the topology comes from. */
+/** Specifies how the topology is discovered. */
 export type SourceConfig =
   | ServerSource
   | { readonly kind: 'understudy'; readonly apis: readonly Address[]; readonly transport: ApiTransport };
 
-/** All that a router needs, with the defaults filled in. */
+/** The complete configuration of an in-process router, with defaults applied. */
 export interface RouterConfig {
   readonly source: SourceConfig;
-  /** pg's options of a connection, without host and port. */
+  /** pg's connection options, without host and port. */
   readonly base: pg.ClientConfig;
   readonly consistency: ConsistencyWish;
   readonly strongSees: 'everybody' | 'this-router';
@@ -44,7 +46,7 @@ const OWN_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'maxHeld',
   'functions',
 ]);
-/** What only a pool needs; a connection of two pools is the same without. */
+/** Options that apply only to a pool. They are left out so that pools that differ only in these share a router. */
 const POOL_KEYS: ReadonlySet<string> = new Set([
   'max',
   'min',
@@ -59,11 +61,11 @@ const POOL_KEYS: ReadonlySet<string> = new Set([
   'Promise',
   'Client',
 ]);
-/** A server that is gone for good must not be waited for. */
+/** Default connect timeout, so that a server that is permanently down cannot block a connection attempt forever. */
 const CONNECT_TIMEOUT_MS = 5_000;
 const DEFAULT_API_PORT = 8008;
 
-/** Reads the options of a pool or client. Throws TypeError for what cannot be meant. */
+/** Resolves the options of a pool or client. Throws TypeError if they are invalid. */
 export function routerConfig(config: PoolConfig): RouterConfig {
   const { scheme, addresses, base } = readConnection(config);
   const [only] = addresses;
@@ -94,13 +96,13 @@ export function routerConfig(config: PoolConfig): RouterConfig {
   };
 }
 
-/** What a client tells as its host and port: the first that it was given. */
+/** Returns the first configured address. A client reports it as its `host` and `port`. */
 export function firstAddress(source: SourceConfig): Address {
   const [first] = source.kind === 'addresses' ? source.addresses : source.apis;
   return first ?? { host: 'localhost', port: DEFAULT_PORT };
 }
 
-/** pg's options alone, of one server. */
+/** Returns plain pg options for connecting to one server. */
 export function connectionConfig(base: pg.ClientConfig, { host, port }: Address): pg.ClientConfig {
   return { connectionTimeoutMillis: CONNECT_TIMEOUT_MS, ...base, host, port };
 }
@@ -121,7 +123,7 @@ function sourceOf(scheme: Scheme, addresses: readonly Address[], base: pg.Client
   }
 }
 
-/** One authority has certified servers and API of a cluster. */
+/** Returns the CA certificates from pg's TLS options, or null. One CA signs the certificates of both a cluster's servers and its API. */
 function authorityOf({ ssl }: pg.ClientConfig): string | null {
   const ca = typeof ssl === 'object' ? ssl.ca : undefined;
   return ca === undefined ? null : [ca].flat().map(String).join('\n');
@@ -142,10 +144,10 @@ interface Connection {
   readonly base: pg.ClientConfig;
 }
 
-/** `postgres://user@host1,host2:5433/db`, `understudy://…`, `understudy+https://…` and `patroni://…` besides all that pg takes. */
+/** Accepts everything that pg does, plus `postgres://user@host1,host2:5433/db`, `understudy://…`, `understudy+https://…` and `patroni://…`. */
 function readConnection(config: PoolConfig): Connection {
   const own = Object.fromEntries(Object.entries(config).filter(([key]) => !OWN_KEYS.has(key) && !POOL_KEYS.has(key))) as pg.ClientConfig;
-  // pg hides it from enumeration in the options of a pool.
+  // pg makes the password non-enumerable in a pool's options.
   if (config.password !== undefined) own.password = config.password;
   const parts = URL_PARTS.exec(config.connectionString ?? '');
   if (!parts?.[3]) return { scheme: 'postgres', ...oneServer(own) };
@@ -158,7 +160,7 @@ function readConnection(config: PoolConfig): Connection {
   return { scheme: isApi ? scheme : 'postgres', addresses, base: { ...others, ...parsed } };
 }
 
-/** Host and port as pg finds them: options, the environment, its defaults. */
+/** Resolves host and port the way pg does: from the options, then the environment, then pg's defaults. */
 function oneServer(own: pg.ClientConfig): Omit<Connection, 'scheme'> {
   const { host, port } = new pg.Client(own);
   const { connectionString, host: _host, port: _port, ...base } = own;

@@ -1,3 +1,11 @@
+// A drop-in replacement for `pg` that sends reads to replicas and survives failovers. See docs/client.md.
+//
+// @example
+// import { Pool } from '@understudy/client';
+//
+// const pool = new Pool({ connectionString: 'postgres://app@db1,db2,db3/shop' });
+// const { rows } = await pool.query('SELECT * FROM orders WHERE id = $1', [42]);
+
 import pg from 'pg';
 import { RoutedClient } from './door/routed-client.ts';
 import type { ClientConfig } from './options.ts';
@@ -20,11 +28,19 @@ export { Pool } from './pool.ts';
 export { type Explanation, type RouteCounts, type RouteInfo, routeAttributes } from './route.ts';
 export { currentSession, outsideSessions, Session } from './session.ts';
 
-/** A `pg.Client` whose statements are routed one by one; all that name the same servers share what they know of them. */
+/**
+ * A `pg.Client` that routes each statement individually. Clients with the same options share one router, and with it the topology and the backend connections.
+ *
+ * @example
+ * const client = new Client('postgres://app@db1,db2/shop');
+ * await client.connect();
+ * await client.query('SELECT count(*) FROM orders'); // runs on a replica
+ * await client.end();
+ */
 export type Client = pg.Client;
 export const Client: new (config?: string | ClientConfig) => pg.Client = RoutedClient;
 
-// Everything else of pg, so that this module can stand in its place.
+// Re-export the rest of pg, so that this module can replace it.
 export const Query: typeof pg.Query = pg.Query;
 export const Connection: typeof pg.Connection = pg.Connection;
 export const Result: typeof pg.Result = pg.Result;
@@ -35,7 +51,7 @@ export const defaults: typeof pg.defaults = pg.defaults;
 export const escapeIdentifier: typeof pg.escapeIdentifier = pg.escapeIdentifier;
 export const escapeLiteral: typeof pg.escapeLiteral = pg.escapeLiteral;
 
-/** The module as one object, as `require('pg')` gives it. libpq's own protocol cannot be routed, so there is no `native`. */
+/** The module as one object, in the shape of `require('pg')`. `native` is null because connections made by libpq cannot be routed. */
 interface PgShaped {
   readonly Pool: typeof Pool;
   readonly Client: typeof Client;

@@ -1,17 +1,19 @@
+// Integrations for web frameworks and job queues. Each runs a request or job in a `Session` and passes its token on, which gives read-your-writes consistency across processes.
+
 import type { Session } from './session.ts';
 
-/** Who makes sessions: a pool. */
+/** An object that creates sessions, normally a `Pool`. */
 export interface SessionMaker {
   session(token?: string | null): Session;
 }
 
-/** How a token travels between requests. */
+/** Specifies how the session token is passed between HTTP requests. */
 export interface TokenOptions {
-  /** Name of the cookie, or null for none. Default `understudy`. */
+  /** Cookie name, or null to use no cookie. Default `understudy`. */
   readonly cookie?: string | null;
-  /** Name of the header, in requests and answers. Default `x-understudy-token`. */
+  /** Header name, in both requests and responses. Default `x-understudy-token`. */
   readonly header?: string;
-  /** Seconds that the cookie lives: after that every replica has what it stands for. Default 60. */
+  /** Lifetime of the cookie in seconds. By then every replica is expected to have replayed the token's position. Default 60. */
   readonly maxAgeSeconds?: number;
 }
 
@@ -25,7 +27,7 @@ function carrierOf({ cookie = 'understudy', header = 'x-understudy-token', maxAg
   return { cookie, header: header.toLowerCase(), maxAgeSeconds };
 }
 
-/** The token of a request; the header counts before the cookie. */
+/** Returns the request's token, or null. The header takes precedence over the cookie. */
 function tokenOf(header: (name: string) => string | null | undefined, carrier: Carrier): string | null {
   const given = header(carrier.header);
   if (given) return given;
@@ -37,7 +39,7 @@ function tokenOf(header: (name: string) => string | null | undefined, carrier: C
   return null;
 }
 
-/** What came from outside may be anything. */
+/** Returns null for malformed input, since cookies are untrusted. */
 function safelyDecoded(text: string): string | null {
   try {
     return decodeURIComponent(text);
@@ -50,7 +52,7 @@ function cookieOf(token: string, { cookie, maxAgeSeconds }: Carrier): string {
   return `${cookie}=${encodeURIComponent(token)}; Path=/; Max-Age=${maxAgeSeconds}; HttpOnly; SameSite=Lax`;
 }
 
-/** The parts of Node's answers that are used. */
+/** The part of Node's ServerResponse that is used here. */
 interface NodeResponse {
   headersSent: boolean;
   writeHead(...args: unknown[]): unknown;
@@ -63,8 +65,10 @@ interface NodeRequest {
 }
 
 /**
- * For Express, Connect and bare `node:http`: each request is a session, begun with the token that the request brings; its answer carries the token of what
- * the session has seen.
+ * Returns middleware for Express, Connect or plain `node:http`. Each request runs in a session that starts from the request's token, and the response carries the updated token.
+ *
+ * @example
+ * app.use(expressSessions(pool));
  */
 export function expressSessions(
   pool: SessionMaker,
@@ -78,7 +82,7 @@ export function expressSessions(
   };
 }
 
-/** Headers can be set until they are written, which the handler does at a time of its own. */
+/** Sets the token just before the headers are written, because the handler decides when that happens. */
 function tellBeforeHead(response: NodeResponse, session: Session, carrier: Carrier): void {
   const writeHead = response.writeHead;
   response.writeHead = (...args: unknown[]): unknown => {
@@ -100,7 +104,7 @@ function single(value: string | readonly string[] | undefined): string | null {
   return typeof value === 'string' ? value : (value?.[0] ?? null);
 }
 
-/** The parts of a Fastify instance that are used. */
+/** The part of a Fastify instance that is used here. */
 interface FastifyLike {
   addHook(
     name: 'onRequest',
@@ -108,19 +112,30 @@ interface FastifyLike {
   ): unknown;
 }
 
-/** For Fastify: `fastifySessions(app, pool)` before the routes. */
+/**
+ * Runs each Fastify request in a session, like {@link expressSessions}. Call it before registering routes.
+ *
+ * @example
+ * const app = Fastify();
+ * fastifySessions(app, pool);
+ */
 export function fastifySessions(app: FastifyLike, pool: SessionMaker, options: TokenOptions = {}): void {
   const middleware = expressSessions(pool, options);
   app.addHook('onRequest', (request, reply, done) => middleware(request.raw, reply.raw, done));
 }
 
-/** The parts of a Hono context that are used. */
+/** The part of a Hono context that is used here. */
 interface HonoContext {
   readonly req: { header(name: string): string | undefined };
   header(name: string, value: string, options?: { append?: boolean }): void;
 }
 
-/** For Hono: `app.use(honoSessions(pool))`. */
+/**
+ * Returns Hono middleware that runs each request in a session, like {@link expressSessions}.
+ *
+ * @example
+ * app.use(honoSessions(pool));
+ */
 export function honoSessions(
   pool: SessionMaker,
   options: TokenOptions = {},
@@ -136,7 +151,15 @@ export function honoSessions(
   };
 }
 
-/** For handlers of the web's own Request and Response: Next.js route handlers, SvelteKit, Remix, Bun, Deno. */
+/**
+ * Wraps a Fetch API handler (Next.js route handlers, SvelteKit, Remix, Bun, Deno) so that each request runs in a session and the response carries its token.
+ *
+ * @example
+ * export const POST = withSession(pool, async request => {
+ *   await pool.query('INSERT INTO posts (body) VALUES ($1)', [await request.text()]);
+ *   return new Response(null, { status: 201 });
+ * });
+ */
 export function withSession<R extends Request, A extends unknown[]>(
   pool: SessionMaker,
   handler: (request: R, ...rest: A) => Response | Promise<Response>,
@@ -148,7 +171,7 @@ export function withSession<R extends Request, A extends unknown[]>(
     const answer = await session.run(async () => handler(request, ...rest));
     const token = await session.settledToken();
     if (token === null) return answer;
-    // Headers of an answer that was made elsewhere, such as a redirect, cannot be changed.
+    // Copy the response, because some responses, such as redirects, have immutable headers.
     const headers = new Headers(answer.headers);
     headers.set(carrier.header, token);
     if (carrier.cookie !== null) headers.append('set-cookie', cookieOf(token, carrier));
@@ -156,18 +179,30 @@ export function withSession<R extends Request, A extends unknown[]>(
   };
 }
 
-/** A job's payload, with what its maker had seen. */
+/** A job's data, together with the token of the session that created the job. */
 export interface JobPayload<T> {
   readonly data: T;
   readonly understudyToken: string | null;
 }
 
-/** Packs a payload for a queue, so that the worker sees at least what the session has seen. */
+/**
+ * Wraps job data with the session's token, so that the worker sees at least everything that the session has seen.
+ *
+ * @example
+ * await queue.add(await jobPayload(session, { orderId: 42 }));
+ */
 export async function jobPayload<T>(session: Session, data: T): Promise<JobPayload<T>> {
   return { data, understudyToken: await session.settledToken() };
 }
 
-/** Runs one job as a session of its own, which ends with the job. */
+/**
+ * Runs one job in a new session that starts from the payload's token, and returns the result of `work`.
+ *
+ * @example
+ * await runJob(pool, payload, async ({ orderId }) => {
+ *   await pool.query('SELECT * FROM orders WHERE id = $1', [orderId]);
+ * });
+ */
 export function runJob<T, R>(pool: SessionMaker, payload: JobPayload<T>, work: (data: T, session: Session) => Promise<R>): Promise<R> {
   const session = pool.session(payload.understudyToken);
   return session.run(() => work(payload.data, session));

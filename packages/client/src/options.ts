@@ -1,40 +1,40 @@
+// Public option types of `Pool` and `Client`.
+
 import type pg from 'pg';
 
-/** What a routed pool or client may be told beyond what pg takes. Times in milliseconds. */
+/**
+ * Routing options that a pool or client accepts in addition to pg's. Times are in milliseconds.
+ *
+ * @example
+ * const pool = new Pool({ host: 'db1', servers: ['db2', 'db3:5433'], consistency: 'bounded', maxLagMs: 500 });
+ */
 export interface RoutingConfig {
-  /**
-   * Servers of the cluster besides the one that pg's own options name: `host`, `host:port` or connection strings, of which only host and port are taken.
-   * Which of them is the primary is found out by asking them.
-   */
+  /** Other servers of the cluster, besides the one in pg's options. Each is `host`, `host:port` or a connection string, of which only the host and port are used. The client queries the servers to find the primary. */
   readonly servers?: readonly string[];
-  /** How fresh reads are, unless a session or a statement says otherwise. Default `strong`. */
+  /** Consistency level of reads, unless a session or statement overrides it. Default `strong`. */
   readonly consistency?: 'strong' | 'session' | 'bounded' | 'eventual';
-  /**
-   * Whose commits a `strong` read sees: those of `everybody`, or only those made through `this-router`, which saves a question to the primary. Default
-   * `everybody`.
-   */
+  /** Which commits a `strong` read must see: all of them (`everybody`), or only those made through `this-router`, which saves a query to the primary. Default `everybody`. */
   readonly strongSees?: 'everybody' | 'this-router';
-  /** Bound of `bounded` reads. Default 1000. */
+  /** Maximum replica lag for `bounded` reads. Default 1000. */
   readonly maxLagMs?: number;
-  /** How long a read waits for a replica that is fresh enough before the primary takes it; 0 to wait for nobody. Default 20. */
+  /** How long a read waits for a sufficiently fresh replica before it goes to the primary. 0 disables the wait. Default 20. */
   readonly freshWaitMs?: number;
-  /** When no replica is fresh enough: wait `freshWaitMs` and take the primary, take it at once, or fail. Default `wait`. */
+  /** Action when no replica is fresh enough: `wait` for `freshWaitMs` and then use the primary, use the `primary` immediately, or fail with an `error`. Default `wait`. */
   readonly onStale?: 'wait' | 'primary' | 'error';
-  /** Whether the primary serves reads that no replica can. Default `fallback`. */
+  /** Whether the primary serves reads that no replica can serve. Default `fallback`. */
   readonly readsOnPrimary?: 'never' | 'fallback';
   /** How long a statement waits for a server during a failover before it fails with 57P03. Default 30000. */
   readonly holdTimeoutMs?: number;
-  /**
-   * Whether quick reads of many callers share a connection to each server, on which many of them are under way at once (at most two a server, besides those of
-   * `max`). Default true.
-   */
+  /** Whether fast reads from many callers are multiplexed on shared connections (at most two per server, in addition to `max`). Default true. */
   readonly lanes?: boolean;
-  /** Statements that may wait at once. Default 10000. */
+  /** Maximum number of statements that may wait for a server at the same time. Default 10000. */
   readonly maxHeld?: number;
-  /** Functions by `name` or `schema.name`: harmless on a replica though volatile, and always on the primary. */
+  /** Routing overrides for functions, given as `name` or `schema.name`. `allow` lists volatile functions that are safe on a replica. `deny` lists functions that must always run on the primary. */
   readonly functions?: { readonly allow?: readonly string[]; readonly deny?: readonly string[] };
 }
 
+/** Options of a `Pool`: all of pg's pool options, plus {@link RoutingConfig}. */
 export interface PoolConfig extends pg.PoolConfig, RoutingConfig {}
 
+/** Options of a `Client`: all of pg's client options, plus {@link RoutingConfig}. */
 export interface ClientConfig extends pg.ClientConfig, RoutingConfig {}

@@ -1,3 +1,5 @@
+// The `Pool` class, the main entry point of the client library.
+
 import pg from 'pg';
 import type { ClientRouter } from './door/client-router.ts';
 import { explain } from './door/explain.ts';
@@ -9,10 +11,15 @@ import type { Explanation, RouteCounts, RouteInfo } from './route.ts';
 import { Session } from './session.ts';
 
 /**
- * A `pg.Pool` over a primary and its replicas. Reads go to replicas and see every write that was made through this process before; writes and transactions
- * go to the primary, whichever that is. Everything else is pg's own: arguments, results, events, counters, errors.
+ * A `pg.Pool` over a primary and its replicas. Reads go to replicas and, by default, see every write previously made through this process. Writes and transactions go to the current primary. Arguments, results, events, counters and errors are the same as pg's.
  *
- * Event `route` tells of every statement where it went and why ({@link RouteInfo}).
+ * The `route` event reports where each statement ran and why ({@link RouteInfo}).
+ *
+ * @example
+ * const pool = new Pool({ connectionString: 'postgres://app@db1,db2,db3/shop' });
+ * pool.on('route', ({ server, because }) => console.log(server, because));
+ * await pool.query('INSERT INTO orders (id) VALUES (42)'); // on the primary
+ * await pool.query('SELECT * FROM orders'); // on a replica that has the new row
  */
 export class Pool extends pg.Pool {
   readonly #router: ClientRouter;
@@ -28,19 +35,28 @@ export class Pool extends pg.Pool {
   }
 
   /**
-   * A session: its reads see its own writes, here and, with its token, in other processes.
-   * @param token what an earlier session's `token` gave; one that means nothing here is left aside.
+   * Creates a session whose reads see its own writes, in this process and, through its token, in others.
+   *
+   * @param token The `token` of an earlier session. An invalid token is ignored (see `Session.rejected`).
+   * @example
+   * const session = pool.session(tokenFromRequest);
+   * await session.query('SELECT * FROM orders');
    */
   session(token?: string | null): Session {
     return new Session(this.#router, this, token);
   }
 
-  /** Where the statement would go now, and why; it is not run. */
+  /**
+   * Returns where the statement would be routed now, and why, without running it.
+   *
+   * @example
+   * const { role, because } = await pool.explain('SELECT * FROM orders');
+   */
   explain(text: string): Promise<Explanation> {
     return explain(this.#router, text);
   }
 
-  /** What was sent where since the first pool of this cluster in this process. */
+  /** Routing counters since the first pool for this cluster was created in this process. */
   get routes(): RouteCounts {
     return routeCounts(this.#router);
   }

@@ -1,35 +1,42 @@
-/** Where one statement went, and why. */
+// Public types that describe routing decisions, and their mapping to OpenTelemetry attributes.
+
+/** Describes where one statement ran, and why. Payload of the pool's `route` event. */
 export interface RouteInfo {
   readonly role: 'primary' | 'replica';
-  /** Id of the server: its name in an Understudy cluster, otherwise `host:port`. */
+  /** The server's member name in an Understudy cluster, otherwise `host:port`. */
   readonly server: string;
   readonly host: string;
   readonly port: number;
-  /** One word of a closed list. */
+  /** Short routing reason code, from a fixed list. */
   readonly reason: string;
-  /** The same as one sentence. */
+  /** The routing reason as a sentence. */
   readonly because: string;
-  /** Milliseconds that it waited: for a replica that is fresh enough, or for a primary. */
+  /** Milliseconds that the statement waited for a fresh replica or for a primary. */
   readonly waitedMs: number;
-  /** 1, and more when a server was lost or refused it before. */
+  /** 1 for the first attempt. Higher if a server was lost or rejected the statement. */
   readonly attempt: number;
   readonly text: string;
 }
 
-/** Counters of a router since it began. */
+/** Counters of a router since it started. */
 export interface RouteCounts {
-  /** Statements outside transactions that were reads, by the server that answered them. */
+  /** Reads outside transactions, by the server that served them. */
   readonly reads: Readonly<Record<string, number>>;
-  /** Of these, those that shared a connection with other reads under way. */
+  /** Number of those reads that were multiplexed on a shared connection. */
   readonly shared: number;
   /** Statements that may have written. */
   readonly writes: number;
   readonly reasons: Readonly<Record<string, number>>;
-  /** Statements that were sent a second time, by SQLSTATE or by what became of their connection. */
+  /** Retried statements, by SQLSTATE or by the outcome of their connection. */
   readonly retries: Readonly<Record<string, number>>;
 }
 
-/** Attributes for a span of OpenTelemetry, by its semantic conventions where they have a name. */
+/**
+ * Returns OpenTelemetry span attributes for a route. Names follow the semantic conventions where one exists.
+ *
+ * @example
+ * pool.on('route', info => trace.getActiveSpan()?.setAttributes(routeAttributes(info)));
+ */
 export function routeAttributes(info: RouteInfo): Record<string, string | number> {
   return {
     'db.system.name': 'postgresql',
@@ -43,13 +50,13 @@ export function routeAttributes(info: RouteInfo): Record<string, string | number
   };
 }
 
-/** Where a statement would go now, without running it. */
+/** The result of `Pool.explain`: where a statement would be routed now. */
 export interface Explanation {
   readonly role: 'primary' | 'replica' | 'wait';
-  /** Id of the server; null while there is none that may take it. */
+  /** ID of the server, or null if no server can take the statement yet. */
   readonly server: string | null;
-  /** What the statement does, as one sentence. */
+  /** A sentence that describes what the statement does. */
   readonly statement: string;
-  /** Why it would go there. */
+  /** A sentence that explains the route. */
   readonly because: string;
 }

@@ -1,22 +1,28 @@
+// Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes by means of a token.
+
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { formatToken, newSessionCausality, noteToken, readToken, type SessionCausality } from '@understudy/core/routing';
 import type pg from 'pg';
 import type { ClientRouter } from './door/client-router.ts';
 
-/** How long one who asks for a token waits for the servers' answers before it is told as far as it is known. */
+/** How long `settle` waits for servers to report their positions. After that, the token covers only what is known. */
 const SETTLE_LIMIT_MS = 1_000;
 
 const scopes = new AsyncLocalStorage<Session>();
 
-/** What a session runs its statements on. */
+/** The pool methods that a session runs its statements on. */
 interface SessionPool {
   query: pg.Pool['query'];
   connect: pg.Pool['connect'];
 }
 
 /**
- * One user's or job's view of the data, across requests, processes and routers: its reads see its own writes, and time never runs backwards for it. What it
- * has seen leaves as a token and comes back with the next request.
+ * One user's or job's view of the data across requests, processes and routers. Its reads see its own writes and never see older data than its earlier reads. Send {@link Session.token} with the response, and pass it to `pool.session()` on the next request.
+ *
+ * @example
+ * const session = pool.session(tokenFromRequest);
+ * await session.run(() => handle(request));
+ * response.setHeader('x-understudy-token', session.token ?? '');
  */
 export class Session {
   readonly #router: ClientRouter;
@@ -32,52 +38,49 @@ export class Session {
     this.#given = token ?? null;
   }
 
-  /** As `pool.query`, for this session. */
+  /** Same as `pool.query`, but within this session. */
   readonly query: pg.Pool['query'] = ((...args: unknown[]): unknown =>
     this.run(() => Reflect.apply(this.#pool.query, this.#pool, args))) as pg.Pool['query'];
 
-  /** As `pool.connect`; what the client runs within this session's `run` belongs to the session. */
+  /** Same as `pool.connect`. The client's statements belong to this session when they are issued inside {@link Session.run}. */
   readonly connect: pg.Pool['connect'] = ((...args: unknown[]): unknown =>
     this.run(() => Reflect.apply(this.#pool.connect, this.#pool, args))) as pg.Pool['connect'];
 
-  /** Runs the function so that every statement made in it, however deep, belongs to this session. The scope ends with the function. */
+  /** Calls `use` so that every statement issued in it, including from nested asynchronous calls, belongs to this session. Returns the result of `use`. */
   run<T>(use: () => T): T {
     return scopes.run(this, use);
   }
 
-  /**
-   * What a later read must not be older than, as text: every write of this session that was acknowledged, and its reads as far as the servers have told.
-   * Null before it has seen anything.
-   */
+  /** The minimum WAL position that a later read must see, encoded as text. It covers every acknowledged write of this session, and its reads as far as the servers have reported their positions. Null if the session has not seen anything yet. */
   get token(): string | null {
     this.#take();
     const { freshness } = this.#router.current?.context ?? {};
-    // Brings the floor up to date with what the servers have told.
+    // Updates the session's floor with the positions that the servers have reported.
     freshness?.sessionFloor(this.#causality);
     const { floor } = this.#causality;
     if (!freshness?.systemIdentifier || floor.lsn === 0n) return this.#given;
     return formatToken({ systemIdentifier: freshness.systemIdentifier, floor });
   }
 
-  /** The token once the servers have told all positions that it depends on, its reads included. */
+  /** Like {@link Session.token}, but first waits until the positions of all the session's reads and writes are known. */
   async settledToken(): Promise<string | null> {
     await this.settle();
     return this.token;
   }
 
-  /** Why the token that it was given says nothing here; null when there is nothing to say. A bad token is no error: it came from outside. */
+  /** The reason why the initial token was ignored, or null if it was not. An invalid token is not an error, because tokens are untrusted input. */
   get rejected(): string | null {
     this.#take();
     return this.#rejected;
   }
 
-  /** @internal Waits until the floor of everything it did is known. */
+  /** @internal Waits until the floor of all the session's reads and writes is known. */
   async settle(): Promise<void> {
     this.#take();
     await this.#router.current?.context.freshness.settle(this.#causality, SETTLE_LIMIT_MS);
   }
 
-  /** @internal Brings the token it was given into account, as soon as the cluster's identity is known. */
+  /** @internal Returns the session's causality state, after applying the initial token if the cluster's system identifier is known. */
   begin(): SessionCausality {
     this.#take();
     return this.#causality;
@@ -93,12 +96,23 @@ export class Session {
   }
 }
 
-/** The session in whose `run` this is called; null outside of any. */
+/**
+ * Returns the session whose `run` encloses this call, or null outside any session.
+ *
+ * @example
+ * const token = await currentSession()?.settledToken();
+ */
 export function currentSession(): Session | null {
   return scopes.getStore() ?? null;
 }
 
-/** Runs the function outside of any session. */
+/**
+ * Calls `use` outside any session and returns its result.
+ *
+ * @example
+ * // This write does not advance the current session's token.
+ * await outsideSessions(() => pool.query('INSERT INTO page_views DEFAULT VALUES'));
+ */
 export function outsideSessions<T>(use: () => T): T {
   return scopes.exit(use);
 }

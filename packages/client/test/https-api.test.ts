@@ -19,7 +19,7 @@ function sourceOf(connectionString: string): Extract<SourceConfig, { kind: 'unde
 
 const url = (scheme: string, trust = ''): string => `${scheme}://app:secret@127.0.0.1:${api.server.port}/shop${trust}`;
 
-test('an API that speaks HTTPS is followed with the authority by which the servers are known', async () => {
+test('follows an HTTPS API using the CA that is configured for the servers', async () => {
   const { apis, transport } = sourceOf(url('understudy+https', `?sslmode=verify-full&sslrootcert=${api.files.ca}`));
   expect(apis).toEqual([{ host: '127.0.0.1', port: api.server.port }]);
   const feed = new ClusterFeed(apis, transport);
@@ -28,12 +28,12 @@ test('an API that speaks HTTPS is followed with the authority by which the serve
   feed.stop();
 });
 
-test('one whose certificate is of nobody who is trusted is not believed', async () => {
+test('rejects an API with an untrusted certificate', async () => {
   const { apis, transport } = sourceOf(url('understudy+https'));
   expect(transport).toEqual({ kind: 'https', ca: null });
   await expect(getJson(apis[0]!, '/topology', 20_000, transport)).rejects.toThrow(/certificate/);
 });
 
-test('the other scheme stays plain HTTP, whatever is said about TLS to the servers', () => {
+test('the understudy:// scheme uses plain HTTP regardless of the TLS options for the servers', () => {
   expect(sourceOf(url('understudy', `?sslmode=verify-full&sslrootcert=${api.files.ca}`)).transport).toEqual({ kind: 'http' });
 });

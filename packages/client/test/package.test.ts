@@ -10,9 +10,9 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 const root = fileURLToPath(new URL('..', import.meta.url));
 const require = createRequire(import.meta.url);
 
-/** What would be published, out of what tsc has built. */
+/** Tests the package as it would be published, built from tsc's output. */
 describe('the package', () => {
-  // Inside the workspace, so that the package is found as it would be when installed.
+  // Inside the workspace, so that the package resolves as it would when installed.
   const directory = mkdtempSync(join(root, 'test', '.package-'));
   let tarball: Uint8Array;
 
@@ -28,13 +28,13 @@ describe('the package', () => {
     expect(messages).toEqual([]);
   });
 
-  it('has types that are right in every way of importing it (attw)', async () => {
+  it('has correct types for every module resolution mode (attw)', async () => {
     const result = await checkPackage(createPackageFromTarballData(tarball), { excludeEntrypoints: [/^\.\/lib\//] });
-    // Importers from before `exports` see CommonJS.
+    // Resolvers that predate `exports` see CommonJS.
     expect(result.types === false ? 'none' : result.problems).toEqual([]);
   });
 
-  it('is one implementation, however it is loaded', () => {
+  it('loads the same implementation through import and require', () => {
     const program = `
       import { createRequire } from 'node:module';
       import shaped, { Pool, Session } from '@understudy/client';

@@ -1,3 +1,5 @@
+// A simulated cluster for developing the dashboard.
+
 import {
   type ClusterEvent,
   type ClusterState,
@@ -10,26 +12,23 @@ import {
 import type { ClusterFacade, OperationRequest, OperationResult, TourDoor } from '../../server/src/api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../../server/src/api/types.ts';
 
-/** A member as a scenario has it. */
+/** The state of a member in a scenario. */
 export interface FakeMember {
   role: MemberStatus['role'];
   state: MemberStatus['state'];
   timeline: number | null;
-  /** WAL that it lacks, and how long it would take. */
+  /** Replication lag in bytes and in time. */
   lagBytes: number;
   lagMs: number;
   inCohort: boolean;
   detail: string | null;
-  /** Its share of the reads. */
+  /** The member's relative share of the reads. */
   weight: number;
   applyDelayMs?: MemberStatus['applyDelayMs'];
   cascade?: MemberStatus['cascade'];
 }
 
-/**
- * FOR DEVELOPMENT ONLY: a cluster that does not exist, so that the page can be looked at in states that are hard to bring about. It stands
- * where the supervisor does, behind the real HTTP API. Nothing that it shows was measured.
- */
+/** For development only. Replaces the supervisor behind the real HTTP API, so that the page can be viewed in states that are hard to produce. All its figures are made up. */
 export class FakeCluster implements ClusterFacade {
   readonly token = 'dev';
   readonly newMembers = 'here';
@@ -55,7 +54,7 @@ export class FakeCluster implements ClusterFacade {
     this.lead('n1', 2);
   }
 
-  /** Makes a member the primary of the present term, the others its replicas. */
+  /** Makes a member the primary of the current term, and the other running members its replicas. */
   lead(id: MemberId, timeline: number): void {
     this.primary = id;
     for (const [other, member] of this.members) {
@@ -71,7 +70,7 @@ export class FakeCluster implements ClusterFacade {
     for (const listener of this.#listeners) listener(event);
   }
 
-  /** Lets traffic flow for so long. */
+  /** Advances the traffic counters by `ms` milliseconds. */
   flow(ms: number): void {
     if (this.primary === null) return;
     const wobble = 0.85 + 0.3 * Math.abs(Math.sin(this.#now() / 9000)) + 0.08 * Math.sin(this.#now() / 700);
@@ -141,7 +140,7 @@ export class FakeCluster implements ClusterFacade {
     return () => this.#listeners.delete(listener);
   }
 
-  /** Set by the scenarios: what an operation does here. */
+  /** Handles operations. Scenarios may replace it. */
   onOperation: (request: OperationRequest) => Promise<OperationResult> = () => {
     throw new UnderstudyError('intent-refused', { why: 'This cluster is a picture only.' });
   };

@@ -1,9 +1,11 @@
+// The scenarios of the dashboard's development server.
+
 import { type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { OperationRequest, OperationResult } from '../../server/src/api/facade.ts';
 import { planOperation } from '../../server/src/api/plan.ts';
 import { type FakeCluster, healthyReplica } from './fake-cluster.ts';
 
-/** FOR DEVELOPMENT ONLY: states of a made-up cluster. Each sets the cluster up; `story` goes on by itself. */
+/** For development only. Each scenario puts the fake cluster into one state, except `story`, which keeps changing. */
 export const SCENARIOS = { healthy, lagging, degraded, unprotected, failover, paused, alone, five, topologies, story } as const;
 export type ScenarioName = keyof typeof SCENARIOS;
 
@@ -103,7 +105,7 @@ function topologies(cluster: FakeCluster): void {
   });
 }
 
-/** Healthy, a lag that grows and goes, a crash of the primary, its return; then again with the names changed. Operations work. */
+/** Loops through a healthy cluster, growing and shrinking lag, a crash of the primary and its return, with the roles changing each time. Operations work in this scenario. */
 function story(cluster: FakeCluster, after: (ms: number, act: () => void) => void): void {
   healthy(cluster);
   cluster.onOperation = request => operate(cluster, request, after);
@@ -138,7 +140,7 @@ function comeBack(cluster: FakeCluster, id: MemberId): void {
   cluster.emit('following', `${id} streams from ${cluster.primary} as ${id}_t${cluster.term}.`, { member: id });
 }
 
-/** The events of a failover that is over, the last of them `agoMs` ago. */
+/** Emits the events of a completed failover that ended `agoMs` ago. */
 function takeOver(cluster: FakeCluster, lost: MemberId, winner: MemberId, agoMs: number, oldTerm: number): void {
   if (agoMs > 0) cluster.emit('server-exited', `PostgreSQL of ${lost} ended: signal SIGKILL.`, { member: lost, agoMs: agoMs + 318 });
   cluster.term = oldTerm + 1;

@@ -1,10 +1,9 @@
-/**
- * FOR DEVELOPMENT ONLY: the built page behind the real HTTP API, on a made-up cluster.
- *
- *     npm run dev -w packages/dashboard -- [scenario] [port]
- *
- * The token is `dev`; operations work in the scenario `story`.
- */
+// Development server that runs the built dashboard behind the real HTTP API, on a fake cluster.
+//
+//     npm run dev -w packages/dashboard -- [scenario] [port]
+//
+// The token is `dev`. Operations work in the `story` scenario.
+
 import { fileURLToPath } from 'node:url';
 import { createApi } from '../../server/src/api/create.ts';
 import { serveApi } from '../../server/src/api/serve.ts';

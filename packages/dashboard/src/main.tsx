@@ -1,3 +1,5 @@
+// Entry point of the dashboard. Loads the token, starts polling the API, and renders the page.
+
 import { effect } from '@preact/signals';
 import { render } from 'preact';
 import { storedToken, takeTokenFromAddress } from './api/token.ts';
@@ -18,7 +20,7 @@ window.addEventListener('hashchange', () => {
   token.value = takeTokenFromAddress() ?? token.value;
 });
 
-/** Seen in the tab even when the page is not. */
+/** Shows the cluster's health in the tab's title, which is visible even when the page is not. */
 effect(() => {
   const known = status.value;
   document.title = known ? `${VERDICT_MARKS[known.verdict]} ${known.cluster}: ${known.verdict} · Understudy` : 'Understudy';

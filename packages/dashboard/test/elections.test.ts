@@ -31,7 +31,7 @@ function record(term: number, primary: string, overrides: Partial<TermRecord> = 
   };
 }
 
-describe('electionsOf', () => {
+describe('buildElections', () => {
   it('measures each phase of a failover from its events', () => {
     const [election] = electionsOf(eventsOf(FAILOVER), [record(3, 'n1')]);
     expect(election).toMatchObject({
@@ -55,13 +55,13 @@ describe('electionsOf', () => {
     expect([election?.reason, election?.choice]).toEqual(["n1's PostgreSQL has exited.", 'n3 holds the most.']);
   });
 
-  it('shows an election that is under way as far as it has come', () => {
+  it('shows the completed phases of an election in progress', () => {
     const [election] = electionsOf(eventsOf(FAILOVER.slice(0, 5)));
     expect(election).toMatchObject({ outcome: 'under-way', to: 'n3' });
     expect(election?.phases.map(phase => phase.name)).toEqual(['detect', 'recruit', 'choose']);
   });
 
-  it('calls an election superseded when a newer term came before it was established', () => {
+  it('marks an election as superseded if a newer term began before it was established', () => {
     const elections = electionsOf(eventsOf([...FAILOVER.slice(0, 3), [1500, 'term-raised', 5, 'n3'], [1510, 'primary-elected', 5, 'n3']]));
     expect(elections.map(election => [election.term, election.outcome])).toEqual([
       [5, 'under-way'],
@@ -69,17 +69,17 @@ describe('electionsOf', () => {
     ]);
   });
 
-  it('begins a switchover with the operator who asked for it', () => {
+  it('starts a switchover at the time of the request', () => {
     const lines: EventLine[] = [[700, 'switchover-requested', 3, null], ...FAILOVER.slice(1)];
     expect(electionsOf(eventsOf(lines))[0]).toMatchObject({ cause: 'switchover', startedAtMs: 700 });
   });
 
-  it('takes how long the trouble was known from the event, when it says so', () => {
+  it('takes the detection time from the event if it has one', () => {
     const lines: EventLine[] = [[1040, 'term-raised', 4, 'n2', 'hung', { noticedMs: 1500 }], ...FAILOVER.slice(4)];
     expect(electionsOf(eventsOf(lines))[0]?.phases[0]).toEqual({ name: 'detect', ms: 1500 });
   });
 
-  it('counts a promise to the term that was asked for, and the end of the hold as the switch', () => {
+  it('assigns a promise to the requested term, and treats the release of held statements as the switch', () => {
     const lines: EventLine[] = [
       ...FAILOVER.slice(0, 2),
       [1062, 'promised', 3, 'n2', 'asked', { askedTerm: 4 }],
@@ -91,7 +91,7 @@ describe('electionsOf', () => {
     expect(phases?.at(-1)).toEqual({ name: 'switch', ms: 20 });
   });
 
-  it('believes the event of the trouble when the one who raised the term noticed it late', () => {
+  it('uses the time of the failure event if the member that raised the term noticed it late', () => {
     const lines: EventLine[] = [
       FAILOVER[0]!,
       [1040, 'term-raised', 4, 'n1', 'gone', { noticedMs: 0, trigger: 'primary-exited' }],
@@ -100,12 +100,12 @@ describe('electionsOf', () => {
     expect(electionsOf(eventsOf(lines), [record(3, 'n1')])[0]?.phases[0]).toEqual({ name: 'detect', ms: 40 });
   });
 
-  it('calls the beginning of a cluster neither failover nor switchover', () => {
+  it('treats the first term as neither a failover nor a switchover', () => {
     const lines: EventLine[] = [[10, 'term-raised', 1, 'n1', 'new', { trigger: 'bootstrap', noticedMs: 0 }]];
     expect(electionsOf(eventsOf(lines))[0]).toMatchObject({ term: 1, cause: 'first' });
   });
 
-  it('does not blame the trouble of another member, or of the election before', () => {
+  it('ignores failures of other members and failures before the previous election', () => {
     const lines: EventLine[] = [
       ...FAILOVER,
       [2000, 'server-exited', 4, 'n2'],
@@ -115,14 +115,14 @@ describe('electionsOf', () => {
     expect(electionsOf(eventsOf(lines))[0]).toMatchObject({ from: 'n3', startedAtMs: 9000 });
   });
 
-  it('never shows a phase shorter than nothing, though clocks differ', () => {
+  it('never shows a negative duration when clocks differ', () => {
     const lines: EventLine[] = [...FAILOVER.slice(0, 7), [1200, 'router-switched', 4, 'n3']];
     const [election] = electionsOf(eventsOf(lines));
     expect(election?.phases.at(-1)).toEqual({ name: 'switch', ms: 0 });
     expect(election?.endedAtMs).toBe(1280);
   });
 
-  it('fills up from the history what the events no longer tell', () => {
+  it('takes elections that are no longer in the event log from the history', () => {
     const history = [
       record(1, 'n1', { trigger: 'bootstrap', detectMs: null }),
       record(2, 'n2', { trigger: 'switchover' }),
@@ -143,7 +143,7 @@ describe('electionsOf', () => {
     ]);
   });
 
-  it('prefers a complete record to events of which the last are missing', () => {
+  it('prefers a complete history record to incomplete events', () => {
     expect(electionsOf(eventsOf(FAILOVER.slice(0, 5)), [record(4, 'n3')])[0]?.outcome).toBe('complete');
   });
 
@@ -152,7 +152,7 @@ describe('electionsOf', () => {
     expect(electionsOf(eventsOf(lines))[0]?.lostBytes).toBe(4096);
   });
 
-  it('says what became of the work that a change of the primary interrupted', () => {
+  it('lists the work that a change of primary interrupted', () => {
     const told = { kind: 'work-interrupted', term: 4, message: 'What it interrupted: transactions: 2.' } as const;
     const [last] = eventsOf(FAILOVER).slice(-1);
     const [election] = electionsOf([...eventsOf(FAILOVER), { ...last!, ...told, id: last!.id + 1 }], [record(3, 'n1')]);

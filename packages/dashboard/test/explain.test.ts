@@ -8,7 +8,7 @@ it.each([
     'EXPLAIN (GENERIC_PLAN) select a from t where b = $1 and c = $2 and d in($3)limit $4;',
   ],
   [`delete from "a = 1" where age > interval ''`, 'EXPLAIN (GENERIC_PLAN) delete from "a = 1" where age > $1::interval;'],
-])('the plan of %s', (text, command) => expect(explainCommand(text)).toBe(command));
+])('builds the EXPLAIN command for %s', (text, command) => expect(explainCommand(text)).toBe(command));
 
 it.each([
   'select 1;drop table t',

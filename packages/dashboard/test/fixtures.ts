@@ -1,7 +1,9 @@
+// Builders for the status documents and events that the dashboard's tests use.
+
 import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
 import type { MemberStatus, StatusDocument } from '../../server/src/api/types.ts';
 
-/** A healthy cluster of three; what a test is about is overridden. */
+/** Returns the status of a healthy three-member cluster, with overrides. */
 export function statusOf(overrides: Partial<StatusDocument> = {}): StatusDocument {
   return {
     schema: 1,
@@ -51,7 +53,7 @@ export type EventLine = readonly [
   inputs?: ClusterEvent['inputs'],
 ];
 
-/** Numbers the events in their order. */
+/** Builds events with consecutive IDs. */
 export function eventsOf(lines: readonly EventLine[]): readonly ClusterEvent[] {
   return lines.map(([atMs, kind, term, member, message = kind, inputs = {}], i) => ({
     id: i + 1,

@@ -16,11 +16,11 @@ const imports = readdirSync(SOURCES, { recursive: true, encoding: 'utf8' })
     })),
   );
 
-/** What its words mean is text, and the same as everywhere. */
+/** The only view that imports values from core: the glossary texts, which are shared with the rest of the project. */
 const EXPLAINING = 'view/explained.tsx';
 
 describe('the page', () => {
-  it('takes nothing from the other packages but types of the API and of the cluster, and what words mean', () => {
+  it('imports only API types, cluster types and the glossary from other packages', () => {
     const foreign = imports.filter(({ from }) => from.includes('server/') || from.startsWith('@understudy/') || from.startsWith('node:'));
     expect(foreign.length).toBeGreaterThan(10);
     const wrong = foreign.filter(

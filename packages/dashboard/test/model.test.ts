@@ -33,11 +33,11 @@ describe('formats', () => {
     [200_000_000, '2 d 7 h'],
   ])('%d ms are %s', (ms, text) => expect(formatDuration(ms)).toBe(text));
 
-  it('tells an unknown rate from none', () => {
+  it('distinguishes an unknown rate from zero', () => {
     expect([null, 0, 0.25, 5, 1234.4].map(formatRate)).toEqual(['–', '0', '0.3', '5', '1,234']);
   });
 
-  it('says 100 % only when it is all', () => {
+  it('never rounds up to 100 %', () => {
     expect([1, 0.9996, 0.95, 0].map(formatShare)).toEqual(['100 %', '99.9 %', '95 %', '0 %']);
   });
 
@@ -60,7 +60,7 @@ describe('the archive', () => {
     provenAtMs: null,
   };
 
-  it('says how far back one can go, and whether that is proven', () => {
+  it('shows the recovery window and whether it was verified', () => {
     expect(archiveFact(archive, 7_260_000)).toMatchObject({
       fact: 'any moment of 2 h 0 min',
       aside: expect.stringMatching(/; not proven yet$/) as string,
@@ -69,7 +69,7 @@ describe('the archive', () => {
     expect(archiveFact({ ...archive, oldestAtMs: null }, 0).fact).toBe('not yet');
   });
 
-  it('that fails is a notice', () => {
+  it('produces a notice when it fails', () => {
     const failing = noticesOf(statusOf({ archive: { ...archive, state: 'failing', why: 'the disk is full' } }), LIVE);
     expect(failing[0]).toMatchObject({
       tone: 'warning',
@@ -95,7 +95,7 @@ describe('lag', () => {
     });
   };
 
-  it('has the stages that the primary sees', () => {
+  it('uses the stages that the primary reports', () => {
     expect(stagesOf(primary, seen(0, 1000, 2000, 3000))).toEqual([
       { name: 'sent', bytes: 0, ms: 0 },
       { name: 'written', bytes: 1000, ms: 1 },
@@ -104,7 +104,7 @@ describe('lag', () => {
     ]);
   });
 
-  it('has what the replica itself says where the primary sees none', () => {
+  it('falls back to the positions that the replica reports', () => {
     expect(bytesOf(primary, memberOf('n2', { receiveLsn: '1/00000080', replayLsn: '0/FFFFFFF0' }))).toEqual([null, 128, null, 272]);
     expect(bytesOf(primary, memberOf('n2', { receiveLsn: '1/00000200', replayLsn: '1/00000200' }))).toEqual([null, 0, null, 0]);
     expect(bytesOf(undefined, memberOf('n2'))).toEqual([null, null, null, null]);
@@ -117,12 +117,12 @@ describe('lag', () => {
     [seen(0, 29_000_000, 29_000_000, 30_000_000), 'written'],
     [seen(30_000_000, 30_000_000, 30_000_000, 30_000_000), 'sent'],
     [seen(0, 0, 0, 1000), null],
-  ])('is worst where most of the WAL waits (%#)', (member, slow) => {
+  ])('finds the stage at which the most WAL is queued (%#)', (member, slow) => {
     expect(slowStageOf(stagesOf(primary, member), member)).toBe(slow);
   });
 });
 
-describe('a replica that does not simply follow the primary', () => {
+describe('a delayed or cascading replica', () => {
   it.each([
     [{}, null],
     [{ applyDelayMs: 3_600_000 }, '1 h delayed'],
@@ -130,16 +130,16 @@ describe('a replica that does not simply follow the primary', () => {
     [{ cascade: { upstream: 'n2', from: 'n2' } }, 'streams from n2'],
     [{ cascade: { upstream: 'n2', from: 'n1' } }, 'streams from n1 instead of n2'],
     [{ cascade: { upstream: 'n2', from: null }, applyDelayMs: 1000 }, '1.00 s delayed · waits for n2'],
-  ])('says so (%#)', (change, words) => {
+  ])('is described (%#)', (change, words) => {
     expect(standingOf(memberOf('n4', change))).toBe(words);
   });
 
-  it('takes its WAL from whom it streams, or is to', () => {
+  it('has its current or configured upstream as its source', () => {
     const from = (cascade: MemberStatus['cascade']) => sourceOf(memberOf('n4', { cascade }), statusOf());
     expect([undefined, { upstream: 'n2', from: 'n3' }, { upstream: 'n2', from: null }].map(from)).toEqual(['n1', 'n3', 'n2']);
   });
 
-  it('lags only by more than its delay', () => {
+  it('lags only if it is behind by more than its delay', () => {
     const behind = { lagBytes: 40_000_000, lagMs: 59_000 };
     expect(isLagging(memberOf('n4', behind))).toBe(true);
     expect(isLagging(memberOf('n4', { ...behind, applyDelayMs: 60_000 }))).toBe(false);
@@ -148,11 +148,11 @@ describe('a replica that does not simply follow the primary', () => {
 });
 
 describe('notices', () => {
-  it('say that all is well in the words of the status', () => {
+  it('show the status summary for a healthy cluster', () => {
     expect(noticesOf(statusOf(), LIVE)).toEqual([{ tone: 'good', title: 'Healthy', text: 'n1 is the primary of term 3 with 2 replicas.' }]);
   });
 
-  it('put the gravest first and leave none out', () => {
+  it('are complete and ordered by severity', () => {
     const status = statusOf({
       verdict: 'degraded',
       paused: true,
@@ -169,7 +169,7 @@ describe('notices', () => {
     ]);
   });
 
-  it('say what waits when there is no primary', () => {
+  it('count the held statements when there is no primary', () => {
     const status = statusOf({
       verdict: 'no-primary',
       summary: 'No primary: an election is under way.',
@@ -182,17 +182,17 @@ describe('notices', () => {
     });
   });
 
-  it('leave the names of members as they are', () => {
+  it('do not capitalize member names', () => {
     const status = statusOf({ verdict: 'no-primary', summary: 'No primary: n1 was elected in term 3 and is waiting for its replicas.' });
     expect(noticesOf(status, LIVE)[0].text).toBe('n1 was elected in term 3 and is waiting for its replicas.');
   });
 
-  it('do not shout about what was chosen', () => {
+  it('show async durability as a note, not a warning', () => {
     const durability = { mode: 'async', acks: 0, cohort: [], protected: false } as const;
     expect(noticesOf(statusOf({ durability }), LIVE)[0]).toMatchObject({ tone: 'note', title: 'Async durability' });
   });
 
-  it('tell a cluster of one from one that has lost its replicas', () => {
+  it('distinguish a single-member cluster from one that has lost its replicas', () => {
     const durability = { mode: 'quorum', acks: 0, cohort: [], protected: false } as const;
     expect(noticesOf(statusOf({ durability, members: [memberOf('n1', { role: 'primary' })] }), LIVE)[0].tone).toBe('warning');
     expect(noticesOf(statusOf({ durability }), LIVE)[0].tone).toBe('danger');
@@ -206,18 +206,18 @@ describe('events', () => {
     [3, 'router-held', 4, null, 'no primary'],
   ]);
 
-  it('are taken once, though the stream repeats some after a reconnection', () => {
+  it('are deduplicated when the stream repeats some after a reconnection', () => {
     expect(withEvents(events.slice(0, 2), events).map(event => event.id)).toEqual([1, 2, 3]);
     expect(withEvents(events, events)).toBe(events);
   });
 
-  it('are bounded, the oldest going first', () => {
+  it('are limited in number, dropping the oldest', () => {
     const many = eventsOf(Array.from({ length: EVENTS_MAX + 5 }, (_, i) => [i, 'decision', null, null] as const));
     expect(withEvents([], many)).toHaveLength(EVENTS_MAX);
     expect(withEvents([], many)[0]?.id).toBe(6);
   });
 
-  it('are found by group and by all of the words, newest first', () => {
+  it('are filtered by group and by all search words, newest first', () => {
     const ids = (group: Parameters<typeof filterEvents>[1]['group'], text: string): readonly number[] =>
       filterEvents(events, { group, text }).map(event => event.id);
     expect(ids('all', '')).toEqual([3, 2, 1]);
@@ -247,13 +247,13 @@ describe('operations', () => {
     expect(preview).toMatchObject({ title: 'Make n2 the primary', steps: [], refusal: { message: 'Paused.', action: 'Resume.' } });
   });
 
-  it('have their name before the plan has come', () => {
+  it('have their labels before the plan has loaded', () => {
     expect(previewOf({ kind: 'pause' }, null)).toMatchObject({ tone: 'danger', steps: [], refusal: null });
   });
 });
 
 describe('SseParser', () => {
-  it('puts messages together from pieces of any size', () => {
+  it('assembles messages from chunks of any size', () => {
     const stream =
       'retry: 1000\n\nid: 7\nevent: paused\ndata: {"a":1}\n\n: keep-alive\n\nid: 8\r\ndata: x\r\ndata:  y\r\n\r\nid: 9\ndata: cut';
     const whole = new SseParser().push(stream);
@@ -266,7 +266,7 @@ describe('SseParser', () => {
     expect(pieces).toEqual(whole);
   });
 
-  it('refuses a message without end', () => {
+  it('rejects a message that is too long', () => {
     const parser = new SseParser();
     expect(() => {
       for (let i = 0; i < 20; i += 1) parser.push('data: '.padEnd(100_000, 'x'));

@@ -19,7 +19,7 @@ function textOf(name: string, change: Partial<LoadAnswer>): string | undefined {
   return suppliesOf(load, 0).find(supply => supply.name === name)?.text;
 }
 
-test('the member that is worst off is told', () => {
+test('the worst member is shown', () => {
   const members = [
     member('n1'),
     member('n2', { sessions: 90, longestTransactionMs: 90_000, blocked: 2 }),
@@ -30,14 +30,14 @@ test('the member that is worst off is told', () => {
   expect(textOf('Waiting for a lock', { members })).toBe('2 sessions');
 });
 
-test('what a cluster does not have is not spoken of', () => {
+test('resources that the cluster does not have are omitted', () => {
   expect(textOf('etcd', {})).toBeUndefined();
   expect(textOf('Certificates', {})).toBeUndefined();
   expect(textOf('Disk', {})).toBeUndefined();
   expect(suppliesOf({ warnings: [], disk: null, members: [], certificates: [], etcd: [] }, 0)).toEqual([]);
 });
 
-test('the certificate that ends first counts', () => {
+test('the certificate that expires first is shown', () => {
   const certificates = [30, 10].map(days => ({ file: `${days}.crt`, endsAtMs: days * 86_400_000 }));
   expect(textOf('Certificates', { certificates })).toBe('good for 10 days');
 });

@@ -16,7 +16,7 @@ describe('rates', () => {
     expect(samples.at(-1)?.rates).toEqual({ writes: 2, reads: { n2: 100, n3: 20 }, readsTotal: 120, onReplicas: 1 });
   });
 
-  it('tell the share of the replicas, as long as the primary stays the same', () => {
+  it('include the share of replica reads while the primary stays the same', () => {
     const before = routed({ n1: 0, n2: 0 }, 0);
     const after = routed({ n1: 2, n2: 198 }, 0);
     expect(taken([0, before], [2000, after]).at(-1)?.rates?.onReplicas).toBeCloseTo(0.99);
@@ -24,29 +24,29 @@ describe('rates', () => {
     expect(taken([0, before], [2000, before]).at(-1)?.rates?.onReplicas).toBeNull();
   });
 
-  it('are not known from one poll, nor from polls too close to each other', () => {
+  it('are unknown after one poll, or after polls too close together', () => {
     const samples = taken([1000, routed({ n2: 0 }, 0)], [1040, routed({ n2: 50 }, 0)]);
     expect(samples.map(sample => sample.rates)).toEqual([null, null]);
   });
 
-  it('do not change when an event makes the page ask twice in a row', () => {
+  it('are unaffected by an extra poll after an event', () => {
     const steady = (atMs: number) => [atMs, routed({ n2: atMs }, atMs / 100)] as const;
     const samples = taken(steady(0), steady(1000), steady(2000), steady(2040), steady(3000));
     expect(samples.slice(2).map(sample => sample.rates?.readsTotal)).toEqual([1000, 1000, 1000]);
   });
 
-  it('count the reads of a member that the router did not know before', () => {
+  it('count the reads of a newly added member', () => {
     const samples = taken([0, routed({ n2: 10 }, 0)], [2000, routed({ n2: 10, n4: 60 }, 0)]);
     expect(samples.at(-1)?.rates?.reads).toEqual({ n2: 0, n4: 30 });
   });
 
-  it('begin anew with a router that was restarted', () => {
+  it('are unknown across a router restart', () => {
     const restarted = taken([0, routed({ n2: 500 }, 90)], [2000, routed({ n2: 3 }, 1, 8)]);
     const reset = taken([0, routed({ n2: 500 }, 90)], [2000, routed({ n2: 3 }, 1)]);
     expect([restarted.at(-1)?.rates, reset.at(-1)?.rates]).toEqual([null, null]);
   });
 
-  it('say nothing about a long time without an answer', () => {
+  it('are unknown across a long gap', () => {
     expect(taken([0, routed({}, 0)], [60_000, routed({}, 600)]).at(-1)?.rates).toBeNull();
   });
 });
@@ -57,7 +57,7 @@ describe('samples', () => {
     expect(taken([0, statusOf({ members })])[0]?.lag).toEqual({ n2: { bytes: 5, ms: 7 } });
   });
 
-  it('are forgotten after the window, and are never more than the limit', () => {
+  it('are dropped after the window and limited in number', () => {
     const old = taken([0, statusOf()], [SAMPLE_WINDOW_MS + 1, statusOf()]);
     expect(old.map(sample => sample.atMs)).toEqual([SAMPLE_WINDOW_MS + 1]);
     const many = taken(...Array.from({ length: SAMPLES_MAX + 50 }, (_, i) => [i, statusOf()] as const));
@@ -79,7 +79,7 @@ describe('samples', () => {
   });
 });
 
-describe('what was before the page was opened', () => {
+describe('samples from before the page was opened', () => {
   const past = (atMs: number, writes: number) => ({
     atMs,
     primary: 'n1',
@@ -89,7 +89,7 @@ describe('what was before the page was opened', () => {
     lag: { n2: { bytes: 8, ms: 1 } },
   });
 
-  it('goes in front, with its rates, and not again what the page has seen itself', () => {
+  it('are prepended with their rates, without duplicating later samples', () => {
     const own = taken([4000, routed({}, 40)]);
     const all = withPast(own, [past(1000, 10), past(3000, 30), past(4000, 40), past(5000, 50)]);
     expect(all.map(({ atMs, rates }) => [atMs, rates?.writes ?? null])).toEqual([

@@ -12,7 +12,7 @@ const routed = (text: string, member: string, runMs: number): RoutedStatement =>
   endedAtMs: 0,
 });
 
-test('statements of one text are one, with where they ran and how long', () => {
+test('statements with the same text are aggregated with their members and durations', () => {
   const first = withShapes(new Map(), { atMs: 0, seen: 2, statements: [routed('select $1', 'n3', 2), routed('select $1', 'n2', 4)] });
   expect([...first.values()]).toEqual([
     {
@@ -27,12 +27,12 @@ test('statements of one text are one, with where they ran and how long', () => {
   ]);
 });
 
-test('a sample stands for all that there was', () => {
+test('counts are extrapolated from the sample', () => {
   const shapes = withShapes(new Map(), { atMs: 0, seen: 100, statements: [routed('a', 'n2', 1), routed('b', 'n2', 3)] });
   expect(shapes.get('a')).toMatchObject({ count: 50, sumMs: 50 });
 });
 
-test('the slowest and the most frequent', () => {
+test('statistics are sorted by mean duration or by count', () => {
   const shape = (text: string, count: number, sumMs: number): Shape => ({
     text,
     kind: 'read',

@@ -13,13 +13,13 @@ function overlap(a: Rect, b: Rect): boolean {
   return a.x < b.x + b.width && b.x < a.x + a.width && a.y < b.y + b.height && b.y < a.y + a.height;
 }
 
-/** Where a path of absolute moves begins, and the last coordinate of a straight or curved end. */
+/** Returns the coordinates at which an SVG path starts. */
 function startOf(path: string): readonly number[] {
   return /^M([-\d.]+) ([-\d.]+)/.exec(path)!.slice(1).map(Number);
 }
 
-describe('layoutOf', () => {
-  it.each(CASES)('keeps all within %d pixels, and apart from each other, for %d members', (width, count) => {
+describe('computeLayout', () => {
+  it.each(CASES)('fits everything into %d pixels without overlap for %d members', (width, count) => {
     const layout = layoutOf(width, count);
     expect(layout.cards).toHaveLength(count);
     for (const [i, rect] of rects(layout).entries()) {
@@ -34,21 +34,21 @@ describe('layoutOf', () => {
     }
   });
 
-  it('puts members side by side where they fit, else one below the other', () => {
+  it('puts members side by side if they fit, and stacks them otherwise', () => {
     expect(layoutOf(1050, 3).kind).toBe('columns');
     expect(layoutOf(1050, 5).kind).toBe('columns');
     expect(layoutOf(1050, 8).kind).toBe('stack');
     expect(layoutOf(328, 1).kind).toBe('stack');
   });
 
-  it('knows when cards have become narrow', () => {
+  it('detects narrow cards', () => {
     expect(layoutOf(1050, 3).cards.some(isCompact)).toBe(false);
     expect(layoutOf(1050, 5).cards.every(isCompact)).toBe(true);
   });
 });
 
 describe('arrows', () => {
-  it.each(CASES)('begin at the router, or at the primary, and are numbers throughout (%d pixels, %d members)', (width, count) => {
+  it.each(CASES)('start at the router or the primary and have valid coordinates (%d pixels, %d members)', (width, count) => {
     const layout = layoutOf(width, count);
     const bottom = layout.router.y + layout.router.height;
     for (let i = 0; i < count; i += 1) {
@@ -63,7 +63,7 @@ describe('arrows', () => {
     }
   });
 
-  it('go apart from the common way where they are to be told from it', () => {
+  it('can be drawn apart from the shared path', () => {
     const layout = layoutOf(1050, 3);
     expect(walArrow(layout, 0, 1, 'apart').path).not.toBe(walArrow(layout, 0, 1, 'common').path);
   });

@@ -3,7 +3,7 @@ import { closeTour, openTour, tour, tourFailure } from '../src/state/tour.ts';
 
 const OFF = { state: 'off', workload: null, chapters: [] };
 
-/** Answers by hand: each call waits until it is told what to say. */
+/** Stubs `fetch`. Each call stays pending until the test invokes its entry in the returned list. */
 function answersByHand(): ((document: object, status?: number) => Promise<void>)[] {
   const waiting: ((document: object, status?: number) => Promise<void>)[] = [];
   vi.stubGlobal('fetch', () => {
@@ -23,7 +23,7 @@ afterEach(() => {
   tour.value = null;
 });
 
-it('stays closed when an answer that was under way comes late', async () => {
+it('stays closed when a response arrives late', async () => {
   vi.useFakeTimers();
   const waiting = answersByHand();
   void openTour();
@@ -38,7 +38,7 @@ it('stays closed when an answer that was under way comes late', async () => {
   expect(waiting).toHaveLength(0);
 });
 
-it('polls once however often it is opened and closed', async () => {
+it('keeps one polling loop however often it is opened and closed', async () => {
   vi.useFakeTimers();
   const waiting = answersByHand();
   for (let i = 0; i < 3; i++) {
@@ -47,13 +47,13 @@ it('polls once however often it is opened and closed', async () => {
     if (i < 2) await closeTour(null);
   }
   await vi.advanceTimersByTimeAsync(400);
-  // Each of the three asks once more; the first two learn then that they are not wanted.
+  // Each of the three loops polls once more. The first two then notice that they are obsolete.
   for (const answer of waiting.splice(0)) await answer(OFF);
   await vi.advanceTimersByTimeAsync(400);
   expect(waiting).toHaveLength(1);
 });
 
-it('says once why it could not be ended, and closes then', async () => {
+it('shows the error once if it cannot be stopped, and closes on the next attempt', async () => {
   vi.useFakeTimers();
   const waiting = answersByHand();
   void openTour();

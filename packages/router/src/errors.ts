@@ -1,6 +1,8 @@
+// The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same situation, so that drivers react as they would to one server.
+
 import { type ErrorFields, errorResponse } from '@understudy/wire';
 
-/** Errors that the proxy itself tells its clients, with the SQLSTATE that PostgreSQL uses for the same case. */
+/** An error that the router sends to a client as an ErrorResponse. */
 export class RouterFailure extends Error {
   override readonly name = 'RouterFailure';
   readonly fields: ErrorFields;
@@ -44,7 +46,7 @@ export const shuttingDown = (): RouterFailure => fatal('57P01', 'terminating con
 export const cannotCheckLogin = (why: string): RouterFailure => fatal('57P03', `the password cannot be checked at the moment: ${why}`);
 export const noPrimary = (reason: string): RouterFailure =>
   error('57P03', `there is no primary: ${reason}`, undefined, 'Writes wait for a primary up to the hold timeout; try again.');
-/** PostgreSQL's own words. What is left of the disk is kept for its WAL: without a place for that it ends, and then nobody reads there either. */
+/** Uses PostgreSQL's wording. The remaining disk space is reserved for WAL: a primary that cannot write WAL shuts down, and then reads fail too. */
 export const diskFull = (member: string): RouterFailure =>
   error(
     '53100',
@@ -52,7 +54,7 @@ export const diskFull = (member: string): RouterFailure =>
     'Reads go on. So do DELETE, TRUNCATE, DROP and VACUUM.',
     'Free some space. Writes then continue automatically.',
   );
-/** A standby cluster has no primary, and none is waited for. */
+/** Rejects a write at once: a standby cluster has no primary to wait for. */
 export const standbyCluster = (source: string): RouterFailure =>
   error(
     '25006',
@@ -67,6 +69,7 @@ export const standbyLevel = (source: string): RouterFailure =>
     undefined,
     "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
+/** Too many statements are waiting for a primary (`maxHeld`). */
 export const holdFull = (): RouterFailure => error('53400', 'too many statements are already waiting for a primary');
 export const noServer = (why: string): RouterFailure => error('57P03', `no server can take this statement: ${why}`);
 export const queueFull = (): RouterFailure => error('53300', 'too many clients are already waiting for a server connection');
@@ -79,7 +82,7 @@ export const queueTimedOut = (waitedMs: number, connections: number): RouterFail
   );
 export const canceled = (): RouterFailure => error('57014', 'canceling statement due to user request');
 
-/** The transaction that was open on the lost primary surely did not commit, so nothing of it remains. `why` it was not done again. */
+/** The transaction that was open on the lost primary certainly did not commit. `reason` explains why it was not replayed. */
 export const rolledBack = (why: string): RouterFailure =>
   error(
     '57P01',
@@ -87,7 +90,7 @@ export const rolledBack = (why: string): RouterFailure =>
     `It was not replayed: ${why}.`,
     'Roll back, then run the transaction again.',
   );
-/** `why` nobody can say it. */
+/** A commit is in doubt. `reason` explains why its status cannot be determined. */
 export const outcomeUnknown = (why: string): RouterFailure =>
   error(
     '08007',
@@ -95,6 +98,7 @@ export const outcomeUnknown = (why: string): RouterFailure =>
     `It may or may not be committed: ${why}.`,
     'Check the data before you run it again.',
   );
+/** The commit is on the primary, but its wait for synchronous standbys was cancelled. */
 export const notReplicated = (): RouterFailure =>
   error(
     '08007',
@@ -102,11 +106,12 @@ export const notReplicated = (): RouterFailure =>
     'It is committed on the primary, but a failover may lose it.',
     'Check the data before you run it again.',
   );
-/** 40001: drivers and frameworks run the whole transaction again on it. */
+/** The transaction could not continue on another server. Uses SQLSTATE 40001, on which drivers and frameworks retry the whole transaction. */
 export const cannotGoOn = (why: string): RouterFailure =>
   error('40001', `the transaction could not continue on another server: ${why}`, undefined, 'It is rolled back: run it again.');
 export const sessionStateLost = (what: string): RouterFailure =>
   error('57P01', `the primary was lost, and with it session state: ${what}`, undefined, 'The connection continues without it.');
+/** The backend that ran the statement crashed. The statement is not retried, because it may be the cause. */
 export const crashed = (): RouterFailure =>
   error(
     '57P02',
@@ -114,8 +119,10 @@ export const crashed = (): RouterFailure =>
     'The usual cause is that the machine ran out of memory. The statement is not run again, because it may be the reason.',
     'Reduce the memory that it needs (work_mem, fewer rows at once), then run it again.',
   );
+/** The server was lost after part of a result had reached the client, so the read cannot be retried. */
 export const readInterrupted = (): RouterFailure => error('57P01', 'the server was lost while it sent the rows of this statement');
 export const inFailedTransaction = (): RouterFailure =>
   error('25P02', 'current transaction is aborted, commands ignored until end of transaction block');
+/** A `SET` or `SHOW understudy.…` was sent in the same request as other statements. */
 export const mixedRouterCommand = (): RouterFailure =>
   error('0A000', 'a statement about understudy.* must be sent on its own, not in one query string or pipeline group with other statements');

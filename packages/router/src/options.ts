@@ -1,81 +1,80 @@
+// The router's configuration and its defaults, shared by the proxy and the in-process client.
+
 import type { ReadPolicy } from '@understudy/core/routing';
 import type { ConsistencyWish, ContinuityWish } from '@understudy/core/sql';
 import type { Connector } from './servers/open-request.ts';
 import type { ServerTls } from './servers/server-tls.ts';
 
-/** What a router must be told, whichever door it stands behind. Times in milliseconds, sizes in bytes. */
+/** Configuration of a router. Times are in milliseconds, sizes in bytes. */
 export interface RouterOptions {
-  /** The role that looks up secrets, asks for log positions and is used for nothing else. */
+  /** The router's internal role, used only to look up password verifiers and query WAL positions. */
   readonly router: {
     readonly user: string;
     readonly password: string;
-    /** Tried where that one is refused: a new password does not reach all servers at the same moment. */
+    /** Tried if `password` is rejected, because a new password does not reach all servers at the same time. */
     readonly otherPasswords?: readonly string[];
     readonly database: string;
-    /** Where it logs in while that one is not there. */
+    /** Fallback databases, used while `database` does not exist. */
     readonly otherDatabases?: readonly string[];
   };
-  /** TLS to the servers; null: in the clear. */
+  /** TLS for backend connections. Null means unencrypted. */
   readonly serverTls: ServerTls | null;
-  /** How connections to the servers are made and logged in; null: by SCRAM-SHA-256, with what the router's role has and clients have proved. */
+  /** Opens and authenticates backend connections. Null means SCRAM-SHA-256, with the router's password or the key that a client proved at login. */
   readonly connect: Connector | null;
   readonly consistency: ConsistencyWish;
-  /** For sessions that do not say otherwise. */
+  /** Default for sessions that do not set `understudy.continuity`. */
   readonly continuity: ContinuityWish;
-  /** Bound of `bounded` reads. */
+  /** Maximum replica lag for `bounded` reads. */
   readonly maxLagMs: number;
-  /** How long a read waits for a replica that is fresh enough before the primary takes it. */
+  /** How long a read waits for a sufficiently fresh replica before it goes to the primary. */
   readonly freshWaitMs: number;
-  /** What becomes of a read when no replica is fresh enough; see ReadPolicy. */
+  /** Behaviour of a read when no replica is fresh enough; see `ReadPolicy`. */
   readonly onStale: ReadPolicy['onStale'];
-  /** Whose commits a `strong` read sees; `this-router` is right only where nobody writes by any other way. */
+  /** Which commits a `strong` read sees. `this-router` is correct only if all writes go through this router. */
   readonly strongSees: 'everybody' | 'this-router';
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
-  /** A replica further behind takes no reads at all, whatever their level; null: no limit. */
+  /** A replica that lags more serves no reads at any consistency level. Null means no limit. */
   readonly replicaMaxLagMs: number | null;
   readonly replicaMaxLagBytes: number | null;
-  /** The router's own zone, whose replicas are preferred; null: zones do not matter. */
+  /** The router's zone. Replicas in it are preferred. Null ignores zones. */
   readonly zone: string | null;
-  /** Functions that the operator knows better; see FunctionOverrides. */
+  /** The operator's overrides for the classification of functions; see `FunctionOverrides`. */
   readonly functions: { readonly allow: readonly string[]; readonly deny: readonly string[] };
-  /** How long work waits for a primary before it is refused with 57P03. */
+  /** How long a request waits for a primary before it fails with 57P03. */
   readonly holdTimeoutMs: number;
-  /** Statements that may wait for a primary at once. */
+  /** Maximum number of statements waiting for a primary. */
   readonly maxHeld: number;
   readonly maxClients: number;
-  /**
-   * When a session gives its server connection back: `auto` after each transaction, as long as nothing ties it to the connection; `transaction`
-   * after each transaction whatever it holds; `session` when the client leaves.
-   */
+  /** When a session returns its backend connection. `auto`: after each transaction, unless the session is pinned. `transaction`: after each transaction, even if session state is lost. `session`: when the client disconnects. */
   readonly poolMode: 'auto' | 'transaction' | 'session';
-  /** Connections to one server for one user and database. */
+  /** Maximum number of connections to one server per user and database. */
   readonly poolSize: number;
-  /** Connections to one server in all. */
+  /** Maximum total number of connections to one server. */
   readonly maxServerConnections: number;
-  /** How long a client waits for a server connection, and how many may wait for one of a pool. */
+  /** How long a client waits for a backend connection. `maxWaiting` limits the waiting clients per pool. */
   readonly queueTimeoutMs: number;
   readonly maxWaiting: number;
-  /** A server connection that nobody has used for so long is closed. */
+  /** A backend connection that is idle for this long is closed. */
   readonly serverIdleMs: number;
-  /** One that is older is closed as soon as it is free. */
+  /** A backend connection older than this is closed as soon as it is free. */
   readonly serverLifetimeMs: number;
-  /** Whether quick reads of several clients share a connection as a pipeline. */
+  /** Whether quick reads of several clients are multiplexed on shared connections. */
   readonly lanes: 'on' | 'off';
-  /** Prepared statements kept on one server connection. */
+  /** Maximum number of prepared statements kept on one backend connection. */
   readonly maxServerStatements: number;
-  /** A client that sends nothing for so long is let go; 0 is never. */
+  /** A client that is idle for this long is disconnected. 0 disables the timeout. */
   readonly idleTimeoutMs: number;
-  /** The same within an open transaction. */
+  /** Like `idleTimeoutMs`, for a client with an open transaction. */
   readonly idleInTransactionTimeoutMs: number;
-  /** A statement that has been under way for so long, waiting included, is cancelled; 0 is never. */
+  /** A statement is cancelled after this time, including time spent waiting. 0 disables the timeout. */
   readonly queryTimeoutMs: number;
-  /** To connect and log in to a server. */
+  /** Timeout for connecting and logging in to a server. */
   readonly connectTimeoutMs: number;
-  /** Greatest message that a client may send, rows of COPY apart. */
+  /** Maximum size of a client message, except COPY data. */
   readonly maxMessageBytes: number;
-  /** Bytes of a client's statements that may wait in the proxy before it stops reading from that client. */
+  /** The router stops reading from a client that has more than this many bytes of requests queued. */
   readonly maxQueuedBytes: number;
-  /** A unit of work larger than this is not kept for a second try on another server. */
+  /** A larger request is not kept for a retry on another server. */
   readonly maxRetryBytes: number;
 }
 

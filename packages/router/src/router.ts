@@ -1,3 +1,5 @@
+// The router's top-level object, used by both the proxy and the in-process client. It creates the components that sessions share (pools, lanes, freshness tracking, catalog caches) and forwards topology changes to them.
+
 import { newSessionCausality } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
 import { Freshness } from './freshness/freshness.ts';
@@ -19,17 +21,17 @@ import type { StatsCounter } from './telling/stats.ts';
 import { ClusterWatch } from './topology/hold.ts';
 import type { RouterEvent, TopologySource } from './topology/ports.ts';
 
-/** The start does not wait longer than this for servers that do not answer. */
+/** Maximum time that startup waits for the servers to report their WAL positions. */
 const FIRST_POSITIONS_MS = 500;
 
-/** What a door tells the router behind it. */
+/** The configuration and services that the proxy or the in-process client provides to its router. */
 export interface RouterRequest {
-  /** Read by all parts whenever they need it. The door may change it in place, and then calls {@link Router.onOptions}. */
+  /** Components read these options on every use. The owner may change them in place, and must then call {@link Router.onOptions}. */
   readonly options: RouterOptions;
   readonly source: TopologySource;
   readonly parser: SqlParser;
   readonly onEvent: (event: RouterEvent) => void;
-  /** The topology is another one, and the router has followed it. */
+  /** Called after the router has applied a new topology. */
   readonly onTopology: () => void;
   readonly stats: StatsCounter;
   readonly statements: StatementWatch;
@@ -38,10 +40,10 @@ export interface RouterRequest {
   readonly tables: SessionContext['tables'];
 }
 
-/** Everything behind a door: serves the sessions of clients that the door has let in, each statement from the server that it belongs to. */
+/** Serves the sessions of authenticated clients, and routes each statement to the appropriate server. */
 export class Router {
   readonly context: SessionContext;
-  /** For whom the door asks sessions. */
+  /** The user and database pairs for which sessions can be created. */
   readonly users: PoolUsers;
   readonly #longReads: LongReads;
   readonly #limits: TimeLimits;
@@ -64,7 +66,7 @@ export class Router {
     );
     const pools = new Pools(options, (member, need) => freshness.hasReplayed(member, need));
     this.users = new PoolUsers(() => {
-      // Whatever has changed for these logins is to be on a replica before it serves them.
+      // A change to these logins must reach a replica before that replica serves them.
       freshness.noteCommit(newSessionCausality());
       return freshness.needNow();
     });
@@ -90,19 +92,19 @@ export class Router {
     this.#longReads.start();
   }
 
-  /** Begins to ask the servers where they are; resolves when each has answered, or that takes too long. */
+  /** Starts polling the servers' WAL positions. Resolves when all have responded, or after a short timeout. */
   async start(): Promise<void> {
     const impatient = new Promise<void>(resolve => setTimeout(resolve, FIRST_POSITIONS_MS).unref());
     await Promise.race([this.context.freshness.start(), impatient]);
   }
 
-  /** The servers, the primary first. */
+  /** Addresses of all servers, the primary first. */
   get addresses(): readonly ServerAddress[] {
     const { primary, replicas } = this.context.watch.topology;
     return primary.kind === 'absent' ? replicas : [primary.server, ...replicas];
   }
 
-  /** A session for a client that the door has let in; it serves once it has begun. */
+  /** Creates a session for an authenticated client. The session starts serving when its `begin` method is called. */
   session(request: Omit<SessionRequest, 'context'>): Session {
     const session = new Session({
       ...request,
@@ -116,7 +118,7 @@ export class Router {
     return session;
   }
 
-  /** The options have changed. */
+  /** Applies options that were changed in place. */
   onOptions(): void {
     const { freshness, databases, pools } = this.context;
     this.#limits.start();
@@ -125,7 +127,7 @@ export class Router {
     pools.onOptions();
   }
 
-  /** Closes what it has open to the servers. Its sessions are ended before. */
+  /** Closes all connections to the servers. The caller must end the sessions first. */
   stop(): void {
     const { watch, freshness, databases, lanes, pools } = this.context;
     this.#limits.stop();

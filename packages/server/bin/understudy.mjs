@@ -13,7 +13,7 @@ if (major < 20 || (major === 20 && minor < 19)) {
 const main = new URL('../dist/cli/main.js', import.meta.url);
 const prepare = fileURLToPath(new URL('../../../scripts/prepare.mjs', import.meta.url));
 
-// A package from the registry is built; a checkout may not be yet.
+// The published package is already built, but a checkout may not be.
 if (!existsSync(main)) {
   const built = existsSync(prepare) && spawnSync(process.execPath, [prepare], { stdio: ['ignore', 2, 2] }).status === 0;
   if (!built || !existsSync(main)) {
@@ -25,7 +25,7 @@ if (!existsSync(main)) {
 process.exitCode = 1;
 await (await import(freshest().href)).main();
 
-/** The bundle (build.mjs), which starts sooner, unless what it was made of has been compiled anew since. */
+/** Prefers the bundle (see build.mjs), which starts faster, unless its inputs have been recompiled since it was built. */
 function freshest() {
   const bundle = new URL('../dist/bundle/cli-main.js', import.meta.url);
   const madeAtMs = statSync(bundle, { throwIfNoEntry: false })?.mtimeMs ?? 0;

@@ -1,11 +1,13 @@
+// Small asynchronous helpers: an abortable sleep, polling with a timeout, and a wake-up signal.
+
 import { setTimeout as timeout } from 'node:timers/promises';
 
-/** Waits so long, or until the signal comes. */
+/** Sleeps for `ms`, or until the signal is aborted. Never rejects. */
 export async function pause(ms: number, signal?: AbortSignal): Promise<void> {
   await timeout(ms, undefined, signal ? { signal } : {}).catch(() => undefined);
 }
 
-/** Asks until there is an answer; null after the deadline. */
+/** Polls until `probe` returns a value other than null. Returns null on timeout. */
 export async function poll<T>(ask: () => Promise<T | null> | T | null, deadlineMs: number, everyMs: number): Promise<T | null> {
   const until = performance.now() + deadlineMs;
   for (;;) {
@@ -15,7 +17,7 @@ export async function poll<T>(ask: () => Promise<T | null> | T | null, deadlineM
   }
 }
 
-/** Wakes the one who waits; a ring while nobody waits is kept for the next wait. */
+/** Wakes a single waiter. A notification that arrives while nothing is waiting is kept for the next `wait`. */
 export class Doorbell {
   #rung = false;
   #wake: (() => void) | null = null;
@@ -28,7 +30,7 @@ export class Doorbell {
   async wait(limitMs: number): Promise<'ring' | 'silence'> {
     if (!this.#rung) {
       await new Promise<void>(resolve => {
-        // It keeps no process from ending.
+        // The timer must not keep the process alive.
         const timer = setTimeout(resolve, limitMs).unref();
         this.#wake = () => {
           clearTimeout(timer);

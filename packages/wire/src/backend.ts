@@ -1,10 +1,11 @@
+// Backend (server to client) messages: decoders for those that the proxy reads, and encoders for those that it sends itself.
+
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { HEADER_BYTES, ProtocolError } from './frames.ts';
 import { Backend, type TransactionStatus } from './types.ts';
 
-/** Messages of the server: what a proxy reads of them, and the ones that it sends itself. */
 
-/** Type OID of `text`, the only type of the answers that the proxy makes up. */
+/** Type OID of `text`, the only column type in results that the proxy generates. */
 export const TEXT_OID = 25;
 
 const empty = (type: number): Buffer => new MessageWriter().frame(type);
@@ -22,7 +23,7 @@ export const READY: Readonly<Record<TransactionStatus, Buffer>> = {
 
 export const AUTHENTICATION_OK: Buffer = new MessageWriter().int32(0).frame(Backend.authentication);
 
-/** What a server wants of a client that logs in. */
+/** An authentication request from the server. */
 export type AuthenticationRequest =
   | { readonly kind: 'ok' }
   | { readonly kind: 'sasl'; readonly mechanisms: readonly string[] }
@@ -70,7 +71,7 @@ export function authenticationSaslFinal(data: Buffer): Buffer {
   return new MessageWriter().int32(12).raw(data).frame(Backend.authentication);
 }
 
-/** Address of a backend for CancelRequest. The secret has 4 bytes in protocol 3.0 and 4 to 256 in 3.2. */
+/** Identifies a backend in a CancelRequest. The secret has 4 bytes in protocol 3.0, and 4 to 256 in 3.2. */
 export interface BackendKey {
   readonly processId: number;
   readonly secret: Buffer;
@@ -88,7 +89,7 @@ export function backendKeyData(key: BackendKey): Buffer {
   return new MessageWriter().int32(key.processId).raw(key.secret).frame(Backend.backendKeyData);
 }
 
-/** The value is in the client's encoding, and is kept as latin1 text: one character a byte, so that it comes out as it went in. */
+/** Decodes a ParameterStatus. The value is in the client's encoding, so it is decoded as latin1 (one character per byte) to preserve its bytes. */
 export function readParameterStatus(frame: Buffer, start = 0, end: number = frame.length): { name: string; value: string } {
   const r = new MessageReader(frame, start + HEADER_BYTES, end);
   return { name: r.cstring(), value: r.cstring('latin1') };
@@ -98,7 +99,7 @@ export function parameterStatus(name: string, value: string): Buffer {
   return new MessageWriter().cstring(name).cstring(Buffer.from(value, 'latin1')).frame(Backend.parameterStatus);
 }
 
-/** Status byte of a ReadyForQuery. */
+/** Returns the transaction status of a ReadyForQuery. */
 export function readReadyForQuery(frame: Buffer, start = 0): TransactionStatus {
   const status = frame[start + HEADER_BYTES];
   if (status === 0x49) return 'I';
@@ -107,7 +108,7 @@ export function readReadyForQuery(frame: Buffer, start = 0): TransactionStatus {
   throw new ProtocolError(`transaction status ${status}`);
 }
 
-/** Tag of a CommandComplete, for example `INSERT 0 1`. */
+/** Returns the tag of a CommandComplete, for example `INSERT 0 1`. */
 export function readCommandTag(frame: Buffer, start = 0, end: number = frame.length): string {
   return new MessageReader(frame, start + HEADER_BYTES, end).cstring('latin1');
 }
@@ -116,7 +117,7 @@ export function commandComplete(tag: string): Buffer {
   return new MessageWriter().cstring(tag).frame(Backend.commandComplete);
 }
 
-/** Columns of the answers that the proxy makes up: all of type text. */
+/** Encodes a RowDescription in which every column has type text. */
 export function rowDescription(columns: readonly string[]): Buffer {
   const w = new MessageWriter().int16(columns.length);
   for (const name of columns) w.cstring(name).int32(0).int16(0).int32(TEXT_OID).int16(-1).int32(-1).int16(0);
@@ -133,9 +134,9 @@ export function dataRow(values: readonly (string | null)[]): Buffer {
   return new MessageWriter().texts(values).frame(Backend.dataRow);
 }
 
-/** Columns of a DataRow as text; null is SQL NULL. For small answers to the proxy's own questions only: it copies. */
+/** Returns the columns of a DataRow as strings, with null for SQL NULL. This copies the data, so use it only for the small results of internal queries. */
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
-  // Not by way of readRawRow: the router reads one for each question of its own.
+  // Does not use readRawRow, because this runs for every internal query and must be fast.
   const values: (string | null)[] = [];
   let at = start + HEADER_BYTES + 2;
   if (at > end) throw new ProtocolError('a DataRow is cut off');
@@ -149,7 +150,7 @@ export function readDataRow(frame: Buffer, start = 0, end: number = frame.length
   return values;
 }
 
-/** Columns of a DataRow as they came; null is SQL NULL. */
+/** Returns the columns of a DataRow as raw bytes, with null for SQL NULL. */
 export function readRawRow(frame: Buffer, start = 0, end: number = frame.length): (Buffer | null)[] {
   const r = new MessageReader(frame, start + HEADER_BYTES, end);
   return Array.from({ length: r.int16() }, () => {
@@ -158,10 +159,7 @@ export function readRawRow(frame: Buffer, start = 0, end: number = frame.length)
   });
 }
 
-/**
- * Sent when the client asked for a newer minor version or for protocol options (`_pq_.…`) that are not known.
- * `newestMinor` is the newest minor version of major 3 that is spoken here.
- */
+/** Encodes the response to a client that requested a newer minor version or unknown protocol options (`_pq_.…`). `newestMinor` is the newest supported minor version of protocol 3. */
 export function negotiateProtocolVersion(newestMinor: number, unknownOptions: readonly string[]): Buffer {
   const w = new MessageWriter().int32((3 << 16) | newestMinor).int32(unknownOptions.length);
   for (const option of unknownOptions) w.cstring(option);

@@ -1,6 +1,8 @@
+// Primitives for writing and reading the fields of protocol messages.
+
 import { ProtocolError } from './frames.ts';
 
-/** Puts a message together; the length is filled in at the end. */
+/** Builds one message. The length is filled in by `frame` or `untyped`. */
 export class MessageWriter {
   #parts: Buffer[] = [];
   #bytes = 0;
@@ -21,14 +23,14 @@ export class MessageWriter {
     return this.raw(Buffer.of(value));
   }
 
-  /** A string with its closing zero. A zero inside would end it early and shift the meaning of what follows. */
+  /** Appends a zero-terminated string. Throws ProtocolError if it contains a zero byte, which would end it early and corrupt the following fields. */
   cstring(text: string | Buffer): this {
     const part = typeof text === 'string' ? Buffer.from(text, 'utf8') : text;
     if (part.includes(0)) throw new ProtocolError('a string of the protocol cannot contain a zero byte');
     return this.raw(part).raw(ZERO);
   }
 
-  /** How many there are, then each as text with its length in front; null is SQL NULL. */
+  /** Appends a count, then each value as length-prefixed text. Null is SQL NULL. */
   texts(values: readonly (string | null)[]): this {
     this.int16(values.length);
     for (const value of values) {
@@ -47,7 +49,7 @@ export class MessageWriter {
     return this;
   }
 
-  /** The message with its type byte and length. */
+  /** Returns the message with its type byte and length. */
   frame(type: number): Buffer {
     const header = Buffer.allocUnsafe(5);
     header[0] = type;
@@ -55,7 +57,7 @@ export class MessageWriter {
     return Buffer.concat([header, ...this.#parts], this.#bytes + 5);
   }
 
-  /** A message of the startup phase: length, no type byte. */
+  /** Returns a startup-phase message, which has a length but no type byte. */
   untyped(): Buffer {
     const header = Buffer.allocUnsafe(4);
     header.writeInt32BE(this.#bytes + 4, 0);
@@ -65,7 +67,7 @@ export class MessageWriter {
 
 const ZERO = Buffer.of(0);
 
-/** Reads the body of a message. Every read is checked against the message's end: ProtocolError beyond it. */
+/** Reads the body of a message. Reading past its end throws ProtocolError. */
 export class MessageReader {
   readonly #chunk: Buffer;
   readonly #end: number;
@@ -103,7 +105,7 @@ export class MessageReader {
   }
 
   cstring(encoding: 'utf8' | 'latin1' = 'utf8'): string {
-    // Most names of portals and statements are empty.
+    // Fast path: most portal and statement names are empty.
     if (this.#at < this.#end && this.#chunk[this.#at] === 0) {
       this.#at += 1;
       return '';

@@ -1,3 +1,5 @@
+// Encodes and decodes ErrorResponse and NoticeResponse messages.
+
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { HEADER_BYTES } from './frames.ts';
 import { Backend } from './types.ts';
@@ -13,7 +15,7 @@ export interface ErrorFields {
   readonly message: string;
   readonly detail?: string;
   readonly hint?: string;
-  /** Those that nobody here acts upon (position, routine, table…), by their letters: drivers do. */
+  /** The remaining fields (position, routine, table…), by their type byte. The router does not use them, but drivers do. */
   readonly others?: ReadonlyMap<number, string>;
 }
 
@@ -22,7 +24,7 @@ const CODE = 0x43;
 const MESSAGE = 0x4d;
 const DETAIL = 0x44;
 const HINT = 0x48;
-/** The severity in the server's language. */
+/** The severity in the server's locale. */
 const LOCAL_SEVERITY = 0x53;
 const ACTED_UPON: readonly number[] = [SEVERITY, LOCAL_SEVERITY, CODE, MESSAGE, DETAIL, HINT];
 
@@ -31,7 +33,7 @@ export function readErrorFields(frame: Buffer, start = 0, end: number = frame.le
   const r = new MessageReader(frame, start + HEADER_BYTES, end);
   const found = new Map<number, string>();
   for (let field = r.byte(); field !== 0; field = r.byte()) found.set(field, r.cstring());
-  // The localized severity stands in for servers before 9.6, which send no V.
+  // Servers before 9.6 send no V field, so fall back to the localized severity.
   const severity = (found.get(SEVERITY) ?? found.get(LOCAL_SEVERITY) ?? 'ERROR') as ErrorFields['severity'];
   const detail = found.get(DETAIL);
   const hint = found.get(HINT);
@@ -53,7 +55,7 @@ export function noticeResponse(fields: ErrorFields): Buffer {
   return writeFields(Backend.noticeResponse, fields);
 }
 
-/** Zero bytes would end a field early; a message made of foreign text may hold them. */
+/** A zero byte would end a field early, and messages can contain untrusted text. */
 const clean = (text: string): string => text.replaceAll('\0', '\uFFFD');
 
 function writeFields(type: number, fields: ErrorFields): Buffer {

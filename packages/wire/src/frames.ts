@@ -1,53 +1,45 @@
-/**
- * Frames of protocol version 3: one type byte, a big-endian length that counts itself, the body.
- * The scanner only peeks the five header bytes; bodies are handed on as ranges of the chunks that the socket delivered.
- * Source: https://www.postgresql.org/docs/current/protocol-overview.html#PROTOCOL-MESSAGE-CONCEPTS
- */
+// Splits a byte stream into protocol version 3 messages (frames). A frame is a type byte, a big-endian length that includes itself, and the body. The scanner reads only the five header bytes, and passes bodies on as ranges of the socket's chunks.
+//
+// Source: https://www.postgresql.org/docs/current/protocol-overview.html#PROTOCOL-MESSAGE-CONCEPTS
 
-/** Bytes of a frame's header: type and length. */
+/** Size of a frame header: type and length. */
 export const HEADER_BYTES = 5;
 
-/** PostgreSQL's own bound of a message (MaxAllocSize, src/include/utils/memutils.h). */
+/** PostgreSQL's limit on the size of a message (MaxAllocSize, src/include/utils/memutils.h). */
 export const MAX_FRAME_BYTES = 0x3fffffff;
 
-/** Bytes that cannot be a message of the protocol. The connection that sent them is beyond repair. */
+/** Thrown for bytes that violate the protocol. The connection that sent them must be closed. */
 export class ProtocolError extends Error {
   override readonly name = 'ProtocolError';
 }
 
-/** Receives what a scanner finds. A range is valid during the call only as far as the chunk is not changed; chunks never are. */
+/** Receives the frames that a scanner finds. Chunks are never modified, so a range stays valid after the call. */
 export interface FrameHandler {
-  /** A whole frame, header included, in `chunk[start, end)`. */
+  /** Called with a complete frame, including its header, in `chunk[start, end)`. */
   onFrame(type: number, chunk: Buffer, start: number, end: number): void;
-  /** A part of a frame that spans chunks and whose type is streamed; the parts of one frame come in order, `last` closes it. */
+  /** Called with a part of a streamed frame that spans chunks. Parts arrive in order, and `last` marks the final one. */
   onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void;
 }
 
 export interface ScannerLimits {
-  /** Type bytes whose frames need not be whole if they are large: rows and copy data. */
+  /** Message types that are delivered in parts if they are large: rows and COPY data. */
   readonly streamed: ReadonlySet<number>;
-  /**
-   * From this size on. Smaller ones are put together, so that only a large one can be cut off in its middle when its sender is lost: whoever has been
-   * sent a part of a frame can be told nothing more.
-   */
+  /** Minimum size of a streamed frame. Smaller frames are reassembled, so that only a large one can be cut short when its sender is lost. A peer that has received part of a frame cannot be sent any other message. */
   readonly streamedFromBytes: number;
-  /** Greatest size of a frame that is put together from several chunks; 5 to MAX_FRAME_BYTES. */
+  /** Maximum size of a frame that is reassembled from several chunks, from 5 to MAX_FRAME_BYTES. */
   readonly maxAssembledBytes: number;
 }
 
-/**
- * Splits a stream of bytes into frames. `push` calls the handler synchronously and in order.
- * Throws ProtocolError on a length that no message can have, and on one beyond the limit.
- */
+/** Splits a byte stream into frames. `push` calls the handler synchronously and in order. It throws ProtocolError if a length is invalid or over the limit. */
 export class FrameScanner {
   readonly #handler: FrameHandler;
   readonly #limits: ScannerLimits;
-  /** Chunks of a frame that is not whole yet, and their bytes. */
+  /** The chunks of an incomplete frame, and their total size. */
   #pending: Buffer[] = [];
   #pendingBytes = 0;
-  /** Whole size of the pending frame; 0 while its header is not whole. */
+  /** Full size of the incomplete frame, or 0 while its header is incomplete. */
   #needBytes = 0;
-  /** Rest of the frame that is being streamed, and its type. */
+  /** Remaining bytes and type of the frame that is being streamed. */
   #streamLeft = 0;
   #streamType = 0;
 
@@ -56,7 +48,7 @@ export class FrameScanner {
     this.#limits = limits;
   }
 
-  /** True between frames: nothing half-received is held. */
+  /** True between frames, when no partial frame is buffered. */
   get atBoundary(): boolean {
     return this.#pendingBytes === 0 && this.#streamLeft === 0;
   }
@@ -86,7 +78,7 @@ export class FrameScanner {
     return end;
   }
 
-  /** The header is whole, the frame is not: stream it or start to put it together. */
+  /** Handles a frame whose header is complete but whose body is not: streams it or starts to reassemble it. */
   #beginSpanning(type: number, chunk: Buffer, at: number, end: number): number {
     const bytes = end - at;
     if (this.#isStreamed(type, bytes)) {
@@ -154,7 +146,7 @@ export class FrameScanner {
   }
 }
 
-/** Size of the frame that begins at `at`, header included. */
+/** Returns the size of the frame that starts at `at`, including its header. */
 function frameBytes(chunk: Buffer, at: number): number {
   const length = chunk.readInt32BE(at + 1);
   if (length < 4 || length > MAX_FRAME_BYTES) throw new ProtocolError(`invalid message length ${length}`);

@@ -1,16 +1,14 @@
+// Frontend (client to server) messages: decoders for those that the proxy reads, and encoders for those that it sends itself. Statement and portal names are decoded as latin1 (one character per byte), which preserves their bytes in any encoding.
+
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { HEADER_BYTES, ProtocolError } from './frames.ts';
 import { Frontend } from './types.ts';
 
-/**
- * Messages of the client: what a proxy reads of them, and the ones that it sends itself.
- * Names of statements and portals are kept as latin1 text: one character a byte, so that any encoding comes out as it went in.
- */
 
 export interface ParseMessage {
   readonly name: string;
   readonly text: string;
-  /** Number of parameter types that the client gave, and those OIDs. */
+  /** The parameter type OIDs that the client specified. */
   readonly parameterTypes: readonly number[];
 }
 
@@ -32,7 +30,7 @@ export interface ExecuteMessage {
 
 const reader = (frame: Buffer, start: number, end: number): MessageReader => new MessageReader(frame, start + HEADER_BYTES, end);
 
-/** Text of a Query message. */
+/** Returns the text of a Query message. */
 export function readQuery(frame: Buffer, start = 0, end: number = frame.length): string {
   return reader(frame, start, end).cstring();
 }
@@ -52,7 +50,7 @@ export function readBindTarget(frame: Buffer, start = 0, end: number = frame.len
   return { portal: r.cstring('latin1'), statement: r.cstring('latin1') };
 }
 
-/** Target of a Describe or Close message. */
+/** Returns the target of a Describe or Close message. */
 export function readNamedTarget(frame: Buffer, start = 0, end: number = frame.length): NamedTarget {
   const r = reader(frame, start, end);
   const kind = r.byte();
@@ -72,7 +70,7 @@ export function readSaslInitialResponse(frame: Buffer, start = 0, end: number = 
   return { mechanism, data: length < 0 ? Buffer.alloc(0) : r.bytes(length) };
 }
 
-/** Body of a SASLResponse message. */
+/** Returns the body of a SASLResponse message. */
 export function readSaslResponse(frame: Buffer, start = 0, end: number = frame.length): Buffer {
   return reader(frame, start, end).rest();
 }
@@ -89,12 +87,12 @@ export function parse(name: string, text: string, parameterTypes: readonly numbe
   return w.frame(Frontend.parse);
 }
 
-/** A Parse of this name with the text and types as they came: what stands behind the name of another Parse. */
+/** Encodes a Parse with a new name. `tail` is the part of another Parse after its name: the text and the parameter types. */
 export function parseWithTail(name: string, tail: Buffer): Buffer {
   return new MessageWriter().cstring(latin1(name)).raw(tail).frame(Frontend.parse);
 }
 
-/** The beginning of a Parse without a name. What follows are so many bytes of text, its closing zero included, and two that say that no types are given. */
+/** Encodes the start of an unnamed Parse. It must be followed by `textBytes` of text, including the terminating zero, and two zero bytes for an empty list of types. */
 export function parseHead(textBytes: number): Buffer {
   const head = Buffer.allocUnsafe(HEADER_BYTES + 1);
   head[0] = Frontend.parse;
@@ -103,18 +101,18 @@ export function parseHead(textBytes: number): Buffer {
   return head;
 }
 
-/** Where the parameters of a Bind begin: behind the names of portal and statement. */
+/** Returns the offset in a Bind after the portal and statement names, where the parameters start. */
 export function bindTailStart(chunk: Buffer, start: number, end: number): number {
   return behindName(chunk, behindName(chunk, start + HEADER_BYTES, end), end);
 }
 
-/** Names are short or empty: a loop is quicker than a call into the runtime. */
+/** Names are short or empty, so a loop is faster than `indexOf`. */
 function behindName(chunk: Buffer, from: number, end: number): number {
   for (let at = from; at < end; at++) if (chunk[at] === 0) return at + 1;
   throw new ProtocolError('a string of the message has no end');
 }
 
-/** The beginning of the same Bind for another statement name; the rest follows from {@link bindTailStart}, so that parameters are not copied. */
+/** Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link bindTailStart}, so that parameters are not copied. */
 export function renamedBindHead(chunk: Buffer, start: number, end: number, statement: string): Buffer {
   const tailStart = bindTailStart(chunk, start, end);
   const portalBytes = behindName(chunk, start + HEADER_BYTES, end) - start - HEADER_BYTES;
@@ -128,7 +126,7 @@ export function renamedBindHead(chunk: Buffer, start: number, end: number, state
   return head;
 }
 
-/** Bind of text parameters for text results; null is SQL NULL. */
+/** Encodes a Bind with text parameters and text results. Null is SQL NULL. */
 export function bind(portal: string, statement: string, values: readonly (string | null)[] = []): Buffer {
   return new MessageWriter().cstring(latin1(portal)).cstring(latin1(statement)).int16(0).texts(values).int16(0).frame(Frontend.bind);
 }

@@ -1,13 +1,13 @@
+// Password normalization for SCRAM.
+
 import { createRequire } from 'node:module';
 
 const ASCII = /^[\0-\x7f]*$/;
 
-/**
- * Normal form of a password (RFC 4013). As PostgreSQL does (src/common/saslprep.c), ASCII stays as it is, and so does a password that the profile forbids.
- */
+/** Normalizes a password (RFC 4013). As in PostgreSQL (src/common/saslprep.c), ASCII passwords and passwords that the profile prohibits are returned unchanged. */
 export function saslprep(password: string): string {
   if (ASCII.test(password)) return password;
-  // The profile's tables are large: only a password that needs them loads them.
+  // The library's tables are large, so load it only when a password needs it.
   const require = createRequire(import.meta.url);
   const prepare = require('saslprep') as (text: string) => string;
   try {

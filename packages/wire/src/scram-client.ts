@@ -1,8 +1,10 @@
+// The client side of SCRAM-SHA-256, which the router uses to log in to servers.
+
 import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
 import { type ClientKeys, deriveKeys, hmac, sha256, xor } from './scram-keys.ts';
 
-/** With what a client logs in: a password, or only the keys (pass-through: the password was never known). */
+/** A password, or only the keys from a client's login (pass-through authentication, where the password is never known). */
 export type ScramCredential =
   | { readonly kind: 'password'; readonly password: string }
   | { readonly kind: 'keys'; readonly keys: ClientKeys };
@@ -10,26 +12,23 @@ export type ScramCredential =
 export const SCRAM_SHA_256 = 'SCRAM-SHA-256';
 export const SCRAM_SHA_256_PLUS = 'SCRAM-SHA-256-PLUS';
 
-/** Iterations beyond this are refused: a hostile server could keep the process busy for minutes. */
+/** Higher iteration counts are rejected, because a hostile server could block the process for minutes. */
 const MAX_ITERATIONS = 1_000_000;
 
-/** With what a server's stored secret was made of the password; whoever begins a login is told. */
+/** The salt and iteration count of a stored verifier. The server sends them to any client that starts a login. */
 export interface ScramSalt {
   readonly salt: Buffer;
   readonly iterations: number;
 }
 
-/**
- * Client side of one SCRAM-SHA-256 login, without channel binding.
- * PostgreSQL ignores the user name of the exchange and takes the one of the startup message.
- */
+/** The client side of one SCRAM-SHA-256 exchange, without channel binding. PostgreSQL ignores the user name in the exchange and uses the one from the startup message. */
 export class ScramClient {
   readonly #credential: ScramCredential;
   readonly #nonce: string;
   #firstBare = '';
   #expectedSignature: Buffer | null = null;
   #awaiting: 'challenge' | 'signature' | 'nothing' = 'nothing';
-  /** What the challenge said; null before it. */
+  /** The salt from the server's challenge, or null before it has arrived. */
   salt: ScramSalt | null = null;
 
   /** @param nonce printable ASCII without comma, at least 18 random bytes in base64. */
@@ -44,7 +43,7 @@ export class ScramClient {
     return Buffer.from(`n,,${this.#firstBare}`, 'utf8');
   }
 
-  /** Answers the server's challenge. Throws ProtocolError on a malformed or foreign one. */
+  /** Returns the client-final message for the server's challenge. Throws ProtocolError if the challenge is malformed or has the wrong nonce. */
   respond(challenge: Buffer): Buffer {
     if (this.#awaiting !== 'challenge') throw new ProtocolError('SCRAM challenge out of order');
     const text = challenge.toString('utf8');
@@ -64,7 +63,7 @@ export class ScramClient {
     return Buffer.from(`${withoutProof},p=${proof.toString('base64')}`, 'utf8');
   }
 
-  /** Checks that the server knows the secret too. Throws ProtocolError when it does not. */
+  /** Verifies the server's signature. Throws ProtocolError if it is wrong. */
   finish(final: Buffer): void {
     if (this.#awaiting !== 'signature') throw new ProtocolError('SCRAM signature out of order');
     this.#awaiting = 'nothing';

@@ -1,10 +1,9 @@
+// SCRAM-SHA-256 key derivation (RFC 5802, RFC 7677), and PostgreSQL's format for storing verifiers.
+
 import { createHash, createHmac, pbkdf2Sync } from 'node:crypto';
 import { saslprep } from './saslprep.ts';
 
-/**
- * Keys of SCRAM-SHA-256 (RFC 5802, RFC 7677) and PostgreSQL's stored form of them
- * (`SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`, src/common/scram-common.c).
- */
+/** A stored SCRAM secret. Its text form is `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>` (src/common/scram-common.c). */
 export interface ScramVerifier {
   readonly iterations: number;
   readonly salt: Buffer;
@@ -16,7 +15,7 @@ export const KEY_BYTES = 32;
 
 const VERIFIER = /^SCRAM-SHA-256\$(\d{1,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)$/;
 
-/** Reads a stored secret; null when it is not a SCRAM-SHA-256 verifier (an md5 hash, for example). */
+/** Parses a stored secret. Returns null if it is not a SCRAM-SHA-256 verifier, for example an md5 hash. */
 export function parseVerifier(secret: string): ScramVerifier | null {
   const match = VERIFIER.exec(secret);
   if (!match) return null;
@@ -36,10 +35,10 @@ export function formatVerifier(v: ScramVerifier): string {
   return `SCRAM-SHA-256$${v.iterations}:${b64(v.salt)}$${b64(v.storedKey)}:${b64(v.serverKey)}`;
 }
 
-/** The secret half that a client proves; whoever holds it can log in as the role. */
+/** The keys derived from a password. `clientKey` is enough to log in as the role. */
 export interface ClientKeys {
   readonly clientKey: Buffer;
-  /** Proves the server to the client; null when it is not known. */
+  /** Authenticates the server to the client. Null if unknown. */
   readonly serverKey: Buffer | null;
 }
 

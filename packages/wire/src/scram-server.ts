@@ -1,12 +1,11 @@
+// The server side of SCRAM-SHA-256, which the proxy uses to authenticate clients.
+
 import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
 import { SCRAM_SHA_256, SCRAM_SHA_256_PLUS } from './scram-client.ts';
 import { type ClientKeys, hmac, KEY_BYTES, type ScramVerifier, sha256, xor } from './scram-keys.ts';
 
-/**
- * What the server side checks against. `mock` runs the whole exchange for a role that does not exist or cannot log in, so that
- * the answers tell nothing about which roles exist; it never succeeds.
- */
+/** The secret that a client is checked against. `mock` runs the full exchange for a role that does not exist or cannot log in, so that the responses do not reveal which roles exist. It never succeeds. */
 export type ScramSecret =
   | { readonly kind: 'verifier'; readonly verifier: ScramVerifier }
   | { readonly kind: 'mock'; readonly salt: Buffer };
@@ -18,10 +17,7 @@ export type ScramOutcome =
 /** PostgreSQL's SCRAM_SHA_256_DEFAULT_ITERATIONS. */
 const MOCK_ITERATIONS = 4096;
 
-/**
- * Server side of one SCRAM-SHA-256 login. On success it yields the client's key, with which the proxy logs in to the servers.
- * Source of the order of checks: RFC 5802 §5, src/backend/libpq/auth-scram.c.
- */
+/** The server side of one SCRAM-SHA-256 exchange. On success it yields the client's key, with which the proxy logs in to the servers. The order of checks follows RFC 5802 §5 and src/backend/libpq/auth-scram.c. */
 export class ScramServer {
   readonly #verifier: ScramVerifier;
   readonly #mock: boolean;
@@ -47,12 +43,12 @@ export class ScramServer {
     this.#channelBinding = channelBinding;
   }
 
-  /** Mechanisms to offer, best first. */
+  /** Returns the mechanisms to offer, in order of preference. */
   static mechanisms(channelBinding: Buffer | null): readonly string[] {
     return channelBinding === null ? [SCRAM_SHA_256] : [SCRAM_SHA_256_PLUS, SCRAM_SHA_256];
   }
 
-  /** Takes client-first, answers server-first. Throws ProtocolError on a malformed message or a downgrade. */
+  /** Takes the client-first message and returns server-first. Throws ProtocolError on a malformed message or a downgrade. */
   challenge(mechanism: string, clientFirst: Buffer): Buffer {
     if (!ScramServer.mechanisms(this.#channelBinding).includes(mechanism))
       throw new ProtocolError('client selected an invalid SASL authentication mechanism');
@@ -74,12 +70,12 @@ export class ScramServer {
     } else if (bindingType !== undefined) {
       throw new ProtocolError('SCRAM channel binding without the PLUS mechanism');
     } else if (header.startsWith('y') && this.#channelBinding !== null) {
-      // The client believes that no binding is offered, but it was: somebody in between took the offer away.
+      // The client supports channel binding but saw no offer, although one was sent. An attacker must have removed it.
       throw new ProtocolError('SCRAM channel binding negotiation error');
     }
   }
 
-  /** Takes client-final, answers server-final or refuses. Throws ProtocolError on a malformed message or a wrong binding. */
+  /** Takes the client-final message and returns server-final, or `refused`. Throws ProtocolError on a malformed message or a wrong channel binding. */
   verify(clientFinal: Buffer): ScramOutcome {
     const match = /^(c=([A-Za-z0-9+/=]+),r=([\x21-\x2b\x2d-\x7e]+)),p=([A-Za-z0-9+/=]+)$/.exec(clientFinal.toString('utf8'));
     if (!match || this.#fullNonce === '') throw new ProtocolError('malformed SCRAM message');
@@ -105,7 +101,7 @@ export class ScramServer {
   }
 }
 
-/** Comparison whose time does not depend on where the difference lies. */
+/** Compares in constant time. */
 function same(a: Buffer, b: Buffer): boolean {
   return a.length === b.length && timingSafeEqual(a, b);
 }

@@ -1,16 +1,16 @@
+// The untyped packets that start a connection: SSLRequest, GSSENCRequest, CancelRequest and StartupMessage.
+//
+// Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-START-UP
+
 import type { BackendKey } from './backend.ts';
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { ProtocolError } from './frames.ts';
 
-/**
- * Messages before the first typed frame: SSLRequest, GSSENCRequest, CancelRequest, StartupMessage.
- * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-START-UP
- */
 
 /** PostgreSQL's MAX_STARTUP_PACKET_LENGTH (src/include/libpq/pqcomm.h). */
 export const MAX_STARTUP_BYTES = 10_000;
 
-/** The newest minor version of protocol 3 that is spoken here. 3.1 was never used. */
+/** The newest supported minor version of protocol 3. Version 3.1 was never used. */
 export const NEWEST_MINOR = 2;
 
 const SSL_REQUEST_CODE = 80877103;
@@ -30,20 +30,17 @@ export type StartupRead =
   /** More bytes are needed. */
   { readonly kind: 'partial' } | { readonly kind: 'packet'; readonly packet: StartupPacket; readonly bytes: number };
 
-/** No packet of the startup phase at all. PostgreSQL closes such a connection without a word: whoever is there would not understand it. */
+/** Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error, which the peer would not understand. */
 export class ForeignBytes extends ProtocolError {}
 
-/** A version of the protocol that is not spoken here. PostgreSQL says so with SQLSTATE 0A000. */
+/** Thrown for an unsupported protocol version. PostgreSQL reports this with SQLSTATE 0A000. */
 export class UnsupportedProtocol extends ProtocolError {
   constructor(code: number) {
     super(`unsupported frontend protocol ${code >>> 16}.${code & 0xffff}: server supports 3.0 to 3.${NEWEST_MINOR}`);
   }
 }
 
-/**
- * Reads one packet of the startup phase from the beginning of `data`.
- * Throws ProtocolError on what cannot be one, as soon as that is certain.
- */
+/** Reads one startup-phase packet from the start of `data`. Throws ProtocolError as soon as the bytes cannot be a valid packet. */
 export function readStartup(data: Buffer): StartupRead {
   if (data.length < 4) return { kind: 'partial' };
   const bytes = data.readInt32BE(0);
@@ -74,14 +71,14 @@ function readPacket(code: number, r: MessageReader): StartupPacket {
   return { kind: 'startup', minor: code & 0xffff, parameters };
 }
 
-/** What remains of the request after negotiation: the version in force, and what the client must be told (null: nothing). */
+/** The negotiated minor version, the unrecognized options, and whether NegotiateProtocolVersion must be sent. */
 export interface Negotiated {
   readonly minor: number;
   readonly unknownOptions: readonly string[];
   readonly mustTell: boolean;
 }
 
-/** Settles version and protocol options. Options named `_pq_.…` are requests for extensions; none is known. */
+/** Negotiates the protocol version and options. Parameters named `_pq_.…` request protocol extensions, none of which is supported. */
 export function negotiate(minor: number, parameters: ReadonlyMap<string, string>): Negotiated {
   const unknownOptions = [...parameters.keys()].filter(name => name.startsWith('_pq_.'));
   const settled = Math.min(minor, NEWEST_MINOR);

@@ -1,7 +1,6 @@
-/**
- * Type bytes of the messages, by sender. The same byte means different things in the two directions.
- * Source: https://www.postgresql.org/docs/current/protocol-message-formats.html
- */
+// Message type bytes, by sender. The same byte has different meanings in the two directions.
+//
+// Source: https://www.postgresql.org/docs/current/protocol-message-formats.html
 
 /** Messages that a client sends after the startup. */
 export const Frontend = {

@@ -4,7 +4,7 @@ import { Backend, backend, type FrameHandler, FrameScanner, frontend, ProtocolEr
 
 const STREAMED: ReadonlySet<number> = new Set([Backend.dataRow, Backend.copyData]);
 
-/** Puts the parts of streamed frames together again, so that runs with different splits can be compared. */
+/** Reassembles streamed frames, so that runs with different splits can be compared. */
 class Collector implements FrameHandler {
   readonly frames: string[] = [];
   #parts: Buffer[] = [];
@@ -74,7 +74,7 @@ describe('FrameScanner', () => {
     expect(scan([...stream].map(byte => Buffer.of(byte))).frames).toEqual(frames.map(f => f.toString('hex')));
   });
 
-  it('streams a row from the given size on, and hands on smaller ones whole', () => {
+  it('streams rows from the given size on, and delivers smaller ones complete', () => {
     const rows = [backend.dataRow(['x'.repeat(80)]), backend.dataRow(['y'.repeat(200)])] as const;
     const handler = { seen: [] as string[], onFrame: () => handler.seen.push('whole'), onPart: () => handler.seen.push('part') };
     const scanner = new FrameScanner(handler, { streamed: STREAMED, streamedFromBytes: rows[1].length, maxAssembledBytes: 1000 });
@@ -84,7 +84,7 @@ describe('FrameScanner', () => {
     expect(handler.seen.slice(3)).toEqual(['whole', 'part', 'part']);
   });
 
-  it('does not copy a frame that lies in one chunk', () => {
+  it('does not copy a frame that is contained in one chunk', () => {
     const chunk = Buffer.concat([backend.READY.I, backend.dataRow(['x'])]);
     const seen: Buffer[] = [];
     const handler: FrameHandler = { onFrame: (_type, from) => seen.push(from), onPart: () => expect.unreachable() };

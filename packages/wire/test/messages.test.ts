@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest';
 import { backend, errorResponse, frontend, noticeResponse, ProtocolError, readErrorFields } from '../src/index.ts';
 
 const text = fc.string({ unit: 'binary' }).map(s => s.replaceAll('\0', ''));
-/** Names travel as latin1: one character a byte. */
+/** Names are latin1: one character per byte. */
 const name = fc.string({ unit: fc.integer({ min: 1, max: 255 }).map(c => String.fromCharCode(c)) });
 
 describe('frontend messages', () => {
@@ -23,7 +23,7 @@ describe('frontend messages', () => {
     );
   });
 
-  it('renames statements and leaves the rest of the message as it came', () => {
+  it('renames statements and leaves the rest of the message unchanged', () => {
     fc.assert(
       fc.property(name, name, name, text, (portal, before, after, value) => {
         const parse = frontend.parse(before, value, [23]);
@@ -38,7 +38,7 @@ describe('frontend messages', () => {
     );
   });
 
-  it('refuses strings that would end early', () => {
+  it('rejects strings that contain a zero byte', () => {
     expect(() => frontend.query('select 1\0; drop table t')).toThrow(ProtocolError);
     expect(() => frontend.parse('a\0b', 'select 1')).toThrow(ProtocolError);
   });
@@ -56,7 +56,7 @@ describe('backend messages', () => {
     expect(backend.readBackendKeyData(backend.backendKeyData(key))).toEqual(key);
   });
 
-  it('refuses what is shorter than it says', () => {
+  it('rejects truncated or invalid messages', () => {
     expect(() => backend.readDataRow(backend.dataRow(['abc']).subarray(0, 12))).toThrow(ProtocolError);
     expect(() => backend.readBackendKeyData(backend.backendKeyData({ processId: 1, secret: Buffer.alloc(3) }))).toThrow(ProtocolError);
     expect(() => backend.readReadyForQuery(Buffer.from('Z\0\0\0\x05X', 'latin1'))).toThrow(ProtocolError);

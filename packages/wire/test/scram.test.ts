@@ -38,7 +38,7 @@ describe('SCRAM-SHA-256', () => {
     expect(outcome.kind === 'accepted' && outcome.final.toString()).toBe('v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=');
   });
 
-  it('lets the right password in and proves the server', () => {
+  it('accepts the right password and authenticates the server', () => {
     const { outcome, client } = exchange({ kind: 'password', password: 'pencil' }, real);
     if (outcome.kind !== 'accepted') throw new Error('refused');
     expect(() => client.finish(outcome.final)).not.toThrow();
@@ -54,7 +54,7 @@ describe('SCRAM-SHA-256', () => {
     expect(() => second.client.finish(final)).not.toThrow();
   });
 
-  it('takes a password in any of its forms that Unicode calls compatible (RFC 4013)', () => {
+  it('accepts Unicode-equivalent forms of a password (RFC 4013)', () => {
     const secret: ScramSecret = { kind: 'verifier', verifier: makeVerifier('\ufb01le\u00a0x', SALT, 4096) };
     expect(exchange({ kind: 'password', password: 'file x' }, secret).outcome.kind).toBe('accepted');
   });
@@ -64,7 +64,7 @@ describe('SCRAM-SHA-256', () => {
     expect(exchange({ kind: 'password', password: 'pencil' }, { kind: 'mock', salt: SALT }).outcome.kind).toBe('refused');
   });
 
-  it('notices a server that does not know the secret', () => {
+  it('detects a server that does not have the secret', () => {
     const { outcome, client } = exchange(
       { kind: 'password', password: 'pencil' },
       { kind: 'verifier', verifier: { ...verifier, serverKey: Buffer.alloc(32) } },
@@ -73,7 +73,7 @@ describe('SCRAM-SHA-256', () => {
     expect(() => client.finish(outcome.final)).toThrow(/does not know the secret/);
   });
 
-  it('refuses a nonce that is not its own, malformed messages and absurd iteration counts', () => {
+  it('rejects a foreign nonce, malformed messages and excessive iteration counts', () => {
     const client = new ScramClient({ kind: 'password', password: 'pencil' }, 'abcdef');
     expect(() => client.respond(Buffer.from('r=abcdefX,s=QQ==,i=4096'))).toThrow(/out of order/);
     client.first();
@@ -85,7 +85,7 @@ describe('SCRAM-SHA-256', () => {
     expect(() => server.verify(Buffer.from('c=biws,r=asrv,p=AAAA'))).toThrow(ProtocolError);
   });
 
-  it('binds to the TLS channel, and notices when the offer was taken away', () => {
+  it('binds to the TLS channel and detects a downgrade', () => {
     const certificateHash = Buffer.alloc(32, 3);
     expect(ScramServer.mechanisms(certificateHash)).toEqual([SCRAM_SHA_256_PLUS, SCRAM_SHA_256]);
     const downgraded = new ScramServer(real, 'srv', certificateHash);
@@ -96,7 +96,7 @@ describe('SCRAM-SHA-256', () => {
     expect(() => bound.verify(Buffer.from(`c=${wrong},r=abcsrv,p=${Buffer.alloc(32).toString('base64')}`))).toThrow(/binding check/);
   });
 
-  it('reads and writes the stored form, and nothing else', () => {
+  it('parses and formats stored verifiers, and rejects other secrets', () => {
     expect(parseVerifier(formatVerifier(verifier))).toEqual(verifier);
     for (const bad of ['', 'md5abc', 'SCRAM-SHA-256$4096:QQ==$QQ==:QQ==', 'SCRAM-SHA-256$0:x$y:z']) expect(parseVerifier(bad)).toBeNull();
   });

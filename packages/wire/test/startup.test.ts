@@ -8,7 +8,7 @@ const packet = (data: Buffer): unknown => {
 };
 
 describe('the startup phase', () => {
-  it('reads each kind of packet and says how many bytes it took', () => {
+  it('reads each kind of packet and reports its size', () => {
     const parameters = new Map([
       ['user', 'ann'],
       ['database', 'blog'],
@@ -24,7 +24,7 @@ describe('the startup phase', () => {
     expect(read).toMatchObject({ kind: 'packet', bytes: 8 });
   });
 
-  it('waits for the rest of a packet, at every cut', () => {
+  it('reports a partial packet at every split point', () => {
     const whole = startupMessage(new Map([['user', 'ann']]));
     for (let n = 0; n < whole.length; n++) expect(packet(whole.subarray(0, n))).toBe('partial');
   });
@@ -51,7 +51,7 @@ describe('the startup phase', () => {
     );
   });
 
-  it('settles on 3.2 and names the options that it does not know', () => {
+  it('negotiates 3.2 and lists the unknown options', () => {
     const options = new Map([
       ['user', 'ann'],
       ['_pq_.grease', 'x'],

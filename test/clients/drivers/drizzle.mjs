@@ -41,7 +41,7 @@ await scenario(async url => {
         tx.rollback();
       }),
     stream: async () => {
-      // Drizzle has no cursor of its own for pg: pages by key.
+      // Drizzle has no cursor support for pg, so fetch the rows in pages.
       const titles = [];
       for (let page = 0; ; page++) {
         const rows = await all.limit(7).offset(page * 7);

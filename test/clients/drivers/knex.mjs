@@ -20,7 +20,7 @@ const migrationSource = {
   }),
 };
 
-/** Knex's own dialect, on the module that it is given. */
+/** Knex's PostgreSQL dialect, using the pg module under test. */
 class Dialect extends PgDialect {
   _driver() {
     return pg;
@@ -36,7 +36,7 @@ await scenario(async url => {
     raise: (id, by) =>
       db.transaction(async tx => {
         const { price } = await tx('books_knex').where({ id }).forUpdate().first('price');
-        // A transaction within it is a savepoint.
+        // A nested transaction uses a savepoint.
         await tx.transaction(inner =>
           inner('books_knex')
             .where({ id })

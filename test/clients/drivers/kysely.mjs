@@ -26,7 +26,7 @@ await scenario(async url => {
   const titles = db.selectFrom('books_kysely').select('title').orderBy('id');
   return {
     migrate: async () => {
-      // Takes an advisory lock of the transaction, and works in one.
+      // The migrator runs in a transaction and takes a transaction-level advisory lock.
       const { error } = await new Migrator({ db, provider: { getMigrations: async () => migrations } }).migrateToLatest();
       if (error) throw error;
     },

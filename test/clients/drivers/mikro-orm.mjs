@@ -13,7 +13,7 @@ const Book = new EntitySchema({
   },
 });
 
-/** MikroORM's own dialect of Knex, on the module that it is given. */
+/** MikroORM's Knex dialect, using the pg module under test. */
 class Dialect extends PostgreSqlKnexDialect {
   _driver() {
     return pg;
@@ -36,7 +36,7 @@ await scenario(async clientUrl => {
     raise: (id, by) =>
       session().transactional(async em => {
         const book = await em.findOneOrFail('Book', { id }, { lockMode: LockMode.PESSIMISTIC_WRITE });
-        // A transaction within it is a savepoint.
+        // A nested transaction uses a savepoint.
         await em.transactional(async inner => {
           (await inner.findOneOrFail('Book', { id })).price += by;
         });
@@ -50,7 +50,7 @@ await scenario(async clientUrl => {
         throw new Error('changed my mind');
       }),
     stream: async () => {
-      // The cursor of Knex, which MikroORM 6 stands on.
+      // Use the cursor of Knex, which MikroORM 6 is built on.
       const all = [];
       for await (const row of orm.em.getKnex()('books_mikro-orm').orderBy('id').select('title').stream({ batchSize: 7 }))
         all.push(row.title);

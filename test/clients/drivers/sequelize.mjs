@@ -19,7 +19,7 @@ await scenario(async url => {
     raise: (id, by) =>
       db.transaction({ isolationLevel: Transaction.ISOLATION_LEVELS.REPEATABLE_READ }, async transaction => {
         const book = await Book.findByPk(id, { transaction, lock: true });
-        // A transaction within it is a savepoint.
+        // A nested transaction uses a savepoint.
         await db.transaction({ transaction }, inner => book.update({ price: book.get('price') + by }, { transaction: inner }));
         return (await Book.findByPk(id, { transaction })).get('price');
       }),
@@ -29,7 +29,7 @@ await scenario(async url => {
         throw new Error('changed my mind');
       }),
     stream: async () => {
-      // Sequelize has no cursor: one of SQL, in a transaction.
+      // Sequelize has no cursor API, so use an SQL cursor in a transaction.
       const titles = [];
       await db.transaction({ readOnly: true }, async transaction => {
         await db.query('DECLARE all_titles CURSOR FOR SELECT title FROM books_sequelize ORDER BY id', { transaction });

@@ -13,7 +13,7 @@ await scenario(async url => {
     raise: (id, by) =>
       pool.transaction(async tx => {
         const price = await tx.oneFirst(sql.unsafe`SELECT price FROM books_slonik WHERE id = ${id} FOR UPDATE`);
-        // A transaction within it is a savepoint.
+        // A nested transaction uses a savepoint.
         await tx.transaction(inner => inner.query(sql.unsafe`UPDATE books_slonik SET price = ${price + by} WHERE id = ${id}`));
         return tx.oneFirst(sql.unsafe`SELECT price FROM books_slonik WHERE id = ${id}`);
       }),

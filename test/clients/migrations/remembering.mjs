@@ -1,4 +1,4 @@
-// Drivers in JavaScript that keep what a server has told them of a statement, while tables change: remembering.mjs URL. Prints what each sees.
+// Runs JavaScript drivers that cache statement descriptions while the tables change, and prints the results of each. Usage: remembering.mjs URL
 import { readFileSync } from 'node:fs';
 import pg from 'pg';
 import postgres from 'postgres';

@@ -1,13 +1,12 @@
+// Generates PL/pgSQL functions with effects that the text of a calling statement does not reveal.
+
 import type { Random } from '../../../packages/core/test/sim/random.ts';
 import type { Feature } from './features.ts';
 
-/** What the body of a function does with its argument `x`, in PL/pgSQL, and what it returns as text. */
+/** The body of a PL/pgSQL function: what it does with its argument `x`, and the text that it returns. */
 interface Action {
   readonly feature: Feature;
-  /**
-   * `any`: it may also be declared STABLE, since it does not matter how often it runs: plans decide that. `volatile`: only VOLATILE functions may do
-   * it, or it matters.
-   */
+  /** `any`: the function may also be declared STABLE, because it does not matter how often the plan calls it. `volatile`: it must be VOLATILE, because PostgreSQL requires that or because the number of calls matters. */
   readonly as: 'any' | 'volatile';
   readonly does: string;
   readonly returns: string;
@@ -58,7 +57,7 @@ export const ACTIONS: readonly Action[] = [
   { feature: 'code-uses-sequences', as: 'any', does: '', returns: `currval('w§a.seq')::text` },
 ];
 
-/** A function `name(x int) returns text`. */
+/** A generated function with the signature `name(x int) returns text`. */
 export interface Code {
   readonly name: string;
   readonly as: Action['as'];

@@ -1,22 +1,21 @@
-/**
- * What sessions may meet. A run can do without some: `npm run twin -- --without hold,ddl`, or with few: `--only tables,writes,transactions`.
- * The short run of CI leaves out what the router is known to answer differently today.
- */
+// The features that generated scenarios can use, and the parsing of the options that select them.
+
+/** The features with their descriptions. A run can exclude some (`npm run twin -- --without hold,ddl`) or use only a few (`--only transactions,settings`). The short CI run omits those for which the router is known to differ. */
 export const FEATURES = {
-  // What code that no text shows does.
+  // Effects hidden inside functions.
   'code-reads-settings': 'functions that read a setting of the session, or tables by its search path',
   'code-keeps-settings': 'functions that set something for the session',
   'code-writes': 'functions that write rows',
   'code-locks': 'functions that take advisory locks, or look at them',
   'code-makes-state': 'functions that make temporary tables, prepared statements or notifications, or change the role',
   'code-uses-sequences': 'functions that ask sequences',
-  // The ways to it.
+  // Indirect ways to call those functions.
   views: 'views over functions',
   operators: 'operators, casts and aggregates over functions',
   domains: 'domains whose check calls a function',
   policies: 'row security over functions',
   triggers: 'triggers, rules, defaults, checks and generated columns over functions',
-  // What clients say.
+  // Statements and messages from clients.
   settings: 'SET, RESET, set_config(), SHOW',
   roles: 'SET ROLE, SET SESSION AUTHORIZATION',
   transactions: 'BEGIN, COMMIT, ROLLBACK and savepoints',
@@ -43,7 +42,7 @@ export const FEATURES = {
   messages: 'client_min_messages and log settings by which the server says more',
   snapshots: 'snapshots that one session exports and others take on',
   'role-defaults': 'ALTER ROLE … SET, roles that are dropped and made again',
-  // What happens around them.
+  // Events in the cluster and its set of clients.
   hold: 'replay on the replicas is held back',
   overtaken: 'read-only transactions whose replica misses a write between two of their statements',
   past: 'jobs that write on the primary itself, past the router',
@@ -54,7 +53,7 @@ export type Feature = keyof typeof FEATURES;
 
 const ALL_FEATURES: readonly Feature[] = Object.keys(FEATURES) as Feature[];
 
-/** Words with commas between: `only` those, or all, and none of `without`. Throws for a word that is none. */
+/** Returns the features in the comma-separated list `only` (or all, if it is undefined) minus those in `without`. Throws for an unknown name. */
 export function featuresOf(only: string | undefined, without = ''): ReadonlySet<Feature> {
   const words = (list: string): Feature[] =>
     list

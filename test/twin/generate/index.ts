@@ -1,3 +1,5 @@
+// Generates a random multi-session scenario for the differential test from a seed.
+
 import { Random } from '../../../packages/core/test/sim/random.ts';
 import type { Message, Scenario, Step } from '../scenario.ts';
 import type { Feature } from './features.ts';
@@ -8,19 +10,19 @@ const SESSIONS = ['a', 'b', 'c', 'd'];
 const USERS = ['twin_app', 'twin_app', 'twin_app', 'twin_app', 'twin_owner', 'postgres'];
 const USERS_AND_OWN = [...USERS, 'r§', 'r§', 'r§', 'postgres'];
 
-/** What the generator believes of a client: it need not be right, but most of what comes up shall make sense. */
+/** The generator's model of a client. It need not be accurate, only good enough that most statements make sense. */
 interface Client {
   readonly name: string;
   user: string;
   inTransaction: boolean;
-  /** Named statements of the protocol, with the values that they take. */
+  /** The named protocol-level statements, with their parameter values. */
   readonly prepared: Map<string, readonly string[]>;
 }
 
-/** The scenario of a seed: the same one every time. */
+/** Returns the scenario for a seed. The result is deterministic. */
 export function generate(seed: number, features: ReadonlySet<Feature>): Scenario {
   const r = new Random(seed, 0);
-  // A few features at a time meet each other more often than all of them would, and a frequent fault hides fewer others.
+  // A small subset of features interacts more often than the full set would, and a frequent bug masks fewer others.
   const share = r.pick([0.15, 0.3, 0.3, 0.5, 1]);
   const some = new Set([...features].filter(() => r.chance(share)));
   const on = (feature: Feature): boolean => some.has(feature);
@@ -60,7 +62,7 @@ function takeTurn(client: Client, all: readonly Client[], place: Place): Step[] 
     const next = one();
     if (!next.some(isOfCopy)) messages.push(...next);
   }
-  // What has run a few times is treated otherwise by servers and routers: generic plans, shared connections.
+  // Servers and routers treat repeated statements differently, with generic plans and multiplexed connections.
   const times = r.chance(0.06) ? r.int(4, 7) : 1;
   return Array.from({ length: times }, () => ({ kind: 'say', session: client.name, messages }));
 }
@@ -72,7 +74,7 @@ const OVERTAKEN = {
   reads: ['select * from w§a.log order by i', 'copy w§a.log to stdout', 'declare o cursor for select * from w§a.log; fetch all from o'],
 } as const;
 
-/** By chance alone, the four things that this takes hardly ever come in this order. */
+/** Generates a read-only transaction whose replica misses a write midway. The four steps needed would rarely occur in this order by chance. */
 function overtaken({ name: session }: Client, { r }: Place): Step[] {
   const say = (sql: string): Step => ({ kind: 'say', session, messages: [{ type: 'Q', sql }] });
   const texts = [r.pick(OVERTAKEN.around), r.pick(OVERTAKEN.reads), r.pick(OVERTAKEN.around)]
@@ -90,7 +92,7 @@ function overtaken({ name: session }: Client, { r }: Place): Step[] {
   return [{ kind: 'release' }, ...begun, ...missed, ...reading, { kind: 'release' }, say('rollback')];
 }
 
-/** The tester waits for the invitation to copy, and could not tell it from the answer to something else. */
+/** COPY is not pipelined, because the tester waits for CopyInResponse and could not separate it from other responses. */
 const isOfCopy = ({ type }: Message): boolean => type === 'd';
 
 function statement(client: Client, all: readonly Client[], place: Place): string {
@@ -99,7 +101,7 @@ function statement(client: Client, all: readonly Client[], place: Place): string
   const kinds =
     r.next() < 0.4 ? READS : r.next() < 0.3 ? WRITES : r.next() < 0.55 ? STATE : r.next() < 0.8 || !isAlone ? TRANSACTIONS : DDL;
   const sql = choose(kinds, place) ?? choose(READS, place)!;
-  // Another's lock on a table would be waited for on one side and not on the other: definitions change when nobody is at work.
+  // DDL is generated only while no other session is in a transaction, because one side would wait for its table locks and the other would not.
   const last = sql.split('; ').at(-1)!;
   if (/^(begin|start)/.test(last) || last.endsWith('chain')) client.inTransaction = true;
   else if (/^(commit|end|rollback)$/.test(last)) client.inTransaction = false;
@@ -138,7 +140,7 @@ const run = (portal: string, statement: string, values: readonly string[], maxRo
   { type: 'E', portal, maxRows },
 ];
 
-/** Groups of the extended protocol, one or two sent at once. */
+/** Generates one or two extended-protocol groups that are sent together. */
 function group(client: Client, all: readonly Client[], place: Place): readonly Message[] {
   const { r, on } = place;
   const messages: Message[] = [];
@@ -167,12 +169,12 @@ function useUnnamed(client: Client, all: readonly Client[], place: Place): Messa
   const form = r.chance(0.3) ? r.pick(WITH_VALUES) : { sql: statement(client, all, place), values: [[]] };
   const binary = r.chance(0.2);
   const [bind, execute] = run('', '', r.pick(form.values), r.chance(0.1) ? 1 : 0, binary) as [Message, Message];
-  // Drivers describe the statement before they bind, or the portal after it.
+  // Drivers describe either the statement before Bind or the portal after it.
   const described: readonly Message[] = r.chance(0.3) ? [{ type: 'D', of: 'S', name: '' }, bind] : [bind, { type: 'D', of: 'P', name: '' }];
   return [{ type: 'P', name: '', sql: form.sql }, ...described, execute];
 }
 
-/** As drivers do that keep statements: described once, run later by name alone. */
+/** Mimics drivers that cache statements: described once, then executed by name. */
 function useNamed({ prepared }: Client, place: Place): Message[] {
   const { r, world } = place;
   const name = r.pick(['s1', 's2', 's3']);
@@ -199,7 +201,7 @@ const ANYTHING = [
   'select 3, 4',
 ];
 
-/** Groups sent at once in which names are given, taken and used. What a name means in one depends on what has failed in those before it. */
+/** Generates pipelined groups that define, close and use statement names. The meaning of a name in one group depends on what failed in the earlier ones. */
 function renaming({ prepared }: Client, r: Random): readonly Message[] {
   const names = r.pick([[''], ['s1'], ['', 's1'], ['s1', 's2']]);
   for (const name of names) prepared.delete(name);

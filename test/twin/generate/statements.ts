@@ -1,8 +1,10 @@
+// The weighted statement templates from which scenarios are generated.
+
 import type { Random } from '../../../packages/core/test/sim/random.ts';
 import type { Feature } from './features.ts';
 import type { World } from './world.ts';
 
-/** What a statement is made from. */
+/** The inputs for generating a statement. */
 export interface Place {
   readonly r: Random;
   readonly world: World;
@@ -11,7 +13,7 @@ export interface Place {
 
 type Make = (place: Place) => string;
 
-/** A kind of statement: how often it comes up, and what it belongs to. */
+/** A statement template with its relative frequency and the feature it requires. */
 interface Kind {
   readonly feature: Feature | null;
   readonly weight: number;
@@ -285,7 +287,7 @@ export const TRANSACTIONS: readonly Kind[] = [
   { feature: 'chains', weight: 2, make: of('commit and chain', 'rollback and chain', 'commit; begin', 'commit; begin read only') },
 ];
 
-/** What a job writes past the router. */
+/** The writes that a job sends directly to the primary, bypassing the router. */
 export const PAST: readonly string[] = [
   `insert into w§a.item(id, name) values (11, 'past') on conflict do nothing`,
   `insert into w§a.log(what) values ('past')`,
@@ -316,7 +318,7 @@ export const DDL: readonly Kind[] = [
   },
 ];
 
-/** One of them, by weight. Null when nothing is left that may come up. */
+/** Generates a statement from a template chosen by weight. Returns null if no template is enabled. */
 export function choose(kinds: readonly Kind[], place: Place): string | null {
   const open = kinds.filter(({ feature }) => feature === null || place.on(feature));
   let at = place.r.next() * open.reduce((sum, { weight }) => sum + weight, 0);

@@ -1,26 +1,28 @@
+// Generates the schema of a scenario: tables, functions, and the views, operators, policies and triggers that call them.
+
 import type { Random } from '../../../packages/core/test/sim/random.ts';
 import { ACTIONS, type Code, makeCode } from './code.ts';
 import type { Feature } from './features.ts';
 
-/** The objects of a scenario, and what sessions can do with them. */
+/** The statements that create a scenario's objects, and the ways in which sessions can use them. */
 export interface World {
   readonly setup: readonly string[];
   /** Scalar expressions of type text. */
   readonly values: readonly string[];
-  /** What can be read, each with the columns id and name. */
+  /** The readable relations, each with the columns id and name. */
   readonly relations: readonly string[];
-  /** Statements that write to tables over code. */
+  /** Statements that write to tables whose triggers, defaults or policies call a function. */
   readonly writes: readonly string[];
 }
 
 type Way = (code: Code, n: number, r: Random) => { setup: string[]; values?: string[]; relations?: string[]; writes?: string[] };
 
-/** The volatility that a wrapper may declare: how often it runs must not matter if it is not VOLATILE. */
+/** Picks a wrapper's volatility. It may be STABLE only if the number of calls does not matter. */
 const label = (code: Code, r: Random): string => (code.as === 'any' ? r.pick(['stable', 'stable', 'volatile']) : 'volatile');
 
 const rows = `select i, 1 + i % 2, 'n' || i from generate_series(1, 3) i`;
 
-/** From an ordinary statement to a function whose name it does not hold. */
+/** The ways in which an ordinary statement can call a function without naming it. */
 const WAYS: Readonly<Partial<Record<Feature, readonly Way[]>>> = {
   views: [
     ({ name }, n) => ({ setup: [`create view w§a.v${n} as select id, ${name}(id) as name from w§a.item`], relations: [`w§a.v${n}`] }),
@@ -164,7 +166,7 @@ const BASE = [
   'create unlogged table w§a.scratch as select 1 as id, $$s$$::text as name',
 ];
 
-/** A role that only this run knows. */
+/** Creates a role that is private to this run. */
 const OWN_ROLE = ['set local scram_iterations = 1', `create role r§ login password 'twin'`];
 
 export function makeWorld(r: Random, on: (feature: Feature) => boolean): World {

@@ -1,3 +1,5 @@
+// The in-process router together with its topology source. `router-registry.ts` keeps one instance per configuration, and each `RoutedClient` opens a session on it.
+
 import type { Socket } from 'node:net';
 import type { Address } from '@understudy/core/routing';
 import { continuityWish } from '@understudy/core/sql';
@@ -17,19 +19,19 @@ import { firstAddress, type RouterConfig } from '../config.ts';
 import { ClusterFeed } from '../topology/feed.ts';
 import { type LoginWish, loginByPg } from './login.ts';
 
-/** What cannot be counted or waited for by a proxy's rules: the clients' own pools bound it. */
+/** The proxy's connection limits do not apply in process: the application's own pools bound the number of connections. */
 const UNBOUNDED = 1_000_000;
 const CONNECT_TIMEOUT_MS = 5_000;
-/** The first statement waits no longer for the catalogue to be read. */
+/** Maximum time that the first statement waits for the catalog to load. */
 const FIRST_LOOK_MS = 500;
 
 type Source = TopologySource & { start(): Promise<void>; stop(): void };
 
-/** What all clients of one cluster, database and role share in this process: a router, which begins when the first of them needs it. */
+/** The router shared by all clients in this process that use the same cluster, database and role. It starts when the first client needs it. */
 export class ClientRouter {
   readonly config: RouterConfig;
   readonly stats: StatsCounter = new StatsCounter();
-  /** Statements by the reason why they went where they went. */
+  /** Statement counts by routing reason. */
   readonly reasons: Map<string, number> = new Map();
   readonly user: PoolUser;
   readonly #options: RouterOptions;
@@ -65,17 +67,17 @@ export class ClientRouter {
     };
   }
 
-  /** What its role and its database want, as far as a server has told. */
+  /** The `understudy.continuity` setting of the role or database, or the default until a server has reported it. */
   get continuity(): RouterOptions['continuity'] {
     return continuityWish(this.#wish.continuity ?? '') ?? 'on';
   }
 
-  /** The router; null before it has begun. */
+  /** The router, or null if it has not started yet. */
   get current(): Router | null {
     return this.#router;
   }
 
-  /** Resolves when statements can be routed. Does not reject for want of servers: those who need one wait for it by themselves. */
+  /** Resolves when statements can be routed. Does not reject if no server is available: statements that need a server wait for one individually. */
   start(): Promise<Router> {
     this.#starting ??= this.#start();
     return this.#starting;
@@ -117,7 +119,7 @@ export class ClientRouter {
     }
   }
 
-  /** Rejects with what keeps every connection from being made, where no server has ever been reached: there is nothing to wait for. */
+  /** If no server has ever been reached, attempts a connection and rejects with its error, so that a misconfigured client fails fast instead of waiting for a failover. */
   async checkReachable(): Promise<void> {
     if (this.#router?.context.watch.topology.term !== 0) return;
     const address: Address = firstAddress(this.config.source);
@@ -128,20 +130,20 @@ export class ClientRouter {
     opened?.socket.destroy();
   }
 
-  /** Whether a statement that has just ended may have committed something. */
+  /** True if the statement `text`, which has just completed, may have committed a change. */
   mayCommit(text: string): boolean {
     const { database, identity } = this.user;
     return this.#router?.context.databases.of(database, identity).classifier.classifyText(text).unit.demand !== 'replica';
   }
 
-  /** Resolves when its connections are closed. */
+  /** Stops the router. Resolves when all its connections are closed. */
   async stop(): Promise<void> {
     if (this.#stopped) return;
     this.#stopped = true;
     this.#source?.stop();
     this.#router?.stop();
     const closed = [...this.#sockets].map(socket => {
-      // Whoever waits for the end must live to see it.
+      // Keep the process alive until the socket has closed, so that the caller's promise resolves.
       socket.ref();
       return new Promise<void>(resolve => socket.once('close', () => resolve()));
     });
@@ -149,7 +151,7 @@ export class ClientRouter {
   }
 }
 
-/** pg logs in by itself. */
+/** No SCRAM keys are needed, because pg performs the login. */
 const NO_KEYS = { clientKey: Buffer.alloc(0), serverKey: null };
 
 const isOfProxy = (table: string): StatementRefused =>

@@ -1,17 +1,19 @@
+// Parses RowDescription messages into pg's field definitions, with a cache keyed by query text.
+
 import { HEADER_BYTES, MessageReader } from '@understudy/wire';
 import type pg from 'pg';
 
-/** The columns of a result, as pg describes them, and an empty row to be copied. */
+/** The columns of a result in pg's format, and an all-null row object that pg copies for each row. */
 export interface Columns {
   readonly fields: readonly pg.FieldDef[];
   readonly template: object;
 }
 
-/** Texts whose last RowDescription is kept. */
+/** Maximum number of query texts whose last RowDescription is cached. */
 const MAX_KNOWN = 2_000;
 const known = new Map<string, { readonly frame: Buffer; readonly columns: Columns }>();
 
-/** What a RowDescription says; a text is mostly answered with the same one again. */
+/** Parses the RowDescription in `chunk[start, end)`. The result is cached per `text`, because a query usually returns the same columns every time. */
 export function columnsOf(text: string, chunk: Buffer, start: number, end: number): Columns {
   const last = known.get(text);
   if (last !== undefined && last.frame.length === end - start && last.frame.compare(chunk, start, end) === 0) return last.columns;

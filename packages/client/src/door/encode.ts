@@ -1,21 +1,23 @@
+// Encodes an unnamed extended-protocol query (Parse, Bind, Describe, Execute, Sync) into a single buffer for `FastQuery`.
+
 import { Frontend, frontend } from '@understudy/wire';
 
-/** A parameter as it goes over the wire: text, bytes, or null. */
+/** A parameter value in wire form: text, bytes or null. */
 export type WireValue = string | Buffer | null;
 
-/** UTF-8 needs at most so many bytes for one unit of a JavaScript string. */
+/** Maximum number of UTF-8 bytes for one UTF-16 code unit. */
 const MAX_BYTES_PER_UNIT = 3;
-/** Type, length, two empty names, three counts. */
+/** Fixed size of a Bind: type, length, two empty names and three counts. */
 const BIND_BYTES = 1 + 4 + 2 + 6;
-/** Texts whose Parse message is kept, and the longest of them. */
+/** Limits of the Parse message cache: the number of texts, and the length of one text. */
 const MAX_KNOWN = 2_000;
 const MAX_KNOWN_LENGTH = 16 * 1024;
 
 const parses = new Map<string, Buffer>();
-/** Describe and Execute of the unnamed portal, all rows; then Sync. */
+/** Describe and Execute (all rows) of the unnamed portal, followed by Sync. */
 const END = Buffer.concat([frontend.describe({ kind: 'portal', name: '' }), frontend.execute(), frontend.SYNC]);
 
-/** Whether the text was encoded before. */
+/** True if the Parse message for this text is cached. */
 export function isKnown(text: string): boolean {
   return parses.has(text);
 }
@@ -30,7 +32,7 @@ function parseOf(text: string): Buffer {
   return parse;
 }
 
-/** All messages of one query without a name, in one piece. Bytes go as binary parameters, everything else as text; all results come as text. */
+/** Encodes all messages of one unnamed query into one buffer. Buffers are sent as binary parameters and all other values as text. Results are requested as text. */
 export function encodeQuery(text: string, values: readonly WireValue[]): Buffer {
   const parse = parseOf(text);
   let room = parse.length + BIND_BYTES + values.length * 6 + END.length;
@@ -50,7 +52,7 @@ export function encodeQuery(text: string, values: readonly WireValue[]): Buffer 
   return bytes.subarray(0, at);
 }
 
-/** Returns where the next one begins. */
+/** Writes one length-prefixed parameter and returns the offset after it. */
 function writeValue(bytes: Buffer, at: number, value: WireValue): number {
   if (value === null) return bytes.writeInt32BE(-1, at);
   const length = typeof value === 'string' ? bytes.write(value, at + 4, 'utf8') : value.copy(bytes, at + 4);

@@ -1,3 +1,5 @@
+// Implements `Pool.explain`: computes the route of a statement without running it.
+
 import { performance } from 'node:perf_hooks';
 import { type Choice, describeRoute, newSessionCausality, writesElsewhere } from '@understudy/core/routing';
 import { SettingsSet } from '@understudy/router/servers/settings-set';
@@ -9,7 +11,7 @@ import { addText, newUnit } from '@understudy/router/units/client-unit';
 import type { Explanation } from '../route.ts';
 import type { ClientRouter } from './client-router.ts';
 
-/** By the rules of a session that has just begun. */
+/** Returns where `text` would be routed now, and why, for a new session with default settings. */
 export async function explain(shared: ClientRouter, text: string): Promise<Explanation> {
   const { databases, freshness, watch } = (await shared.start()).context;
   const { topology } = watch;

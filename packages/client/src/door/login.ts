@@ -1,3 +1,5 @@
+// Opens the in-process router's backend connections. pg performs the connection and authentication, and the router then takes over the socket.
+
 import type { EventEmitter } from 'node:events';
 import type { Socket } from 'node:net';
 import type { Connector } from '@understudy/router/servers/open-request';
@@ -5,17 +7,17 @@ import { LoginRefused } from '@understudy/router/servers/server-login';
 import type { ErrorFields } from '@understudy/wire';
 import pg from 'pg';
 
-/** The parts of a pg client that its types leave out. All of them have been there since pg 8.0. */
+/** Members of a pg client that its type definitions omit. All of them exist since pg 8.0. */
 interface Inside {
   readonly connection: EventEmitter & { readonly stream: Socket };
   readonly processID: number;
   readonly secretKey: number;
 }
 
-/** What the router's connections are told by name; all else that they need is set once they are there. */
+/** Parameters that pg sends in the startup message. All others are set after the login. */
 const KNOWN_TO_PG: ReadonlySet<string> = new Set(['user', 'database', 'application_name', 'client_encoding']);
 
-/** What ALTER ROLE or ALTER DATABASE … SET asks of the router for whoever logs in like this; undefined: nobody has logged in yet. */
+/** Router settings that the login inherits from ALTER ROLE … SET or ALTER DATABASE … SET. A value is undefined until the first login. */
 export interface LoginWish {
   continuity: string | null | undefined;
 }
@@ -23,20 +25,22 @@ export interface LoginWish {
 const ASK_WISH = "SELECT pg_catalog.current_setting('understudy.continuity', true) AS continuity";
 
 /**
- * Connects and logs in as pg does, with all that it knows of: passwords of every kind, functions that give them, TLS, sockets, the environment. Then the router
- * has the connection. `sockets`: those that are open; `wish`: learned by the first login.
+ * Returns a connector that logs in through pg, and so supports all that pg does: every password method, password callbacks, TLS, Unix sockets and environment variables.
+ *
+ * @param sockets Kept up to date with the open sockets.
+ * @param loginSettings Filled in by the first login.
  */
 export function loginByPg(base: pg.ClientConfig, sockets: Set<Socket>, wish: LoginWish): Connector {
   return async ({ address: { host, port }, parameters, timeoutMs, signal }) => {
     const name = parameters.get('application_name');
     const client = new pg.Client({ ...base, ...(name ? { application_name: name } : {}), host, port, connectionTimeoutMillis: timeoutMs });
     const { connection } = client as unknown as Inside;
-    // One character a byte, as the router reads them itself.
+    // Values are stored as latin1 (one character per byte), as on connections that the router opens itself.
     const told = new Map<string, string>();
     connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) =>
       told.set(parameterName as string, Buffer.from(parameterValue as string).toString('latin1')),
     );
-    // How the connection ends is the router's business.
+    // The router handles connection errors.
     client.on('error', () => undefined);
     const abandon = (): void => void connection.stream.destroy(new Error('Connection terminated'));
     signal?.addEventListener('abort', abandon);
@@ -53,7 +57,7 @@ export function loginByPg(base: pg.ClientConfig, sockets: Set<Socket>, wish: Log
     }
     const { stream } = connection;
     stream.removeAllListeners('data');
-    // It is no reason for a process to live on: that is what the application's clients are.
+    // Backend connections must not keep the process alive. Only the application's clients do.
     stream.unref();
     sockets.add(stream);
     stream.once('close', () => sockets.delete(stream));
@@ -64,7 +68,7 @@ export function loginByPg(base: pg.ClientConfig, sockets: Set<Socket>, wish: Log
   };
 }
 
-/** What waiting may mend stays as it is. Anything else is an answer about the login, be it the server's or pg's own; its cause is what pg tells. */
+/** Returns network errors and timeouts unchanged, because a retry may fix them. Wraps any other error, from the server or from pg, in LoginRefused with pg's error as its `cause`. */
 function refusal(error: Error & { readonly code?: string }): Error {
   if (/^E[A-Z]+$/.test(error.code ?? '') || /^(?:Connection terminated|timeout)/.test(error.message)) return error;
   return Object.assign(new LoginRefused(fieldsOf(error)), { cause: error });

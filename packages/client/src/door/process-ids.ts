@@ -1,19 +1,21 @@
+// Virtual process IDs. A client's statements run on different backends, so its `processID` is a virtual number. Calls of pg_cancel_backend and pg_terminate_backend with such a number are rewritten to the real PID.
+
 import type { Address } from '@understudy/core/routing';
 
-/** Far above what any operating system gives to a process, and still an int4. */
+/** Far above any PID that an operating system assigns, but still an int4. */
 const FIRST = 0x4000_0000;
 const LAST = 0x7fff_ffff;
 const CANCELS = /\bpg_(?:cancel|terminate)_backend\b/i;
 
-/** The server process that a client's statement runs in. */
+/** The backend process that runs a client's statement. */
 export interface Backend {
   readonly address: Address;
   readonly processId: number;
 }
 
-/** Whoever has a virtual process id. */
+/** A client that has a virtual process ID. */
 export interface Cancellable {
-  /** Null when no statement is under way, or it shares its connection with others. */
+  /** Null if no statement is running, or if the statement runs on a connection shared with other clients. */
   readonly backend: Backend | null;
   cancel(): Promise<void>;
 }
@@ -22,7 +24,7 @@ const owners = new Map<number, WeakRef<Cancellable>>();
 const gone = new FinalizationRegistry<number>(id => owners.delete(id));
 let next = FIRST;
 
-/** A number that stands for the client in place of a server's process id, which changes with every statement. */
+/** Allocates a virtual process ID for the client. It replaces the backend PID, which can change with every statement. */
 export function newProcessId(owner: Cancellable): number {
   const id = next;
   next = next === LAST ? FIRST : next + 1;
@@ -31,19 +33,20 @@ export function newProcessId(owner: Cancellable): number {
   return id;
 }
 
+/** Returns the client whose virtual process ID is `value` (a number or a string of digits), or undefined. */
 export function ownerOf(value: unknown): Cancellable | undefined {
   const id = typeof value === 'string' && /^\d{10}$/.test(value) ? Number(value) : value;
   return typeof id === 'number' ? owners.get(id)?.deref() : undefined;
 }
 
-/** A statement about virtual process ids, told in those of a server; `address` null: nothing runs there, and any server will say so. */
+/** A query whose virtual process IDs were replaced by real ones. `address` is the server to run it on. It is null if the target client is not running anything, in which case any server will do. */
 export interface Translated {
   readonly text: string;
   readonly values: unknown;
   readonly address: Address | null;
 }
 
-/** Null when the statement cancels nothing, or no virtual id is in it. */
+/** Replaces virtual process IDs in the text and parameters of a query. Returns null if the query calls neither pg_cancel_backend nor pg_terminate_backend, or contains no virtual ID. */
 export function translate(text: string, values: unknown): Translated | null {
   if (!CANCELS.test(text)) return null;
   let found: Cancellable | undefined;
@@ -51,7 +54,7 @@ export function translate(text: string, values: unknown): Translated | null {
     const owner = ownerOf(value);
     if (owner === undefined) return value;
     found = owner;
-    // No process has the id 0: PostgreSQL answers that there is none.
+    // No backend has PID 0, so PostgreSQL reports that there is no such process.
     return owner.backend?.processId ?? 0;
   };
   const newValues = Array.isArray(values) ? values.map(real) : values;

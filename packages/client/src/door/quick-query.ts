@@ -1,3 +1,5 @@
+// A faster replacement for pg's `Query`, used for single unnamed statements. It relies on pg internals; the results are ordinary pg results.
+
 import { Backend, backend, type FrameHandler, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
 import utils from 'pg/lib/utils.js';
@@ -7,7 +9,7 @@ import type { AnswerTaker, VirtualSocket } from './virtual-socket.ts';
 
 export type Callback = (error: Error | null | undefined, result?: unknown) => void;
 
-/** What pg's query() takes as an object; read property by property, as some libraries hand in objects with getters. */
+/** The object form of the argument of pg's `query()`. It is read property by property, because some libraries pass objects with getters. */
 export interface QueryObject {
   readonly text?: string;
   readonly name?: string;
@@ -22,13 +24,13 @@ export interface QueryObject {
   readonly callback?: Callback;
 }
 
-/** pg's connection, as far as it is used here. */
+/** The part of pg's Connection that is used here. */
 interface Connection {
   readonly stream: VirtualSocket;
   emit(event: string, message: unknown): boolean;
 }
 
-/** pg's result from the inside. */
+/** Internal members of pg's Result. */
 interface OpenResult extends pg.QueryResult {
   _types: pg.CustomTypesConfig;
   _parsers: readonly ((text: string) => unknown)[];
@@ -37,12 +39,12 @@ interface OpenResult extends pg.QueryResult {
   addCommandComplete(message: { readonly text: string }): void;
 }
 
-/** One query or change of rows: what else there is pg itself speaks of, since it may need more than one answer. */
+/** Matches a single query or DML statement. Anything else is left to pg, because it may produce more than one result. */
 const ROWS = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
-/** A Bind message has two bytes for their number. */
+/** A Bind message stores the number of parameters in two bytes. */
 const MAX_VALUES = 0xffff;
 
-/** Parameters as they are sent, by pg's own rules; null where pg is to say what is wrong with them. */
+/** Converts parameters with pg's own rules. Returns null if they are invalid, so that pg reports the error. */
 function wireValues(values: unknown): readonly WireValue[] | null {
   if (values === undefined || values === null) return [];
   if (!Array.isArray(values) || values.length > MAX_VALUES) return null;
@@ -53,10 +55,7 @@ function wireValues(values: unknown): readonly WireValue[] | null {
   }
 }
 
-/**
- * A query as pg's client runs it, which writes one message where pg writes five, and reads its answer without making an object of each message. The
- * answer's rows, fields and types are pg's own.
- */
+/** A query that pg's client can submit. It writes one buffer where pg writes five messages, and parses the response without allocating an object per message. Rows, fields and type parsers are pg's own. */
 export class QuickQuery implements AnswerTaker, FrameHandler {
   readonly text: string;
   callback: Callback | undefined;
@@ -67,7 +66,7 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
   #connection: Connection | null = null;
   #problem: Error | null = null;
 
-  /** Null: pg's own query must do it. */
+  /** Returns null if the query needs pg's own `Query`. */
   static of(query: QueryObject): QuickQuery | null {
     const { text, name, queryMode, binary, rows, portal } = query;
     if (typeof text !== 'string' || name || queryMode || binary || rows || portal || pg.defaults.binary) return null;
@@ -82,7 +81,7 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
     this._result = new pg.Result(rowMode as string, types as never) as unknown as OpenResult;
   }
 
-  // ---- what pg's client asks of a query
+  // ---- Interface that pg's client expects of a query
 
   submit(connection: Connection): void {
     this.#connection = connection;
@@ -100,14 +99,14 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
     try {
       this.callback?.(null, this._result);
     } catch (error) {
-      // A caller's own fault in its callback.
+      // The caller's callback threw. Rethrow outside the message parser.
       process.nextTick(() => {
         throw error;
       });
     }
   }
 
-  // ---- the answer
+  // ---- Response handling
 
   take(chunk: Buffer): void {
     this.#scanner.push(chunk);
@@ -129,7 +128,7 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
       case Backend.readyForQuery:
         return this.#ready(backend.readReadyForQuery(chunk, start));
       default:
-        // Errors, notices and the like are told by pg.
+        // pg handles errors, notices and all other messages.
         this.#pass(chunk.subarray(start, end));
     }
   }
@@ -139,7 +138,7 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
   #describe({ fields, template }: Columns): void {
     const result = this._result;
     result.fields = fields.slice();
-    // Asked anew each time: an application may change its parsers at any time.
+    // Looked up for every result, because an application may change its type parsers at any time.
     result._parsers = fields.map(({ dataTypeID }) => result._types.getTypeParser(dataTypeID, 'text') as (text: string) => unknown);
     result._prebuiltEmptyResultObject = template;
   }
@@ -149,7 +148,7 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
     try {
       this._result.rows.push(this._result.parseRow(readRow(chunk, start)) as never);
     } catch (error) {
-      // A parser of types that the application has given.
+      // An application-supplied type parser threw.
       this.#problem = error as Error;
     }
   }
@@ -164,7 +163,7 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
   #pass(frame: Buffer): void {
     const stream = this.#connection?.stream;
     if (stream === undefined) return;
-    // What comes behind the answer is nobody's but pg's; the parser has its own copy of the bytes then.
+    // Pushing to the stream bypasses the interceptor, so the message reaches pg's own parser.
     stream.push(frame);
   }
 }

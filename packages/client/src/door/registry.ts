@@ -1,8 +1,10 @@
+// Reference-counted registry of in-process routers, so that all pools and clients with the same options share one.
+
 import { type RouterConfig, routerConfig } from '../config.ts';
 import type { PoolConfig } from '../options.ts';
 import { ClientRouter } from './client-router.ts';
 
-/** A router that nobody uses any more is kept for so long: pools of single clients come and go. */
+/** How long an unused router is kept. Applications often create and close standalone clients in quick succession. */
 const LINGER_MS = 1_000;
 
 interface Entry {
@@ -14,12 +16,12 @@ interface Entry {
 
 const byKey = new Map<string, Entry>();
 const byRouter = new WeakMap<ClientRouter, Entry>();
-/** The options of a pool are one object for all its clients. */
+/** Cache of resolved options. All clients of a pool share one options object. */
 const configs = new WeakMap<object, { readonly config: RouterConfig; readonly key: string }>();
 const identities = new WeakMap<object, number>();
 let lastIdentity = 0;
 
-/** The router for these options, shared by everybody in the process who gives the same, and kept until {@link releaseRouter} is called as often. */
+/** Returns the shared router for these options and increments its reference count. Each call must be matched by {@link releaseRouter} or {@link closeRouter}. */
 export function retainRouter(options: PoolConfig): ClientRouter {
   const entry = entryFor(options);
   entry.users += 1;
@@ -28,11 +30,12 @@ export function retainRouter(options: PoolConfig): ClientRouter {
   return entry.router;
 }
 
-/** The same without keeping it. */
+/** Returns the shared router for these options without taking a reference. */
 export function routerFor(options: PoolConfig): ClientRouter {
   return entryFor(options).router;
 }
 
+/** Drops a reference. The router is closed once it has been unused for `LINGER_MS`. */
 export function releaseRouter(router: ClientRouter): void {
   const entry = byRouter.get(router);
   if (entry === undefined) return;
@@ -40,7 +43,7 @@ export function releaseRouter(router: ClientRouter): void {
   if (entry.users === 0) entry.linger = setTimeout(() => void close(entry), LINGER_MS).unref();
 }
 
-/** Releases it and, when nobody else uses it, resolves once everything is closed. */
+/** Drops a reference. If it was the last one, closes the router immediately and resolves when its connections are closed. */
 export async function closeRouter(router: ClientRouter): Promise<void> {
   const entry = byRouter.get(router);
   if (entry === undefined) return;
@@ -69,7 +72,7 @@ function entryFor(options: PoolConfig): Entry {
   return entry;
 }
 
-/** Functions are the same only when they are one. */
+/** JSON.stringify replacer that compares functions, such as password callbacks, by identity. */
 function identified(_key: string, value: unknown): unknown {
   if (typeof value !== 'function') return value;
   let id = identities.get(value);

@@ -1,3 +1,5 @@
+// The `pg.Client` subclass that is exported as `Client` and used by `Pool`. It connects pg to a router session through a `VirtualSocket`.
+
 import { newSessionCausality, type SessionCausality } from '@understudy/core/routing';
 import { SettingsSet } from '@understudy/router/servers/settings-set';
 import type { OnRoute } from '@understudy/router/session/session-parts';
@@ -15,7 +17,7 @@ import { releaseRouter, retainRouter, routerFor } from './registry.ts';
 import { routeInfo } from './routes.ts';
 import { type SessionEnd, VirtualSocket } from './virtual-socket.ts';
 
-/** A query that speaks to the connection itself: cursors, streams, COPY, pg's own Query. */
+/** A query object that writes to the connection itself: cursors, streams, COPY and pg's own Query. */
 interface Submittable {
   readonly text?: string;
   readonly cursor?: { readonly text?: string };
@@ -24,24 +26,21 @@ interface Submittable {
   submit(connection: unknown): unknown;
 }
 
-/** pg's client from the inside. */
+/** Internal members of pg's Client. */
 interface Inside {
   _queryable: boolean;
 }
 
-/**
- * A pg client whose connection is a session of the router in this process: it speaks PostgreSQL's protocol with it, as it would with a server. A server that is
- * lost costs it a statement at most, never itself.
- */
+/** A pg client that is connected to a router session in this process, with which it speaks the PostgreSQL protocol as it would with a server. The loss of a server fails at most one statement and never closes the client. */
 export class RoutedClient extends pg.Client implements Cancellable {
   readonly #options: ClientConfig;
   #router: ClientRouter;
   #session: RouterSession | null = null;
-  /** What it has seen and written outside of any session of the application. */
+  /** Tracks the client's reads and writes outside any application `Session`. */
   #causality: SessionCausality = newSessionCausality();
-  /** The statement that was given to the router last. */
+  /** Text of the statement most recently submitted to the router. */
   #text = '';
-  /** A commit whose token is not known yet: what follows is told after it. */
+  /** Set while the token of a commit is not known yet. Callbacks of later queries wait for it, to preserve their order. */
   #settling: Promise<void> | null = null;
 
   constructor(config?: string | ClientConfig) {
@@ -50,17 +49,17 @@ export class RoutedClient extends pg.Client implements Cancellable {
     const socket = new VirtualSocket();
     const { base, source } = router.config;
     const connectionTimeoutMillis = options.connectionTimeoutMillis ?? 0;
-    // TLS is for the way to the servers.
+    // TLS applies only to the backend connections, not to the virtual socket.
     super({ ...connectionConfig(base, firstAddress(source)), connectionTimeoutMillis, ssl: false, stream: socket as never });
     this.#options = options;
     this.#router = router;
     socket.far.on('data', startup => void this.#serve(startup, socket.far));
   }
 
-  // ---- the door
+  // ---- Router side of the connection
 
   async #serve(startup: Buffer, far: SessionEnd): Promise<void> {
-    // What comes behind the login waits until the session has begun.
+    // Hold back messages that follow the startup packet until the session has started.
     far.pause();
     const said = readStartup(startup);
     if (said.kind === 'packet' && said.packet.kind === 'cancel') {
@@ -78,7 +77,7 @@ export class RoutedClient extends pg.Client implements Cancellable {
       this.#session = router.session({
         socket: far,
         user: shared.user,
-        // Connections are made with what pg was told.
+        // Backend connections are already opened with the settings from pg's options.
         settings: SettingsSet.EMPTY,
         wishes: { route: 'auto', consistency, continuity, maxLagMs },
         token: null,
@@ -106,16 +105,16 @@ export class RoutedClient extends pg.Client implements Cancellable {
     await this.#session?.cancel();
   }
 
-  /** The pool has it back. What belonged to its user alone must not meet the next: a client that has such things goes. */
+  /** Called when the client returns to the pool. A client with session state is marked unusable, so that the pool discards it and the next user cannot see that state. */
   handedBack(): void {
     const session = this.#session;
-    // With a statement under way it is its user who is at fault; the next one waits, as with pg.
+    // Releasing a client with a running statement is the caller's mistake. As with pg, the next user waits for it.
     if (session === null || session.activity === 'active') return;
     this.#causality = newSessionCausality();
     if (session.leavesTraces) (this as unknown as Inside)._queryable = false;
   }
 
-  // ---- queries
+  // ---- Queries
 
   override query(config: unknown, values?: unknown, callback?: unknown): never {
     if (config === null || config === undefined) return super.query(config as never);
@@ -132,7 +131,7 @@ export class RoutedClient extends pg.Client implements Cancellable {
     return new Promise((resolve, reject) => {
       this.#run(given, scope, (error, result) => (error ? reject(error) : resolve(result)));
     }).catch((error: Error) => {
-      // In place of the stack that leads to a socket, one that leads to the caller.
+      // Replace the stack trace of the socket event with one that leads to the caller.
       Error.captureStackTrace(error);
       throw error;
     }) as never;
@@ -157,7 +156,7 @@ export class RoutedClient extends pg.Client implements Cancellable {
     super.query(query as never);
   }
 
-  /** What a query reads and writes counts among its session's from the moment that it is given to the router. */
+  /** Attributes the query's reads and writes to its session at the moment it is submitted to the router. */
   #beforeSubmit(query: Submittable, text: string, scope: Session | null): void {
     const submit = query.submit;
     query.submit = connection => {
@@ -167,7 +166,7 @@ export class RoutedClient extends pg.Client implements Cancellable {
     };
   }
 
-  /** A commit within a session is told when the session's token covers it. */
+  /** Wraps a callback so that a commit inside a session is reported only after the session's token covers it. */
   #told(text: string, scope: Session, tell: Callback): Callback {
     return (error, result) => {
       if (!error && this.getTransactionStatus() === 'I' && this.#router.mayCommit(text)) {
@@ -189,7 +188,7 @@ function copyOf(given: QueryObject, values: unknown): QueryObject {
   return { text, name, values: own, rowMode, types, queryMode, binary, rows, portal, query_timeout } as QueryObject;
 }
 
-/** On a connection for this alone. */
+/** Runs one query on a dedicated connection and closes it. */
 async function askThere(where: pg.ClientConfig, query: QueryObject): Promise<unknown> {
   const client = new pg.Client(where);
   client.on('error', () => undefined);
@@ -201,7 +200,7 @@ async function askThere(where: pg.ClientConfig, query: QueryObject): Promise<unk
   }
 }
 
-/** What pg itself has met on the way to a server it tells as it always does. */
+/** Fails the client's connection attempt. Errors that pg raised while connecting to a server are passed on unchanged; others are sent as an ErrorResponse. */
 function refuse(far: SessionEnd, error: Error): void {
   const { cause, name } = error;
   if (cause instanceof Error) return far.destroy(cause);

@@ -1,3 +1,5 @@
+// Counts routed statements and publishes them on the `understudy:route` diagnostics channel.
+
 import { channel } from 'node:diagnostics_channel';
 import { performance } from 'node:perf_hooks';
 import { routeReason } from '@understudy/core/routing';
@@ -6,10 +8,10 @@ import type { ClientUnit } from '@understudy/router/units/client-unit';
 import type { RouteCounts, RouteInfo } from '../route.ts';
 import type { ClientRouter } from './client-router.ts';
 
-/** Every routed statement, as {@link RouteInfo}, for whoever listens: `diagnostics_channel.subscribe('understudy:route', …)`. */
+/** Publishes a {@link RouteInfo} for every routed statement. Subscribe with `diagnostics_channel.subscribe('understudy:route', …)`. */
 const routes: ReturnType<typeof channel> = channel('understudy:route');
 
-/** Counts the route, and tells it to whoever listens to all of them. Null: the server has left the cluster meanwhile. */
+/** Counts the route, publishes it on the diagnostics channel and returns it. Returns null if the server has left the topology in the meantime. */
 export function routeInfo(unit: ClientUnit, { member, because }: LastRoute, router: ClientRouter, text: string): RouteInfo | null {
   const topology = router.current?.context.watch.topology;
   const primary = topology === undefined || topology.primary.kind === 'absent' ? null : topology.primary.server;

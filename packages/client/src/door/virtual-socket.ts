@@ -1,20 +1,22 @@
+// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, it supports backpressure and does not call back into a writer from within that writer's own call.
+
 import { EventEmitter } from 'node:events';
 import { Duplex } from 'node:stream';
 import type { ClientSocket } from '@understudy/router/session/client-stream';
 
-/** Takes an answer before pg's parser would. */
+/** Consumes a response in place of pg's parser. */
 export interface AnswerTaker {
   take(chunk: Buffer): void;
 }
 
 const AS_LONG_AS_POSSIBLE_MS = 0x7fff_ffff;
 
-/** What pg's connection takes for a socket: the other end is a session of the router in this process. */
+/** The client side of the pair, which pg uses as its socket. */
 export class VirtualSocket extends Duplex {
   readonly far: SessionEnd = new SessionEnd(this);
-  /** Set while the answer is not for pg's parser. */
+  /** While set, responses go to the interceptor instead of pg's parser. */
   taker: AnswerTaker | null = null;
-  /** As with a socket: a client that is connected and not ended keeps the process alive. */
+  /** Keeps the process alive while the client is connected, as a real socket would. */
   #keepAlive: NodeJS.Timeout | null = null;
 
   constructor() {
@@ -45,7 +47,7 @@ export class VirtualSocket extends Duplex {
     return this;
   }
 
-  /** Bytes of the session. False: no more until the reader has made room. */
+  /** Receives bytes from the session. Returns false to signal backpressure. */
   receive(bytes: Buffer): boolean {
     if (this.taker === null) return this.push(bytes);
     this.taker.take(bytes);
@@ -78,7 +80,7 @@ export class VirtualSocket extends Duplex {
 
 const nothing = (): void => undefined;
 
-/** The same connection as the session sees it. Whoever asked for the client's bytes last gets them. */
+/** The router side of the pair. Only the most recently registered `data` listener receives the client's bytes. */
 export class SessionEnd implements ClientSocket {
   readonly #near: VirtualSocket;
   readonly #events: EventEmitter = new EventEmitter();
@@ -88,10 +90,10 @@ export class SessionEnd implements ClientSocket {
   #isClosed = false;
   #paused = false;
   #held: { readonly chunk: Buffer; readonly taken: () => void }[] = [];
-  /** The client is giving us something: whoever asks is not answered before the call in which it asks has returned. */
+  /** True while the session is processing bytes from the client. Writes made during that time are deferred, so that a response never arrives before the client's write call returns. */
   #isTaking = false;
   #late: Buffer[] = [];
-  /** The session is telling the client something: what the client says to that is heard once the call in which it was told has returned. */
+  /** True while the session is writing to the client. Bytes that the client sends in reaction are queued until that write returns. */
   #isTelling = false;
 
   constructor(near: VirtualSocket) {
@@ -105,7 +107,7 @@ export class SessionEnd implements ClientSocket {
     else this.#events.on(event, listener);
   }
 
-  /** Bytes of the client; `taken` once the session has them. */
+  /** Delivers bytes from the client, and calls `onDelivered` once the session has received them. */
   deliver(chunk: Buffer, taken: () => void = nothing): void {
     if (this.#paused || this.#isTelling || this.#held.length > 0) {
       if (this.#isTelling && this.#held.length === 0) process.nextTick(() => this.#deliverHeld());
@@ -115,7 +117,7 @@ export class SessionEnd implements ClientSocket {
     this.#hand(chunk, taken);
   }
 
-  /** In their order; the session may ask for a pause at any of them. */
+  /** Delivers queued chunks in order. The session may pause the socket after any of them. */
   #deliverHeld(): void {
     while (!this.#paused) {
       const next = this.#held.shift();
@@ -131,19 +133,19 @@ export class SessionEnd implements ClientSocket {
     taken();
   }
 
-  /** The client reads again. */
+  /** Called when the client is ready to read again. */
   drained(): void {
     if (!this.writableNeedDrain) return;
     this.writableNeedDrain = false;
     this.#events.emit('drain');
   }
 
-  /** The client has nothing more to say, or is gone. */
+  /** Called when the client has ended or destroyed its side. */
   closed(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.writable = false;
-    // As with a socket, never within a call of the session, which may be in the middle of an answer.
+    // Emit asynchronously, as a real socket does: the session may be in the middle of writing a response.
     process.nextTick(() => this.#events.emit('close'));
   }
 
@@ -190,7 +192,7 @@ export class SessionEnd implements ClientSocket {
     this.#deliverHeld();
   }
 
-  /** Nothing more comes from the session. */
+  /** Signals end of stream to the client. */
   end(): void {
     this.writable = false;
     process.nextTick(() => {
@@ -202,6 +204,6 @@ export class SessionEnd implements ClientSocket {
     this.#near.destroy(error);
   }
 
-  /** The other end is this process: it does not linger. */
+  /** No-op: the peer is in this process, so it cannot leave the connection half closed. */
   setTimeout(): void {}
 }

@@ -1,16 +1,18 @@
+// Follows the topology of an Understudy cluster through its HTTP API.
+
 import { parseLsn } from '@understudy/core/cluster';
 import { type Address, NOTHING_FOUND, type Topology } from '@understudy/core/routing';
 import { type ApiTransport, getJson } from './http.ts';
 import type { TopologySource } from '@understudy/router/topology/ports';
 
-/** The API answers at the next change, or after so long. */
+/** The API responds when the topology changes, or after this long. */
 const LONG_POLL_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 15_000;
 const RETRY_MS = 200;
-/** How long the beginning waits for a first answer; after that, statements wait for it. */
+/** How long `start` waits for the first response. After that, statements wait for it instead. */
 const FIRST_ANSWER_MS = 2_000;
 
-/** The topology of an Understudy cluster as it tells it itself: GET /topology, which answers when something has changed. */
+/** A topology source that long-polls `GET /topology`, and moves on to the next API address after a failure. */
 export class ClusterFeed implements TopologySource {
   readonly #apis: readonly Address[];
   readonly #transport: ApiTransport;
@@ -78,7 +80,7 @@ interface Answer {
   readonly topology: unknown;
 }
 
-/** The wire form has positions in PostgreSQL's text form. */
+/** Converts the JSON form, in which LSNs are in PostgreSQL's text format. */
 function readTopology(wire: unknown): Topology {
   const topology = wire as Omit<Topology, 'history'> & { readonly history: readonly { timeline: number; endLsn: string }[] };
   return { ...topology, history: topology.history.map(({ timeline, endLsn }) => ({ timeline, endLsn: parseLsn(endLsn) })) };

@@ -1,13 +1,15 @@
+// A minimal HTTP and HTTPS client for the cluster's JSON API.
+
 import { get as getPlain } from 'node:http';
 import { get as getEncrypted } from 'node:https';
 import { type Address, addressName } from '@understudy/core/routing';
 
 const MAX_ANSWER_BYTES = 4 * 1024 * 1024;
 
-/** How an API is asked: plain HTTP, or HTTPS with the authorities (in PEM) whose certificates are believed; none named: those that Node.js trusts. */
+/** Plain HTTP, or HTTPS with the trusted CA certificates in PEM. If `ca` is null, Node.js's default CAs are used. */
 export type ApiTransport = { readonly kind: 'http' } | { readonly kind: 'https'; readonly ca: string | null };
 
-/** GET of a JSON answer that keeps no process alive. Rejects unless the status is 200. */
+/** Fetches a JSON document without keeping the process alive. Rejects unless the status is 200. */
 export function getJson(
   { host, port }: Address,
   path: string,

@@ -7,7 +7,7 @@ import { type ClientBench, openClientBench } from './fixture.ts';
 
 type Module = { readonly Pool: typeof pg.Pool; readonly Client: typeof pg.Client };
 
-/** What a behaviour shows; the same on both, or it is not pg's. */
+/** Exercises one behaviour and returns what it observed. The result must be the same for pg and for this client. */
 type Behaviour = (module: Module, config: pg.PoolConfig) => Promise<unknown>;
 
 const withPool = async <T>(module: Module, config: pg.PoolConfig, use: (pool: pg.Pool) => Promise<T>): Promise<T> => {
@@ -38,7 +38,7 @@ const shown = ({ rows, rowCount, command, fields }: pg.QueryResult | pg.QueryArr
   fields: fields.map(({ name, dataTypeID, format }) => ({ name, dataTypeID, format })),
 });
 
-/** By pg's own documentation, page by page. */
+/** Follows pg's documentation, page by page. */
 const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
   'pool.query: text, values, config objects, results': (m, c) =>
     withPool(m, c, async pool => [
@@ -89,7 +89,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
     ]),
   'events and counters of a pool, in order': async (m, c) => {
     const seen: string[] = [];
-    // When it comes depends on the network.
+    // The timing of `remove` depends on the network, so it is only counted.
     let removed = 0;
     await withPool(m, { ...c, max: 2 }, async pool => {
       for (const event of ['connect', 'acquire', 'release'] as const) pool.on(event as 'connect', () => seen.push(event));
@@ -150,7 +150,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
       const states = [client.getTransactionStatus()];
       for (const text of ['begin', 'savepoint a', 'select nonsense', 'select 1', 'rollback to a', 'select 1', 'rollback', 'select 1']) {
         const outcome = await told(client.query(text));
-        // pg tells of an error before the status that follows it has come.
+        // pg reports an error before the following transaction status has arrived.
         states.push(outcome === 'no error' ? client.getTransactionStatus() : null, outcome as never);
       }
       client.release();
@@ -214,7 +214,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
   'connectionTimeoutMillis while all clients are taken': (m, c) =>
     withPool(m, { ...c, max: 1, connectionTimeoutMillis: 60_000 }, async pool => {
       const client = await pool.connect();
-      // Short only now: it limits the first client's login, too.
+      // Shortened only now, because it also limits the first client's login.
       const given = pool.options.connectionTimeoutMillis;
       pool.options.connectionTimeoutMillis = 100;
       const refused = await told(pool.connect());

@@ -5,7 +5,7 @@ import { eventually, type Member, sql } from '../../../server/test/integration/p
 import { StoppedCluster } from '../../../server/test/integration/stopped-cluster.ts';
 import { addressOf, type ClientBench, clientBenchOn, type RoutedPool } from './fixture.ts';
 
-describe('a failover that nobody tells the pool of', () => {
+describe('a failover that the pool is not notified of', () => {
   let stopped: StoppedCluster;
   let on: ClientBench;
   let pool: RoutedPool;
@@ -19,12 +19,12 @@ describe('a failover that nobody tells the pool of', () => {
   beforeEach(async () => {
     on = clientBenchOn(await stopped.open());
     n2 = on.replicas[0] as Member;
-    // A promotion takes its time on a busy machine.
+    // A promotion can be slow on a busy machine.
     pool = on.pool({ holdTimeoutMs: 120_000 });
   });
   afterEach(() => on.close());
 
-  /** What was committed has arrived, so that the promotion loses nothing. */
+  /** Waits until the replica has all commits, so that the promotion loses nothing. */
   async function caughtUp(): Promise<void> {
     const n = (await pool.query('select count(*)::int as n, pg_is_in_recovery() as r from t')).rows[0];
     expect(n.r).toBe(true);
@@ -36,7 +36,7 @@ describe('a failover that nobody tells the pool of', () => {
     await n2.server.promote(null, 60_000);
   }
 
-  it('holds writes, goes on reading, and finds the new primary by itself', async () => {
+  it('holds writes, keeps serving reads, and discovers the new primary', async () => {
     const client = await pool.connect();
     await client.query('insert into t values (1)');
     await caughtUp();
@@ -52,11 +52,11 @@ describe('a failover that nobody tells the pool of', () => {
     client.release();
   });
 
-  it('is a pause, unless the role or the database wants it otherwise', async () => {
+  it('enables continuity unless the role or database overrides it', async () => {
     const continuity = async (of: RoutedPool): Promise<unknown> => Object.values((await of.query('show understudy.continuity')).rows[0])[0];
     expect(await continuity(pool)).toBe('on');
     await sql(on.primary, "alter role postgres set understudy.continuity = 'commits'");
-    // A session that begins before any server has told has the default.
+    // A session that starts before any server has reported the setting gets the default.
     const later = on.pool({ holdTimeoutMs: 119_000 });
     const asked = async (): Promise<true | null> => {
       const client = await later.connect();
@@ -67,7 +67,7 @@ describe('a failover that nobody tells the pool of', () => {
     await eventually(asked, 'a new client has what its role wants');
   });
 
-  it('goes on with a transaction that was open', async () => {
+  it('continues an open transaction on the new primary', async () => {
     const client = await pool.connect();
     await client.query('begin');
     await client.query('insert into t values (1)');
@@ -79,7 +79,7 @@ describe('a failover that nobody tells the pool of', () => {
     client.release();
   });
 
-  it('says of a transaction that must not go on that it is rolled back, and goes on with the same client', async () => {
+  it('reports a transaction as rolled back when continuity is off, and keeps the client usable', async () => {
     const client = await pool.connect();
     await client.query("set understudy.continuity = 'off'");
     await client.query('begin');
@@ -94,7 +94,7 @@ describe('a failover that nobody tells the pool of', () => {
     client.release();
   });
 
-  it('makes a write that was under way at the next primary, once, and runs a read under way again', async () => {
+  it('applies an in-flight write exactly once on the new primary, and retries an in-flight read', async () => {
     const writing = pool.query(`insert into t select 1 from ${sleepOn(on.primary)}`);
     await whenAsleep([on.primary]);
     await on.primary.server.fence();
@@ -104,7 +104,7 @@ describe('a failover that nobody tells the pool of', () => {
     expect((await pool.query('select i from t')).rows).toEqual([{ i: 1 }]);
   });
 
-  it('says of a write under way that its outcome is unknown where nobody may find it out', async () => {
+  it('reports an unknown outcome for an in-flight write when continuity is off', async () => {
     const client = await pool.connect();
     await client.query("set understudy.continuity = 'off'");
     const failed = expect(client.query('insert into t select 1 from pg_sleep(60)')).rejects.toMatchObject({ code: '08007' });
@@ -114,13 +114,13 @@ describe('a failover that nobody tells the pool of', () => {
     client.release();
   });
 
-  it('a session that an operator ends is told so, as by PostgreSQL, and nobody else notices', async () => {
+  it('reports pg_terminate_backend to that session only, as PostgreSQL does', async () => {
     const insert = 'insert into t values (1) returning pg_backend_pid() as pid';
     const [held, free] = [await pool.connect(), await pool.connect()];
     await held.query('begin');
     const lost = (await held.query(insert)).rows[0].pid;
     const told = once(held, 'error');
-    // As with pg, a second one tells that the connection has ended.
+    // As with pg, a second error event reports that the connection has closed.
     held.on('error', () => undefined);
     await sql(on.primary, `select pg_terminate_backend(${lost})`);
     expect((await told)[0]).toMatchObject({ code: '57P01' });

@@ -1,19 +1,21 @@
+// Fixtures for the client's integration tests.
+
 import { type Bench, CREDENTIALS, type Member } from '../../../server/test/integration/postgres-fixture.ts';
 import { openCluster, type OpenCluster } from '../../../server/test/integration/proxy-fixture.ts';
 import { Pool, type PoolConfig, type RouteInfo } from '../../src/index.ts';
 
-/** A plain primary with streaming replicas, that no Understudy watches over, and the means to make pools on it. */
+/** A plain primary with streaming replicas, not managed by Understudy, and a factory for pools on it. */
 export interface ClientBench {
   readonly bench: Bench;
   readonly primary: Member;
   readonly replicas: readonly Member[];
-  /** Connection string that names all servers. */
+  /** A connection string that lists all servers. */
   readonly url: string;
   pool(config?: PoolConfig): RoutedPool;
   close(): Promise<void>;
 }
 
-/** A pool that remembers where its statements went. */
+/** A pool that records the route of each statement. */
 export class RoutedPool extends Pool {
   readonly seen: RouteInfo[] = [];
 
@@ -34,7 +36,7 @@ export async function openClientBench(replicaCount: number): Promise<ClientBench
   return clientBenchOn(await openCluster(replicaCount));
 }
 
-/** These servers end with it. */
+/** Wraps running servers. Closing the result stops them. */
 export function clientBenchOn({ bench, primary, replicas }: OpenCluster): ClientBench {
   const hosts = [...replicas, primary].map(addressOf).join(',');
   const url = `postgres://postgres:${encodeURIComponent(CREDENTIALS.superuser)}@${hosts}/postgres`;
@@ -45,7 +47,7 @@ export function clientBenchOn({ bench, primary, replicas }: OpenCluster): Client
     replicas,
     url,
     pool: config => {
-      // Machines that test are slow at times: which server answers must not depend on it.
+      // Test machines can be slow, and routing must not depend on that.
       const made = new RoutedPool({ connectionString: url, freshWaitMs: 5_000, max: 5, ...config });
       pools.push(made);
       return made;

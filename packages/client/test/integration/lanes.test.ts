@@ -17,22 +17,22 @@ afterAll(async () => bench?.close());
 
 const READ = 'SELECT id, label FROM item WHERE id = $1';
 
-/** Runs the statement until it is known to be quick and reads of it share a connection. */
+/** Repeats the statement until the router classifies it as fast and multiplexes it. */
 async function untilShared(on: RoutedPool, text: string, values: unknown[]): Promise<void> {
   const { shared } = on.routes;
   const deadline = performance.now() + 20_000;
   while (on.routes.shared === shared) {
     if (performance.now() > deadline) throw new Error(`${text} never shared a connection`);
-    // Many at once: how long a read takes on a busy machine says little of the statement.
+    // Run many at once, because a single timing on a busy machine is unreliable.
     await Promise.allSettled(Array.from({ length: 20 }, () => on.query(text, values)));
   }
 }
 
 describe('shared connections', () => {
-  it('carry many reads at once, and give each its own rows', async () => {
+  it('multiplex many reads and return the right rows to each', async () => {
     await untilShared(pool, READ, [1]);
     const many = Array.from({ length: 200 }, (_, i) => i + 1);
-    // On a machine that stalls, some or all leave and go alone.
+    // If the machine stalls, some or all reads move to dedicated connections.
     const answers = await eventually(async () => {
       const before = pool.routes.shared;
       const all = await Promise.all(many.map(id => pool.query(READ, [id])));
@@ -49,12 +49,12 @@ describe('shared connections', () => {
     expect(pool.last?.role).toBe('replica');
   });
 
-  it('take every kind of parameter and of result that pg takes', async () => {
+  it('support every kind of parameter and result that pg does', async () => {
     const text =
       'SELECT $1::int[] AS list, $2::bytea AS bytes, $3::timestamptz AS at, $4::jsonb AS doc, $5::text AS nothing, $6::bool AS yes';
     const values = [[1, 2], Buffer.from([0, 255]), new Date(0), { a: ['ü'] }, null, true];
     await untilShared(pool, text, values);
-    // After a slow answer the next reads go alone.
+    // After a slow response, the next reads use dedicated connections.
     const { rows } = await eventually(async () => {
       const before = pool.routes.shared;
       const answer = await pool.query(text, values);
@@ -68,7 +68,7 @@ describe('shared connections', () => {
     expect(parsed.rows).toEqual([{ id: 'raw 7', label: 'raw item 7' }]);
   });
 
-  it('keep the error of one read from all others', async () => {
+  it('isolate the error of one read from the others', async () => {
     const text = 'SELECT 100 / (id - $1::int) AS x FROM item WHERE id = $2';
     await untilShared(pool, text, [1, 2]);
     const outcomes = await Promise.allSettled(Array.from({ length: 30 }, (_, i) => pool.query(text, [i, 15])));
@@ -80,7 +80,7 @@ describe('shared connections', () => {
     await expect(pool.query(text, [1, 2])).resolves.toMatchObject({ rowCount: 1 });
   });
 
-  it('follow a table that changes its shape', async () => {
+  it('pick up a change to the columns of a table', async () => {
     const text = 'SELECT * FROM item WHERE id = $1';
     await untilShared(pool, text, [1]);
     await pool.query('ALTER TABLE item ADD COLUMN colour text');
@@ -88,11 +88,11 @@ describe('shared connections', () => {
     expect(rows).toEqual([{ id: 1, label: 'item 1', colour: null }]);
   });
 
-  it('let reads leave that a slow one holds up', async () => {
-    // Its time depends on the parameter, which nobody can know beforehand.
+  it('move reads elsewhere when a slow read blocks them', async () => {
+    // The duration depends on the parameters, so the router cannot predict it.
     const text = 'SELECT count(*)::int AS n FROM generate_series(1, $1::int) a, generate_series(1, $2::int) b';
     await untilShared(pool, text, [1, 1]);
-    // It would take hours.
+    // This would run for hours.
     let slowIsOver = false;
     const slow = pool
       .query(text, [500_000, 500_000])
@@ -112,7 +112,7 @@ describe('shared connections', () => {
     expect(await slow).toMatchObject({ code: '57014' });
   });
 
-  it('are shared by clients with the same settings only, and not used within transactions', async () => {
+  it('are shared only by clients with the same settings, and not used in transactions', async () => {
     await untilShared(pool, READ, [1]);
     const client = await pool.connect();
     try {
@@ -133,7 +133,7 @@ describe('shared connections', () => {
     }
   });
 
-  it('that are cut lose no read', async () => {
+  it('lose no read when they are terminated', async () => {
     await untilShared(pool, READ, [1]);
     const killer = new pg.Client(bench.url.replace(/@[^/]*\//, `@127.0.0.1:${bench.replicas[0]?.spec.settings.port}/`));
     await killer.connect();

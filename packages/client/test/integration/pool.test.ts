@@ -6,7 +6,7 @@ import { defineCluster } from '../../src/index.ts';
 import { ROUTES } from '../../../router/test/session/routes.ts';
 import { addressOf, type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
 
-describe('a pool over a primary and two replicas that nobody else watches', () => {
+describe('a pool over an unmanaged primary and two replicas', () => {
   let on: ClientBench;
   let pool: RoutedPool;
 
@@ -17,26 +17,26 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
   });
   afterAll(() => on.close());
 
-  it('is a pg.Pool, and its clients are pg.Clients, for whoever asks', async () => {
+  it('is a pg.Pool, and its clients are pg.Clients', async () => {
     expect(pool).toBeInstanceOf(pg.Pool);
     const client = await pool.connect();
     expect(client).toBeInstanceOf(pg.Client);
     client.release();
   });
 
-  it('finds out who is who', async () => {
+  it('discovers which server is the primary', async () => {
     await pool.query('insert into posts values (0, $1)', ['who']);
     expect(pool.last).toMatchObject({ role: 'primary', server: addressOf(on.primary) });
   });
 
-  it('sends reads to replicas, and each sees what was written before it', async () => {
+  it('sends reads to replicas, with read-your-writes consistency', async () => {
     const before = pool.seen.length;
     for (let id = 1; id <= 50; id++) {
       await pool.query('insert into posts values ($1, $2)', [id, `post ${id}`]);
       const { rows } = await pool.query({ text: 'select title, pg_is_in_recovery() as replica from posts where id = $1', values: [id] });
       expect(rows).toEqual([{ title: `post ${id}`, replica: true }]);
     }
-    // The quicker one may have had all of those.
+    // The faster replica may have served all reads so far.
     await eventually(async () => {
       await pool.query('select title from posts where id = 1');
       return on.replicas.every(replica => pool.seen.slice(before).some(({ server }) => server === addressOf(replica)));
@@ -51,7 +51,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     client.release(true);
   });
 
-  it('routes each statement of a client by itself, and binds a transaction to the primary', async () => {
+  it('routes each statement of a client individually, and keeps a transaction on the primary', async () => {
     const client = await pool.connect();
     expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: true }]);
     await client.query('begin');
@@ -66,19 +66,19 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     client.release();
   });
 
-  it('runs a read-only transaction on one replica, which has all that was committed before', async () => {
+  it('runs a read-only transaction on one replica that has all earlier commits', async () => {
     await pool.query("insert into posts values (500, 'for the report')");
     const client = await pool.connect();
     await client.query('begin isolation level repeatable read read only');
     const { rows } = await client.query('select title, pg_is_in_recovery() as replica from posts where id = 500');
     expect(rows).toEqual([{ title: 'for the report', replica: true }]);
-    // A lock on a replica would protect nothing, and what was told there of the server is not so on the primary.
+    // A lock on a replica would protect nothing, and the transaction cannot move because an earlier result was specific to the replica.
     await expect(client.query('select pg_advisory_xact_lock(1)')).rejects.toMatchObject({ code: '40001' });
     await client.query('rollback');
     client.release();
   });
 
-  it('remembers settings and gives them to every server', async () => {
+  it('applies session settings on every server', async () => {
     const client = await pool.connect();
     await client.query("set application_name = 'set by hand'");
     await client.query('begin');
@@ -95,7 +95,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     await client.query('rollback');
     expect((await client.query("select current_setting('application_name') as name")).rows).toEqual([{ name: 'set by hand' }]);
     client.release();
-    // Nobody else meets them.
+    // Other clients do not see these settings.
     const others = await Promise.all([1, 2, 3].map(() => pool.connect()));
     const names = await Promise.all(others.map(other => other.query("select current_setting('application_name') as name")));
     expect(names.filter(({ rows }) => rows[0].name === 'set by hand').length).toBe(1);
@@ -110,7 +110,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     client.release();
   });
 
-  it('takes the servers of a cluster that was defined once, when it names one of them', async () => {
+  it('uses all servers of a defined cluster when given one of them', async () => {
     const alone = addressOf(on.primary);
     defineCluster({ servers: [alone, ...on.replicas.map(addressOf)], freshWaitMs: 5_000 });
     const small = on.pool({ connectionString: on.url.replace(/@[^/]+/, `@${alone}`) });
@@ -118,7 +118,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     expect(small.last?.role).toBe('replica');
   });
 
-  it('stays where its session has state, until it is released', async () => {
+  it('pins a client with session state until it is released', async () => {
     const client = await pool.connect();
     await client.query('create temporary table mine(id int)');
     await client.query('insert into mine values (1)');
@@ -142,7 +142,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     next.release();
   });
 
-  it('runs on the primary what leads to a write by way of a view', async () => {
+  it('runs a query on the primary if it writes through a view', async () => {
     await pool.query(
       "create function note() returns int language sql volatile as $$ insert into posts values (1000, 'noted') on conflict do nothing returning 1 $$",
     );
@@ -151,7 +151,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     expect(pool.last).toMatchObject({ role: 'primary', attempt: 1 });
   });
 
-  it('asks what a function is, and sends those that are stable to replicas', async () => {
+  it('looks up functions in the catalog, and sends stable ones to replicas', async () => {
     await pool.query('create function title_of(int) returns text language sql stable as $$ select title from posts where id = $1 $$');
     for (;;) {
       await pool.query('select title_of(1)');
@@ -160,7 +160,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     }
   });
 
-  it('cancels what runs on whichever server by its virtual process id', async () => {
+  it('cancels a statement on any server by its virtual process ID', async () => {
     const client = await pool.connect();
     const pid = (client as unknown as { processID: number }).processID;
     const sleeping = client.query('select pg_sleep(60), 1 from posts limit 1');
@@ -171,7 +171,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     client.release();
   });
 
-  it('answers SHOW and SET understudy by itself', async () => {
+  it('handles SHOW and SET understudy.* locally', async () => {
     const client = await pool.connect();
     await client.query("set understudy.route = 'primary'");
     expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: false }]);
@@ -181,7 +181,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     client.release();
   });
 
-  it('takes named statements with one text each, whichever server prepares them', async () => {
+  it('supports named statements on any server, with one text per name', async () => {
     for (const text of ['select 1 as x', 'select 2 as x']) {
       const client = await pool.connect();
       for (let i = 0; i < 3; i++) await client.query({ name: 'same name', text, values: [] });
@@ -194,7 +194,7 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     client.release();
   });
 
-  it('answers reads from the primary when no replica is fresh enough', async () => {
+  it('serves reads from the primary when no replica is fresh enough', async () => {
     await Promise.all(on.replicas.map(replica => sql(replica, 'select pg_wal_replay_pause()')));
     const hasty = on.pool({ freshWaitMs: 0 });
     await hasty.query("insert into posts values (2000, 'late')");
@@ -205,18 +205,18 @@ describe('a pool over a primary and two replicas that nobody else watches', () =
     await Promise.all(on.replicas.map(replica => sql(replica, 'select pg_wal_replay_resume()')));
   });
 
-  it('explains without running', async () => {
+  it('explains a route without running the statement', async () => {
     await eventually(async () => (await pool.explain('select * from posts')).role === 'replica', 'replicas are known to replay again');
     expect(await pool.explain('delete from posts')).toMatchObject({ role: 'primary', server: addressOf(on.primary) });
     expect((await pool.query('select count(*)::int as n from posts')).rows[0].n).toBeGreaterThan(50);
   });
 
-  it('gives errors of statements as they are', async () => {
+  it('passes statement errors through unchanged', async () => {
     await expect(pool.query('select nonsense')).rejects.toMatchObject({ code: '42703' });
     await expect(pool.query('select $1::int', ['x'])).rejects.toMatchObject({ code: '22P02' });
   });
 
-  it('goes on without an error when the replicas are gone', async () => {
+  it('keeps working without errors when the replicas are down', async () => {
     await Promise.all(on.replicas.map(replica => replica.server.fence()));
     for (let i = 0; i < 10; i++) {
       expect((await pool.query('select count(*)::int as n from posts where id between 1 and 50')).rows).toEqual([{ n: 50 }]);

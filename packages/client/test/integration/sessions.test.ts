@@ -6,7 +6,7 @@ import { type ClientBench, openClientBench, type RoutedPool } from './fixture.ts
 
 describe('sessions across requests and processes', () => {
   let on: ClientBench;
-  /** Two processes that know nothing of each other's writes. */
+  /** Two pools with separate routers, which stand in for two processes. */
   let here: RoutedPool;
   let there: RoutedPool;
 
@@ -16,12 +16,12 @@ describe('sessions across requests and processes', () => {
     there = on.pool({ application_name: 'there', consistency: 'session', freshWaitMs: 0 });
     await here.query('create table posts(id int primary key)');
     await replicasCaughtUp(on);
-    // It waits for nothing: until it knows the replica and the table, it reads on the primary.
+    // This pool never waits, so it reads on the primary until it has discovered the replica and the table.
     await eventually(async () => (await reads(there.session(), 0)).r, 'a read on the replica');
   });
   afterAll(() => on.close());
 
-  /** A replica that replays late still serves whoever has no reason to see what is new; one that is paused serves nobody. */
+  /** A delayed replica still serves reads that do not need recent data, whereas a paused one serves none. */
   const delayReplay = async (by: string): Promise<void> => {
     for (const replica of on.replicas) {
       await sql(replica, `alter system set recovery_min_apply_delay = '${by}'`);
@@ -39,7 +39,7 @@ describe('sessions across requests and processes', () => {
     (await by.query<{ n: number; r: boolean }>('select count(*)::int as n, pg_is_in_recovery() as r from posts where id = $1', [id]))
       .rows[0]!;
 
-  it('a token makes another process see what this one wrote; without it, it may not', async () => {
+  it('a token makes a write visible to another process, which may miss it otherwise', async () => {
     await late(async () => {
       const author = here.session();
       expect(author.token).toBe(null);
@@ -52,7 +52,7 @@ describe('sessions across requests and processes', () => {
     });
   });
 
-  it('a transaction within the scope belongs to it, however deep', async () => {
+  it('a transaction inside run() belongs to the session', async () => {
     await late(async () => {
       const session = here.session();
       await session.run(async () => {
@@ -69,7 +69,7 @@ describe('sessions across requests and processes', () => {
     });
   });
 
-  it('takes no token that means nothing here, and says why', async () => {
+  it('ignores an invalid token and reports why', async () => {
     for (const token of ['', 'nonsense', 'u1:1:1:0/1', `u1:${'9'.repeat(500)}`]) {
       const session = there.session(token);
       await session.query('select 1');
@@ -78,7 +78,7 @@ describe('sessions across requests and processes', () => {
     }
   });
 
-  it('a job sees what its maker saw, and the next job nothing of it', async () => {
+  it('a job sees the writes of the session that created it, and the next job does not inherit them', async () => {
     await late(async () => {
       const maker = here.session();
       await maker.query('insert into posts values (3)');
@@ -95,7 +95,7 @@ describe('sessions across requests and processes', () => {
     });
   });
 
-  it('a request brings its token and its answer takes the new one away', async () => {
+  it('a request supplies a token and the response returns the updated one', async () => {
     const handler = async (request: Request): Promise<Response> => {
       const id = Number(new URL(request.url).searchParams.get('id'));
       if (request.method === 'POST') await here.query('insert into posts values ($1)', [id]);

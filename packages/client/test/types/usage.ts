@@ -1,4 +1,5 @@
-// What applications write, compiled as an ES module and as CommonJS, by an old TypeScript and by ours. Never run.
+// Typical application code. It is compiled as an ES module and as CommonJS, with an old TypeScript and the current one, but never run.
+
 import understudy, {
   Client,
   type ClientConfig,

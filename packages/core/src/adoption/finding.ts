@@ -1,8 +1,10 @@
-/** What was seen of a server that is to be adopted. `stop`: it cannot be adopted as it is; `warn`: it can, and somebody should know. */
+// The result type of the adoption checks, with one constructor for each severity.
+
+/** The result of one check of a server that is to be adopted. Level `stop` blocks the adoption. Level `warn` allows it, but needs the operator's attention. */
 export interface Finding {
   readonly level: 'ok' | 'note' | 'warn' | 'stop';
   readonly message: string;
-  /** What to do; null: nothing. */
+  /** What the operator should do, or null if no action is needed. */
   readonly action: string | null;
 }
 
@@ -13,7 +15,7 @@ export const warn = (message: string, action: string | null = null): Finding => 
 export const note = (message: string, action: string | null = null): Finding => ({ level: 'note', message, action });
 export const ok = (message: string): Finding => ({ level: 'ok', message, action: null });
 
-/** In the order in which they are shown. */
+/** Returns the results in display order, most severe first. */
 export function worstFirst(findings: readonly Finding[]): readonly Finding[] {
   return findings.toSorted((a, b) => RANK[a.level] - RANK[b.level]);
 }

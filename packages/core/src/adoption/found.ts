@@ -1,18 +1,20 @@
+// The inputs of the adoption checks: the state of the running server, of the primary that it would follow, and of the member that it would become. The server package collects them.
+
 import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
 
-/** A PostgreSQL server that runs, as it was found on a machine; nothing of it is Understudy's yet, or only a part. */
+/** A running PostgreSQL server that Understudy does not manage yet, or whose adoption is incomplete. */
 export interface FoundServer {
   readonly standing: FoundPrimary | FoundReplica;
-  /** Of the running server. */
+  /** Major version of the running server. */
   readonly major: number;
   readonly version: string;
-  /** In decimal. */
+  /** PostgreSQL's system identifier, in decimal. */
   readonly systemId: string;
   readonly dataDirectory: string;
-  /** Its data directory is a mount point: it cannot be renamed. */
+  /** True if the data directory is a mount point, and therefore cannot be renamed. */
   readonly isMountPoint: boolean;
   readonly owner: { readonly uid: number; readonly name: string };
-  /** Settings by name, as `SHOW` tells numbers and switches in pg_settings: without units. */
+  /** Settings by name, in the format of pg_settings (numbers have no units). */
   readonly settings: Readonly<Record<string, string>>;
   readonly slots: readonly {
     readonly name: string;
@@ -20,16 +22,17 @@ export interface FoundServer {
     readonly active: boolean;
     readonly failover: boolean;
   }[];
-  /** Sessions of Patroni. */
+  /** Number of sessions that Patroni has open on the server. */
   readonly patroniSessions: number;
-  /** The superuser for people, and those roles that could not log in through a router. */
+  /** State of the superuser role that Understudy provides for operators. */
   readonly superuser: 'absent' | 'ours' | 'without-password' | 'another-password' | 'not-superuser';
+  /** Roles with MD5 passwords, which cannot log in through a router. */
   readonly md5Roles: readonly string[];
-  /** What is wrong with its files as they are now. */
+  /** Errors in the server's configuration files as they are on disk now. */
   readonly fileFaults: readonly string[];
-  /** It can be connected to at the address and the port of the member. Null: yes; else why not. */
+  /** Why the server cannot be reached at the member's host and port, or null if it can. */
   readonly unreachable: string | null;
-  /** Debian's start.conf when that starts it with the machine. */
+  /** Path of Debian's start.conf if that file starts the server at boot, otherwise null. */
   readonly startsByItself: string | null;
 }
 
@@ -42,17 +45,17 @@ interface FoundPrimary {
 interface FoundReplica {
   readonly kind: 'replica';
   readonly timeline: number;
-  /** Where its WAL ends; null: it is not known yet. */
+  /** The end of the replica's WAL, or null if it is not known yet. */
   readonly walEnd: WalPosition | null;
   readonly isStreaming: boolean;
 }
 
-/** The primary of the cluster that a replica is to join, as it answers on a replication connection from this machine. */
+/** The result of opening a replication connection from this machine to the primary that a replica is to follow. */
 export type LeaderAnswer =
   | { readonly kind: 'answers'; readonly systemId: string; readonly end: WalPosition & { readonly history: TimelineHistory } }
   | { readonly kind: 'silent'; readonly why: string };
 
-/** What a member's file and the programs of this machine say. */
+/** How Understudy would run the server, according to the member's configuration file and the PostgreSQL binaries on this machine. */
 export interface AdoptionWish {
   readonly member: string;
   readonly host: string;
@@ -63,10 +66,10 @@ export interface AdoptionWish {
     readonly major: number;
     readonly version: string;
     readonly directory: string;
-    /** Why they could not read its data, though their version fits; null: they can. */
+    /** Why these binaries cannot read the server's data although their version matches, or null if they can. */
     readonly refusal: string | null;
   };
-  /** The member's own directory, and whether the account may enter it: the password for streaming lies there. */
+  /** The member's directory. The account must be able to enter it, because it holds the replication password. */
   readonly directory: string;
   readonly canEnterDirectory: boolean;
   readonly hasTls: boolean;

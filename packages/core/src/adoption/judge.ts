@@ -1,3 +1,5 @@
+// Checks whether a running PostgreSQL server can become a cluster member, and lists what the adoption will change. `understudy adopt` shows the results, and refuses to continue if any has level `stop`.
+
 import { type ClusterState, formatLsn, isAncestor } from '../cluster/index.ts';
 import { type Finding, note, ok, stop, warn, worstFirst } from './finding.ts';
 import type { AdoptionWish, FoundServer, LeaderAnswer } from './found.ts';
@@ -5,13 +7,13 @@ import type { AdoptionWish, FoundServer, LeaderAnswer } from './found.ts';
 export interface AdoptionInputs {
   readonly found: FoundServer;
   readonly wish: AdoptionWish;
-  /** What the store holds; null: nothing. */
+  /** The cluster state in the store, or null if the store is empty. */
   readonly state: ClusterState | null;
-  /** Of a replica. */
+  /** The response of the cluster's primary. Only used when the server is a replica. */
   readonly leader: LeaderAnswer | null;
 }
 
-/** Everything that a person should know before this server is adopted, the worst first. Pure. */
+/** Runs all adoption checks and returns their results, most severe first. */
 export function judgeAdoption(inputs: AdoptionInputs): readonly Finding[] {
   const findings = [
     ...placeInCluster(inputs),
@@ -81,7 +83,7 @@ function replicaPlace({ found, wish, state, leader }: AdoptionInputs): readonly 
         'Its directory belongs to another cluster: choose another `data` in its file.',
       ),
     ];
-  // What it has promised to take no WAL from, it is not given to follow.
+  // Do not make the member follow a primary whose WAL it has promised to reject.
   if (asked > rule.term || !rule.established)
     return [stop(`An election is under way (term ${asked}).`, 'Run the same command again when `understudy status` names a primary.')];
   if (leader === null || leader.kind === 'silent')
@@ -109,7 +111,7 @@ function history(found: FoundServer, primary: string, leader: Extract<LeaderAnsw
     return [
       stop('Where its WAL ends is not known: it is still replaying what it has.', 'Wait until it has, and run the same command again.'),
     ];
-  // The answer may be older than what was streamed since.
+  // The replica may have streamed more WAL since the primary reported its position.
   const ahead = end.timeline === leader.end.timeline && end.lsn > leader.end.lsn ? { ...leader.end, lsn: end.lsn } : leader.end;
   if (!isAncestor(end, ahead))
     return [

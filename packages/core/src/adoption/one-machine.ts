@@ -1,22 +1,24 @@
+// Additional checks for adopting a server whose replicas will be created on the same machine, and the settings that those replicas inherit.
+
 import { isOwnedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
 import type { AdoptionWish, FoundServer } from './found.ts';
 import { type Finding, note, stop, warn, worstFirst } from './finding.ts';
 import { judgeAdoption } from './judge.ts';
 
-/** What matters when a server gets copies of itself on its own machine. */
+/** The parts of a server's configuration that matter when its data directory is copied on the same machine. */
 export interface CopyFacts {
-  /** What its configuration files set, apart from ALTER SYSTEM, which every copy has anyway. */
+  /** Settings from the server's configuration files. Excludes ALTER SYSTEM settings, which every copy includes anyway. */
   readonly configured: PostgresSettings;
   /** Whether a copy of the data directory includes postgresql.conf. Debian keeps it elsewhere. */
   readonly isConfigCopied: boolean;
-  /** The same for pg_hba.conf. */
+  /** Whether a copy of the data directory includes pg_hba.conf. */
   readonly isHbaCopied: boolean;
 }
 
-/** Two servers on one machine must not share these. */
+/** Settings that two servers on one machine must not share. */
 const PER_SERVER = ['data_directory', 'hba_file', 'external_pid_file'];
 
-/** Everything to know before a cluster is built around this server on its machine, the worst first. Pure. */
+/** Runs all checks for building a single-machine cluster around this server. Returns the results, most severe first. */
 export function judgeLocalAdoption(found: FoundServer, wish: AdoptionWish, facts: CopyFacts): readonly Finding[] {
   if (found.standing.kind === 'replica') return [stop('This server is a replica.', 'Adopt its primary instead.')];
   const findings = [...judgeAdoption({ found, wish, state: null, leader: null })];
@@ -42,7 +44,7 @@ export function judgeLocalAdoption(found: FoundServer, wish: AdoptionWish, facts
   ]);
 }
 
-/** The settings that replicas take from the adopted server, so that a query gets the same answer from all of them. Pure. */
+/** Returns the settings that replicas inherit from the adopted server, so that a query gives the same result on all of them. */
 export function inheritedSettings(configured: PostgresSettings): PostgresSettings {
   const isShared = (name: string): boolean => !isOwnedSetting(name) && !/^(cluster_name|stats_temp_directory|recovery_target)/.test(name);
   return Object.fromEntries(Object.entries(configured).filter(([name]) => isShared(name)));

@@ -1,3 +1,5 @@
+// Builds the first cluster state when a running primary is adopted.
+
 import type { ClusterState, Durability, MemberSpec, Rule } from '../cluster/index.ts';
 
 export interface AdoptedPrimary {
@@ -6,15 +8,16 @@ export interface AdoptedPrimary {
   readonly durability: Durability;
   readonly systemId: string;
   readonly timeline: number;
-  /** Promises given before, of an earlier time with Understudy: the term lies above them. */
+  /** The highest term that this member promised when it was last managed by Understudy. The new term must be higher. */
   readonly promisedTerm: number;
-  /** Wall clock. */
+  /** Wall-clock time of the adoption. */
   readonly atMs: number;
 }
 
 /**
- * The cluster that begins with a running primary: it leads, on the timeline that it writes, and no replica's acknowledgement counts until replicas have joined.
- * `before`: what the store holds, if anything; terms only grow.
+ * Returns the state of a cluster that starts from a running primary. The primary keeps its current timeline, and commits need no acknowledgement until replicas have joined.
+ *
+ * @param before The state in the store, if any. Terms never decrease, so the new term is above all of its terms.
  */
 export function adoptedState(before: ClusterState | null, primary: AdoptedPrimary): ClusterState {
   const { name, spec, durability, systemId, timeline, promisedTerm, atMs } = primary;

@@ -1,44 +1,46 @@
+// Scans WAL for commit records that removed relation files. `understudy restore --before` uses it to find the transaction that dropped or truncated a table.
+
 import type { Lsn } from '../cluster/index.ts';
 
-/** A transaction that removed the files of relations: a DROP or a TRUNCATE of tables, or a rewrite of them. */
+/** A committed transaction that removed relation files: it dropped, truncated or rewrote tables. */
 export interface Removal {
   readonly transaction: number;
-  /** By the primary's clock. */
+  /** Commit time, by the primary's clock. */
   readonly atMs: number;
-  /** Where its commit lies. */
+  /** LSN of the commit record. */
   readonly lsn: Lsn;
   readonly files: readonly { readonly database: number; readonly relfilenode: number }[];
 }
 
-/** Page headers (XLogPageHeaderData and XLogLongPageHeaderData in xlog_internal.h). */
+/** Sizes of the page headers (XLogPageHeaderData and XLogLongPageHeaderData in xlog_internal.h). */
 const [SHORT_HEADER, LONG_HEADER] = [24, 40];
 const PAGE = { isContinued: 1, isLong: 2, isOverwritten: 8 } as const;
-/** XLogRecord in xlogrecord.h: length, transaction, previous record, info, resource manager, checksum. */
+/** Size of XLogRecord in xlogrecord.h: length, transaction, previous record, info, resource manager, checksum. */
 const RECORD_HEADER = 24;
 const XACT_MANAGER = 1;
-/** xl_info of commits (xact.h), and what xinfo says to follow. */
+/** The xl_info bits of a commit record, followed by the xinfo flags that mark its optional sections (xact.h). */
 const [OPERATION, COMMIT, HAS_XINFO] = [0x70, 0x00, 0x80];
 const [HAS_DATABASE, HAS_SUBTRANSACTIONS, HAS_FILES] = [1, 2, 4];
-/** Ids of the headers before a record's own data. */
+/** IDs of the headers that precede a record's main data. */
 const [DATA_SHORT, DATA_LONG, ORIGIN, TOPLEVEL] = [255, 254, 253, 252];
-/** From 1970 to 2000, where PostgreSQL's time begins. */
+/** PostgreSQL's epoch, 2000-01-01, as Unix time. */
 const EPOCH_MS = 946_684_800_000;
 
-/** Reads segments of WAL one after the other, and finds the transactions that removed tables' files. */
+/** Reads consecutive WAL segments and finds the transactions that removed relation files. */
 export class RemovalFinder {
-  /** A record that goes on on the next page. */
+  /** A record that continues on the next page. */
   #open: { readonly lsn: Lsn; readonly bytes: Uint8Array; have: number } | null = null;
 
-  /** The next segment. Begin with any; a record of which only the end is in it is passed over. */
+  /** Scans the next segment. The scan may start at any segment; a record that began before the first one is skipped. */
   read(segment: Uint8Array, startLsn: Lsn): readonly Removal[] {
     const found: Removal[] = [];
     const view = viewOf(segment);
-    // The first page of each segment has the long header, with the size of the pages.
+    // The first page of a segment has the long header, which contains the page size.
     if (segment.length < LONG_HEADER || (view.getUint16(2, true) & PAGE.isLong) === 0) return found;
     const pageBytes = view.getUint32(36, true);
     for (let page = 0; page + pageBytes <= segment.length; page += pageBytes) {
       const info = view.getUint16(page + 2, true);
-      // Nothing was written from here on; or what a recycled file held before.
+      // End of valid WAL: the page is unwritten, or left over from a recycled segment.
       if (view.getUint16(page, true) === 0 || view.getBigUint64(page + 8, true) !== startLsn + BigInt(page)) break;
       const end = page + pageBytes;
       let at = page + ((info & PAGE.isLong) === 0 ? SHORT_HEADER : LONG_HEADER);
@@ -72,7 +74,7 @@ export class RemovalFinder {
       if (length < RECORD_HEADER) return;
       const lsn = startLsn + BigInt(next);
       const isWhole = next + length <= end;
-      // Most records are no commits: they are looked at where they are.
+      // Most records are not commits, so inspect them in place without copying.
       if (isWhole && segment[next + 17] === XACT_MANAGER) found.push(...readRemoval(segment.subarray(next, next + length), lsn));
       if (!isWhole) {
         const bytes = new Uint8Array(length);
@@ -88,7 +90,7 @@ export class RemovalFinder {
 const align = (at: number): number => (at + 7) & ~7;
 const viewOf = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 
-/** One, if the record is a commit that removed files. */
+/** Returns one element if the record is a commit that removed files, otherwise none. */
 function readRemoval(record: Uint8Array, lsn: Lsn): readonly Removal[] {
   const view = viewOf(record);
   const info = record[16]!;
@@ -109,7 +111,7 @@ function readRemoval(record: Uint8Array, lsn: Lsn): readonly Removal[] {
   return [{ transaction: view.getUint32(4, true), atMs, lsn, files }];
 }
 
-/** Where the record's own data begins; null: it has none. */
+/** Returns the offset of the record's main data, or null if it has none. */
 function dataOf(record: Uint8Array): number | null {
   for (let at = RECORD_HEADER; at < record.length; ) {
     const id = record[at];

@@ -1,4 +1,5 @@
-/** The archive's decisions: what things are called, where to read on, which way leads back to a moment, what is no longer needed. */
+// The pure logic of the WAL archive: object names, where to resume archiving, backup scheduling, recovery planning and retention. The server package performs the I/O.
+
 export { exactText, type LocalOffset, type Moment, type MomentResult, momentText, parseMoment } from './moment.ts';
 export { historyName, parseWalObject, segmentName, segmentStart, walFolder, walObjectName, type WalObject } from './names.ts';
 export { chain, nextPart } from './parts.ts';

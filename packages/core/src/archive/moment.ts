@@ -1,17 +1,19 @@
+// Parses and formats recovery targets: the point in time or LSN to which a cluster is restored.
+
 import { formatLsn, type Lsn, parseLsn } from '../cluster/index.ts';
 
-/** A moment in the life of a cluster to go back to. */
+/** The point in a cluster's history at which point-in-time recovery stops. */
 export type Moment =
-  /** All that the archive has. */
+  /** Replay everything in the archive. */
   | { readonly kind: 'newest' }
-  /** Everything that was committed by then. */
-  | { readonly kind: 'time'; readonly atMs: number /** Beyond the millisecond. */; readonly microseconds: number }
-  /** Everything before this position of the WAL. */
+  /** Replay every transaction that had committed by this time. */
+  | { readonly kind: 'time'; readonly atMs: number /** Microseconds in addition to `atMs`. */; readonly microseconds: number }
+  /** Replay all WAL before this LSN. */
   | { readonly kind: 'lsn'; readonly lsn: Lsn };
 
 export type MomentResult = { readonly ok: true; readonly moment: Moment } | { readonly ok: false; readonly why: string };
 
-/** Milliseconds east of UTC of the machine's clocks on the wall, at this moment. */
+/** Returns the offset of the machine's local time zone at the given time, in milliseconds east of UTC. */
 export type LocalOffset = (atMs: number) => number;
 
 const AGO = /^(\d{1,6})\s*(s|sec|seconds?|m|min|minutes?|h|hours?|d|days?)[\s-]ago$/i;
@@ -20,8 +22,9 @@ const TIME = /^(\d{4})-(\d\d)-(\d\d)[T\s]+(\d\d):(\d\d)(?::(\d\d)(?:[.,](\d{1,6}
 const HOUR_MS = 3_600_000;
 
 /**
- * Reads what a person says of a moment: `2026-12-17 15:04:05` by the clock on the wall of this machine, the same with `Z` or `+01:00`, `10m-ago`, an LSN, or `latest`.
- * A time that the wall's clock showed twice, or never, when summer time ended or began, is refused: a guess would be an hour wrong.
+ * Parses a recovery target as an operator writes it: `2026-12-17 15:04:05` in this machine's time zone, the same with `Z` or `+01:00`, `10m-ago`, an LSN, or `latest`.
+ *
+ * A local time that is ambiguous or does not exist because of a daylight saving change is rejected, since a guess could be off by an hour.
  */
 export function parseMoment(text: string, nowMs: number, offsetAt: LocalOffset): MomentResult {
   const said = text.trim();
@@ -74,7 +77,7 @@ function refuse(why: string): MomentResult {
   return { ok: false, why };
 }
 
-/** The same moment, said so that parseMoment reads it at any later time and in any zone. */
+/** Formats a target so that `parseRecoveryTarget` reads back the same value at any later time and in any time zone. */
 export function exactText(moment: Moment): string {
   switch (moment.kind) {
     case 'newest':
@@ -88,7 +91,7 @@ export function exactText(moment: Moment): string {
   }
 }
 
-/** In UTC, to the microsecond, as recovery_target_time takes it. */
+/** Formats a time target in UTC with microseconds, as recovery_target_time accepts it. */
 export function momentText({ atMs, microseconds }: Extract<Moment, { kind: 'time' }>): string {
   return `${new Date(atMs).toISOString().replace('T', ' ').slice(0, -1)}${String(microseconds).padStart(3, '0')}+00`;
 }

@@ -1,27 +1,26 @@
+// Names of WAL objects in the archive. A name is derived from the timeline and LSN range, so an upload is idempotent and a listing alone shows which WAL is there.
+
 import type { Lsn } from '../cluster/index.ts';
 
-/**
- * A stretch of WAL that lies in the archive under one name: a whole segment, or a part of one that is still being written. Names never change their
- * contents: a position on a timeline has the same bytes for ever.
- */
+/** A range of WAL that is stored as one archive object: a complete segment, or part of a segment that is still being written. Objects are immutable, because the bytes at a given timeline and LSN never change. */
 export interface WalObject {
   readonly name: string;
   readonly timeline: number;
   readonly startLsn: Lsn;
-  /** Exclusive. */
+  /** End of the range, exclusive. */
   readonly endLsn: Lsn;
 }
 
 const PER_FILE = 0x1_0000_0000n;
 
-/** PostgreSQL's name of the segment that holds this position (XLogFileName in xlog_internal.h). */
+/** Returns PostgreSQL's file name for the segment that contains `lsn` (XLogFileName in xlog_internal.h). */
 export function segmentName(timeline: number, lsn: Lsn, segmentBytes: number): string {
   const number = lsn / BigInt(segmentBytes);
   const perFile = PER_FILE / BigInt(segmentBytes);
   return [BigInt(timeline), number / perFile, number % perFile].map(hex).join('');
 }
 
-/** Where the segment that holds this position begins. */
+/** Returns the LSN at which the segment that contains `lsn` starts. */
 export function segmentStart(lsn: Lsn, segmentBytes: number): Lsn {
   return lsn - (lsn % BigInt(segmentBytes));
 }
@@ -30,12 +29,12 @@ function hex(value: bigint): string {
   return value.toString(16).toUpperCase().padStart(8, '0');
 }
 
-/** The folder of a timeline's WAL. */
+/** Returns the archive prefix under which a timeline's WAL is stored. */
 export function walFolder(timeline: number): string {
   return `wal/${hex(BigInt(timeline))}/`;
 }
 
-/** Where a stretch of one segment goes, without the ending that tells how it is compressed. */
+/** Returns the object name for a range within one segment, without the compression suffix. */
 export function walObjectName({ timeline, startLsn, endLsn }: Omit<WalObject, 'name'>, segmentBytes: number): string {
   const begin = segmentStart(startLsn, segmentBytes);
   const name = `${walFolder(timeline)}${segmentName(timeline, startLsn, segmentBytes)}`;
@@ -44,7 +43,7 @@ export function walObjectName({ timeline, startLsn, endLsn }: Omit<WalObject, 'n
 
 const WAL_OBJECT = /^wal\/([0-9A-F]{8})\/\1([0-9A-F]{8})([0-9A-F]{8})(?:\.([0-9A-F]{8})-([0-9A-F]{8}))?\.(?:gz|zst)$/;
 
-/** Reads such a name; null when it is another. */
+/** Parses a WAL object's name, including its compression suffix. Returns null for any other name. */
 export function parseWalObject(name: string, segmentBytes: number): WalObject | null {
   const match = WAL_OBJECT.exec(name);
   if (!match) return null;
@@ -58,7 +57,7 @@ export function parseWalObject(name: string, segmentBytes: number): WalObject | 
   };
 }
 
-/** PostgreSQL's name of a timeline's history file. */
+/** Returns PostgreSQL's name for a timeline's history file. */
 export function historyName(timeline: number): string {
   return `${hex(BigInt(timeline))}.history`;
 }

@@ -1,3 +1,5 @@
+// A WAL segment that is not full yet is archived as several parts. This file decides which part to write next, and which parts to concatenate on restore.
+
 import type { Lsn } from '../cluster/index.ts';
 
 interface Stretch {
@@ -6,9 +8,12 @@ interface Stretch {
 }
 
 /**
- * What to write next of a segment that is not full yet, so that the archive has it up to `endLsn`: the new bytes, together with those of the parts before that are
- * no longer than what would be written. So a segment that fills slowly lies there as a handful of parts, and each byte is written a few times, not with every
- * part. `parts` follow each other; those that the new one replaces are named.
+ * Plans the next part of an incomplete segment, so that the archive covers it up to `endLsn`.
+ *
+ * The new part contains the new bytes, and absorbs each preceding part that is no larger than the new part has become. A slowly filling segment therefore consists of only a few parts, and each byte is written only a few times.
+ *
+ * @param parts The segment's existing parts, contiguous and in order.
+ * @returns The start of the new part, and the existing parts that it replaces.
  */
 export function nextPart<T extends Stretch>(parts: readonly T[], begin: Lsn, endLsn: Lsn): { startLsn: Lsn; replaces: readonly T[] } {
   let kept = parts.length;
@@ -20,9 +25,7 @@ export function nextPart<T extends Stretch>(parts: readonly T[], begin: Lsn, end
   return { startLsn, replaces: parts.slice(kept) };
 }
 
-/**
- * The stretches to put together, in order, for as much as there is from `begin` on without a gap; of those that overlap the ones that reach furthest.
- */
+/** Returns, in order, the ranges that cover as much WAL as possible from `begin` without a gap. Where ranges overlap, the one that reaches furthest is chosen. */
 export function chain<T extends Stretch>(stretches: readonly T[], begin: Lsn): readonly T[] {
   const found: T[] = [];
   for (let at = begin; ; ) {

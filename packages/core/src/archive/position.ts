@@ -1,26 +1,28 @@
+// Tracks how far the archive is complete, and where archiving resumes after a restart or a failover.
+//
+// After a failover the archive may contain WAL of the old timeline that the new primary never received, so archiving cannot simply continue at the last archived LSN. It resumes at the last LSN that both histories share, rounded down to a segment boundary. Object names include the timeline, so the abandoned WAL is never overwritten, and writing an object again is harmless.
+
 import { commonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
 import { segmentStart } from './names.ts';
 
-/** Up to where the archive is complete. */
+/** The position up to which the archive is complete. */
 export interface ArchivedPosition extends WalPosition {
-  /** Everything that was acknowledged by then, by the primary's clock, is in the archive. */
+  /** Every commit that was acknowledged by this time (on the primary's clock) is in the archive. */
   readonly atMs: number;
-  /** From here on there is no gap. */
+  /** The archive has no gap from this LSN on. */
   readonly sinceLsn: Lsn;
 }
 
 /**
- * From where on there is no gap when the archive goes on at `from`: one that lies behind that is of WAL which the cluster has left, because it was set back to a moment before. `known`: what the archive has; null:
- * it begins.
+ * Returns the LSN from which the archive is gapless when archiving continues at `from`. A recorded `sinceLsn` beyond `from` belongs to WAL that the cluster abandoned in a restore to an earlier point, and is discarded.
+ *
+ * @param known The archive's recorded position, or null if the archive is new.
  */
 export function gaplessSince(known: Pick<ArchivedPosition, 'sinceLsn'> | null, from: Lsn): Lsn {
   return known === null || known.sinceLsn > from ? from : known.sinceLsn;
 }
 
-/**
- * Where to read on, from a primary at `primary`, after what the archive has: at the beginning of a segment, on the timeline that this server wrote there. What the archive
- * has of a timeline that this server's history left earlier stays, and is not gone on with.
- */
+/** Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the archive and the primary, on the timeline that the primary's history has there. Archived WAL beyond the fork point is kept, but not continued. */
 export function resumeAt(archived: WalPosition, primary: WalPosition, segmentBytes: number): { timeline: number; lsn: Lsn } {
   const common = commonLsn(archived, primary);
   const timeline = primary.history.find(({ endLsn }) => endLsn > common)?.timeline ?? primary.timeline;

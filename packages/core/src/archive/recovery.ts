@@ -1,3 +1,9 @@
+// Plans a point-in-time recovery: which base backup to start from, and which WAL to replay on top of it. The plan is computed from a listing of the archive, without reading any WAL.
+//
+// Planning has three steps. First it picks the target timeline. That is normally the newest one, because a failover carries every acknowledged commit over to the new timeline. The exception is an in-place restore, which abandons acknowledged commits: a target time before such a restore is looked up on the timelines that preceded it. Second, it discards the backups that are not ancestors of that timeline or have no WAL in the archive, and takes the newest remaining backup that ended at or before the target. Third, it collects segments from the end of that backup until the WAL runs out, following the timeline history and assembling incomplete segments from their parts.
+//
+// The plan lists all available segments, not only those up to the target: PostgreSQL stops at the target by itself. `endsAtGap` lets the caller distinguish the true end of the archive from missing WAL.
+
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';
 import type { Moment } from './moment.ts';
 import { historyName, segmentName, segmentStart, type WalObject } from './names.ts';
@@ -8,55 +14,56 @@ import type { ArchivedPosition } from './position.ts';
 export interface ArchivedBackup {
   readonly id: string;
   readonly timeline: number;
-  /** Replay begins here. The backup holds the WAL from here to `endLsn` itself. */
+  /** The LSN at which replay starts. The backup itself contains the WAL from here to `endLsn`. */
   readonly startLsn: Lsn;
-  /** From here on it can be opened. */
+  /** The LSN from which the restored data is consistent. */
   readonly endLsn: Lsn;
-  /** By the server's clock. */
+  /** When the backup ended, by the server's clock. */
   readonly endedAtMs: number;
-  /** Of an incremental one: the full backup without which it is nothing. */
+  /** For an incremental backup, the ID of the full backup that it depends on. */
   readonly basedOn?: string;
 }
 
-/** The cluster was set back in place: at that moment it left what it had written until then, and went on with this timeline. */
+/** Records an in-place restore: at `atMs` the cluster abandoned its history and continued from an earlier point on `timeline`. */
 export interface SetBack {
   readonly timeline: number;
   readonly atMs: number;
 }
 
-/** All that an archive holds, without contents. */
+/** An index of everything in the archive, without the contents. */
 export interface ArchiveListing {
   readonly segmentBytes: number;
   readonly backups: readonly ArchivedBackup[];
   readonly wal: readonly WalObject[];
   readonly histories: ReadonlyMap<number, TimelineHistory>;
   readonly setBacks: readonly SetBack[];
-  /** Null: no WAL has come in yet. */
+  /** Null if no WAL has been archived yet. */
   readonly position: ArchivedPosition | null;
 }
 
-/** One segment for PostgreSQL, and what it is put together from. */
+/** One WAL segment to hand to PostgreSQL, and the archive objects that it is assembled from. */
 export interface SegmentSource {
   readonly name: string;
   readonly startLsn: Lsn;
   readonly parts: readonly WalObject[];
 }
 
+/** The base backup, WAL segments and history files that are needed to reach a recovery target. */
 export interface RecoveryPlan {
   readonly backup: ArchivedBackup;
-  /** The timeline along which replay goes. */
+  /** The timeline that replay follows. */
   readonly timeline: number;
-  /** The highest number of a timeline in the archive: other data must not go on with any up to it there. */
+  /** The highest timeline in the archive. Restored data that writes to this archive must continue on a higher one. */
   readonly newestTimeline: number;
-  /** In the order of replay, without a gap. */
+  /** The segments in replay order, without gaps. */
   readonly segments: readonly SegmentSource[];
-  /** The history files that are to lie in pg_wal. */
+  /** Names of the history files to place in pg_wal. */
   readonly histories: readonly string[];
-  /** Whether something is missing after the last segment: there is WAL behind a gap, or less than the archive says to have. */
+  /** True if WAL is missing after the last segment: either later WAL exists beyond a gap, or the archive's recorded position is further ahead. */
   readonly endsAtGap: boolean;
 }
 
-/** Why there is no way to a moment. */
+/** The reason why a recovery target cannot be reached. */
 export type RecoveryFault =
   | { readonly kind: 'empty' }
   | { readonly kind: 'before-first'; readonly firstMs: number; readonly firstLsn: Lsn }
@@ -64,7 +71,7 @@ export type RecoveryFault =
 
 export type RecoveryResult = { readonly ok: true; readonly plan: RecoveryPlan } | { readonly ok: false; readonly fault: RecoveryFault };
 
-/** The way to a moment: the newest base backup that was complete by then, and all WAL after it on the timeline that was in force. */
+/** Plans the recovery to `target`: the newest base backup that was complete by then, and all later WAL along the target timeline. Fails if the archive has no usable backup, or if the target is outside the range that the archive covers. */
 export function planRecovery(listing: ArchiveListing, moment: Moment): RecoveryResult {
   const { backups, position, segmentBytes } = listing;
   if (backups.length === 0 || position === null) return { ok: false, fault: { kind: 'empty' } };
@@ -74,7 +81,7 @@ export function planRecovery(listing: ArchiveListing, moment: Moment): RecoveryR
   const ways = backups
     .filter(backup => leadsTo(listing, backup, timeline))
     .map(backup => ({ backup, ...walAfter(listing, backup, timeline) }))
-    // The last segment of a backup's own WAL is not full: the archive must have it.
+    // The backup's own WAL ends in an incomplete segment, so the archive must have that segment.
     .filter(({ segments }) => segments.length > 0)
     .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
   const way = ways.findLast(({ backup }) => isBefore(backup, moment));
@@ -100,10 +107,7 @@ function isBefore(backup: ArchivedBackup, moment: Moment): boolean {
   }
 }
 
-/**
- * The timeline on which the cluster was. After a failover the newer one: all that was acknowledged before is on it, and what was not may lie on the old one alone. But what
- * was written before the cluster was set back lies on the timelines before that.
- */
+/** Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged commit, while unacknowledged ones may exist only on the old timeline. Commits from before an in-place restore, however, are on the timelines that preceded the restore. */
 function timelineAt(listing: ArchiveListing, moment: Moment): number {
   const { setBacks } = listing;
   const later = moment.kind === 'time' ? setBacks.filter(({ atMs }) => atMs > moment.atMs).map(({ timeline }) => timeline) : [];
@@ -115,16 +119,13 @@ function timelinesOf({ wal, histories }: ArchiveListing): readonly number[] {
   return [...new Set([...wal.map(({ timeline }) => timeline), ...histories.keys()])];
 }
 
-/** Whether the history of the timeline goes through the end of the backup. */
+/** Returns true if the history of `timeline` includes the end of the backup. */
 function leadsTo({ histories }: ArchiveListing, backup: ArchivedBackup, timeline: number): boolean {
   if (backup.timeline === timeline) return true;
   return (histories.get(timeline) ?? []).some(end => end.timeline === backup.timeline && end.endLsn >= backup.endLsn);
 }
 
-/**
- * The segments from the end of the backup on. PostgreSQL begins a timeline with a copy of the segment in which the old one ends: so that of the newest timeline
- * is the one to take, as it does itself (XLogFileReadAnyTLI in xlogrecovery.c).
- */
+/** Collects the segments from the end of the backup onward. PostgreSQL starts a timeline with a copy of the segment in which the previous one ended. If a segment exists on several timelines, the newest is therefore used, as PostgreSQL does (XLogFileReadAnyTLI in xlogrecovery.c). */
 function walAfter(
   listing: ArchiveListing,
   backup: ArchivedBackup,

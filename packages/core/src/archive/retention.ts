@@ -1,3 +1,5 @@
+// The archive's retention policy: which base backups and WAL objects can be deleted.
+
 import { segmentName, segmentStart, type WalObject } from './names.ts';
 import type { ArchivedBackup } from './recovery.ts';
 
@@ -7,8 +9,9 @@ export interface Expired {
 }
 
 /**
- * What no moment of the last `keepMs` needs any more. The newest backup from before that time stays: the moments after it begin there. So does the newest of all, however
- * old it is, and a full backup on which one that stays is based, with all after it. Parts of a segment that is there as a whole are not needed either.
+ * Returns the objects that are not needed to restore any point in the last `keepMs`.
+ *
+ * The newest backup from before that window is kept, because recovery to the start of the window begins there. Also kept are the newest backup regardless of age, and any full backup that a kept incremental backup depends on, along with all later backups. Parts of a segment expire once the complete segment is archived.
  */
 export function findExpired(
   listing: { readonly backups: readonly ArchivedBackup[]; readonly wal: readonly WalObject[]; readonly segmentBytes: number },
@@ -31,6 +34,6 @@ export function findExpired(
   const isNeeded = (object: WalObject): boolean =>
     (isWhole(object) || !whole.has(keyOf(object))) &&
     kept.some(backup => object.timeline >= backup.timeline && object.endLsn > segmentStart(backup.startLsn, segmentBytes));
-  // Newest first: a removal that is cut off leaves no incremental backup without its full one.
+  // Newest first, so that an interrupted deletion never leaves an incremental backup without its full backup.
   return { backups: sorted.slice(0, first).toReversed(), wal: listing.wal.filter(object => !isNeeded(object)) };
 }

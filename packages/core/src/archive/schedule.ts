@@ -1,23 +1,28 @@
+// Decides when the archive needs a new base backup, and whether that backup is full or incremental.
+
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery.ts';
 
-/** Whether replay can go on from the backup to what the archive has now: its end must lie after the last gap, and on the way to the present timeline. */
+/** Returns true if replay can go from the backup to the archive's current position. The backup must end after the last gap, and on the history of the current timeline. */
 export function isUsable({ timeline, endLsn }: ArchivedBackup, position: ArchivedPosition): boolean {
   const isOnPath = timeline === position.timeline || position.history.some(end => end.timeline === timeline && end.endLsn >= endLsn);
   return isOnPath && endLsn >= position.sinceLsn;
 }
 
-/** Whether a base backup is to be taken: the newest from which the present can be reached is older than that, or there is none. */
+/** Returns true if there is no usable base backup newer than `everyMs`. */
 export function isBackupDue(backups: readonly ArchivedBackup[], position: ArchivedPosition, everyMs: number, nowMs: number): boolean {
   return !backups.some(backup => isUsable(backup, position) && backup.endedAtMs > nowMs - everyMs);
 }
 
-/** Less than the ten days for which PostgreSQL remembers by default what has changed (wal_summary_keep_time). */
+/** Shorter than the ten days for which PostgreSQL keeps WAL summaries by default (wal_summary_keep_time). */
 const FULL_EVERY_MS = 7 * 86_400_000;
 
 /**
- * The full backup on which the next one is to be based; null: it is to be a full one. `backups`: oldest first. Always a full one, so that a restore reads two backups at most. It is not
- * older than `keepMs`, since nothing after it can expire, and the changes since were less than half of it.
+ * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup should be full.
+ *
+ * The base is always a full backup, so that a restore reads at most two backups. It must be newer than `keepMs`, because nothing after it can expire, and no incremental backup based on it may exceed half its size.
+ *
+ * @param backups All backups, oldest first.
  */
 export function chooseBase(
   backups: readonly (ArchivedBackup & { readonly bytes: number })[],

@@ -1,19 +1,21 @@
-/** How a cluster's archive is doing. Times are wall clock. */
+// The archive's section of the cluster status.
+
+/** The state of a cluster's archive. Times are wall-clock times. */
 export interface ArchiveStatus {
   /** A directory or a bucket. */
   readonly to: string;
   readonly state: 'starting' | 'archiving' | 'failing';
-  /** Why it fails; null: it does not. */
+  /** Why archiving fails, or null if it works. */
   readonly why: string | null;
-  /** Any moment from here… */
+  /** The earliest time that can be restored. */
   readonly oldestAtMs: number | null;
-  /** …to here can be had back. */
+  /** The latest time that can be restored. */
   readonly newestAtMs: number | null;
   readonly newestLsn: string | null;
-  /** WAL of the primary that the archive did not have yet when the primary was last asked. */
+  /** Bytes of WAL that were not archived yet when the primary was last queried. */
   readonly behindBytes: number | null;
   readonly backups: number;
   readonly lastBackupAtMs: number | null;
-  /** When the newest state was last brought back aside, to see that it can be; null: not yet. */
+  /** When a test restore of the newest state last succeeded, or null if none has. */
   readonly provenAtMs: number | null;
 }

@@ -1,8 +1,10 @@
+// Parses and formats byte sizes with PostgreSQL's units.
+
 const UNITS: Readonly<Record<string, number>> = { '': 1, b: 1, kb: 1024, mb: 1024 ** 2, gb: 1024 ** 3, tb: 1024 ** 4 };
 
 const SIZE_TEXT = /^(\d+(?:\.\d+)?)\s*(b|kb|mb|gb|tb)?$/i;
 
-/** Reads a size as PostgreSQL writes them: a number with B, kB, MB, GB or TB (powers of 1024), bytes without a unit. Null on anything else. */
+/** Parses a size in PostgreSQL's notation: a number with B, kB, MB, GB or TB (powers of 1024), or bytes without a unit. Returns null for anything else. */
 export function parseBytes(text: string): number | null {
   const match = SIZE_TEXT.exec(text.trim());
   if (!match) return null;
@@ -10,7 +12,7 @@ export function parseBytes(text: string): number | null {
   return Number.isSafeInteger(Math.round(bytes)) ? Math.round(bytes) : null;
 }
 
-/** A size for a person: at most four significant characters and a unit, e.g. `0 B`, `1.5 kB`, `24 MB`. */
+/** Formats a size for display, with a number of at most four characters and a unit: `0 B`, `1.5 kB`, `24 MB`. */
 export function formatBytes(bytes: number): string {
   const names = ['B', 'kB', 'MB', 'GB', 'TB'];
   let value = bytes;

@@ -1,9 +1,11 @@
+// Derives cluster events from a change of the cluster state. Events come from comparing the two states, so no code path can change the state without being logged.
+
 import type { EventDraft } from './events.ts';
 import type { MemberId } from './member.ts';
 import type { Rule } from './rule.ts';
 import type { ClusterState } from './state.ts';
 
-/** Who changed the state, when (wall clock) and why. */
+/** The member that changed the state, the wall-clock time, and the reason. */
 export interface ChangeCause {
   readonly by: MemberId | null;
   readonly atMs: number;
@@ -11,7 +13,7 @@ export interface ChangeCause {
   readonly inputs: EventDraft['inputs'];
 }
 
-/** The events that tell a change of the store to people. Drawn from the two states alone, so that no change goes untold. */
+/** Returns the events that describe the change from `before` to `after`. */
 export function eventsOfChange(before: ClusterState, after: ClusterState, cause: ChangeCause): readonly EventDraft[] {
   const events: EventDraft[] = [];
   const tell = (kind: EventDraft['kind'], member: MemberId | null, term: number | null, inputs: EventDraft['inputs'] = {}): void => {
@@ -55,7 +57,7 @@ function tellRule(before: Rule | null, after: Rule, tell: Tell): void {
   if (before.acks === 0 && after.acks > 0) tell('protection-regained', after.primary, after.term, inputs);
 }
 
-/** Nobody's acknowledgement counts in a standby cluster, so that its rule has none tells nothing. */
+/** A standby cluster never uses acknowledgements, so only a change of its leader is worth an event. */
 function tellStandbyLeader(before: Rule | null, after: Rule | null, tell: Tell): void {
   if (after && (before?.primary !== after.primary || before.term !== after.term))
     tell('standby-leader-changed', after.primary, after.term, { timeline: after.timeline });
@@ -70,7 +72,7 @@ function tellIntent(before: ClusterState, after: ClusterState, cause: ChangeCaus
     tell(REQUESTED[intent.kind], intent.kind === 'restart' ? intent.member : intent.to, term, { intent: intent.id });
   }
   if (before.intent && after.intent?.id !== before.intent.id) {
-    // No term begins with a restart: only who took the wish off the list knows.
+    // A restart does not start a new term, so only the member that cleared the intent can report the outcome.
     const done = before.intent.kind === 'restart' ? cause.inputs['restarted'] === true : term !== null && term > before.intent.fromTerm;
     tell(done ? 'intent-done' : 'intent-refused', after.rule?.primary ?? null, term, { intent: before.intent.id });
   }

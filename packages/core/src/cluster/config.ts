@@ -1,22 +1,24 @@
-/** Timings and policies of failover. All in milliseconds on a monotonic clock. */
+// The timeouts and limits that govern failure detection and failover, with their defaults.
+
+/** Failover timings and limits. Durations are in milliseconds and measured on a monotonic clock. */
 export interface FailoverConfig {
-  /** A member reports itself this often. */
+  /** Interval between a member's reports. */
   readonly heartbeatMs: number;
-  /** A member that was not heard of for this long may be dead; a replica that still streams from it vetoes. */
+  /** A member that has not reported for this long may be dead. A replica that still streams from it vetoes a failover. */
   readonly leaseMs: number;
-  /** A server that has not answered a fresh connection for this long is taken to hang; one that was stopped by a signal, after an eighth of it. */
+  /** A server that has not responded to a new connection for this long counts as hung. For a server stopped by a signal, an eighth of this time is enough. */
   readonly hangTimeoutMs: number;
-  /** A replica's walreceiver that got a message within this time proves that its primary lives. */
+  /** A message received by a replica's walreceiver within this time proves that the primary is alive. */
   readonly streamVetoMs: number;
-  /** A replica away longer than this leaves the cohort. */
+  /** A replica that is absent for longer than this is removed from the cohort (the synchronous standbys). */
   readonly replicaTimeoutMs: number;
-  /** An election that has not ended after this is tried anew under a higher term by whoever notices. */
+  /** An election that has not finished within this time is retried with a higher term by any member that notices. */
   readonly electionTimeoutMs: number;
-  /** A switchover gives open transactions this long. */
+  /** How long a switchover waits for open transactions to finish. */
   readonly drainTimeoutMs: number;
-  /** After an automatic failover, no other one while the primary still answers. */
+  /** After an automatic failover, no further one happens for this long while the primary still responds. */
   readonly flapBlockMs: number;
-  /** Attempts of one repair (rewind, clone) before it becomes an alarm for a person. */
+  /** Number of failed repair attempts (rewind, clone) after which an alarm is raised. */
   readonly repairAttempts: number;
 }
 

@@ -1,12 +1,11 @@
-/** Exit codes of every command (docs/reference). */
+// The catalog of user-facing errors, and the exit codes of the command line.
+
+/** Exit codes shared by all commands (see docs/reference). */
 export const EXIT = { ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4, timedOut: 5, refused: 6 } as const;
 
 export type ExitCode = (typeof EXIT)[keyof typeof EXIT];
 
-/**
- * Every error that a user can meet: what happened (`{name}` is replaced by a detail), what to do about it, how a command
- * exits, and the SQLSTATE where it goes over the wire. docs/errors.md is made from this.
- */
+/** Every error that a user can encounter: its message (`{name}` is replaced by a detail), the suggested action, the exit code, and the SQLSTATE if it can be sent to a PostgreSQL client. docs/errors.md is generated from this catalog. */
 export const ERRORS = {
   'port-taken': {
     message: 'Port {port} on {host} is already in use.',
@@ -412,7 +411,7 @@ export const ERRORS = {
 
 export type ErrorCode = keyof typeof ERRORS;
 
-/** An error from the catalogue, with its details filled in. */
+/** An error from `ERROR_CATALOG`, with its details filled in. */
 export class UnderstudyError extends Error {
   readonly code: ErrorCode;
   readonly details: Readonly<Record<string, string | number>>;
@@ -424,7 +423,7 @@ export class UnderstudyError extends Error {
     this.details = details;
   }
 
-  /** What the user can do about it. */
+  /** The suggested action for the user. */
   get action(): string {
     return fill(ERRORS[this.code].action, this.details);
   }

@@ -1,6 +1,8 @@
+// Maps cluster events to log levels.
+
 import type { EventKind } from './events.ts';
 
-/** How much a line of the log matters, the least first. */
+/** Log levels, from least to most severe. */
 export const LOG_LEVELS = ['debug', 'info', 'warn', 'error'] as const;
 export type LogLevel = (typeof LOG_LEVELS)[number];
 
@@ -25,7 +27,7 @@ const LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   following: 'debug',
 };
 
-/** At which level an event of this kind is logged. */
+/** Returns the level at which events of this kind are logged. */
 export function levelOf(kind: EventKind): LogLevel {
   return LEVELS[kind] ?? 'info';
 }

@@ -1,9 +1,8 @@
+// The catalog of cluster events. The log, `understudy events`, the dashboard's timeline and the metrics are all derived from these events.
+
 import type { MemberId } from './member.ts';
 
-/**
- * Every kind of thing that happens to a cluster. The log line, `understudy events`, the dashboard's timeline and the metrics are
- * all drawn from these. The value is what the kind means, for docs/events.md.
- */
+/** Every kind of cluster event, with the description that appears in docs/events.md. */
 export const EVENT_KINDS = {
   'cluster-created': 'The first member was initialised. It is the primary of term 1.',
   'cluster-resumed': 'The supervisor started an existing cluster.',
@@ -72,19 +71,19 @@ export const EVENT_KINDS = {
 
 export type EventKind = keyof typeof EVENT_KINDS;
 
-/** One thing that happened. */
+/** One entry in the cluster's event log. */
 export interface ClusterEvent {
-  /** Grows by one with each event of this cluster; `Last-Event-ID` of the SSE stream. */
+  /** Increases by one with each event of the cluster. Used as `Last-Event-ID` in the SSE stream. */
   readonly id: number;
-  /** Wall clock, for people. */
+  /** Wall-clock time, for display only. */
   readonly atMs: number;
   readonly kind: EventKind;
   readonly member: MemberId | null;
   readonly term: number | null;
-  /** One sentence: what happened and why. */
+  /** One sentence that states what happened and why. */
   readonly message: string;
   readonly inputs: Readonly<Record<string, string | number | boolean | null>>;
 }
 
-/** An event before the log has given it its number. */
+/** An event to which the log has not assigned an ID yet. */
 export type EventDraft = Omit<ClusterEvent, 'id'>;

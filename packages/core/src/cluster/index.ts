@@ -1,3 +1,5 @@
+// The types that all packages share: WAL positions, members, the cluster state, settings, errors and events.
+
 export * from './bytes.ts';
 export * from './config.ts';
 export * from './duration.ts';

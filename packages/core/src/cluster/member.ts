@@ -1,4 +1,6 @@
-/** Name of a member: a lower-case letter, then letters and digits; n1, n2, … by default. At most 16 characters, since it is part of application_name. */
+// Cluster members: their IDs, their configuration, and the application_name under which they stream WAL.
+
+/** A member's name: a lower-case letter followed by letters and digits (n1, n2, … by default). It is limited to 16 characters because it is part of application_name. */
 export type MemberId = string;
 
 const MEMBER_ID = /^[a-z][a-z0-9]{0,15}$/;
@@ -7,51 +9,49 @@ export function isMemberId(text: string): boolean {
   return MEMBER_ID.test(text);
 }
 
-/** What the operator says of a member; changes only by compare-and-swap in the store. */
+/** The operator's configuration of a member. It is part of the cluster state, and changes only by compare-and-swap. */
 export interface MemberSpec {
   readonly id: MemberId;
   readonly host: string;
   readonly port: number;
-  /** Preference among equally advanced candidates, 0 to 1000, higher first. */
+  /** Breaks ties between election candidates with the same WAL position. From 0 to 1000; the higher value wins. */
   readonly priority: number;
-  /** Never promoted, though it may acknowledge and promise. */
+  /** The member is never promoted, but may still acknowledge commits and vote. */
   readonly nofailover: boolean;
-  /** Never counted in the cohort: an asynchronous or far replica. */
+  /** The member never joins the cohort (the synchronous standbys). Meant for asynchronous or remote replicas. */
   readonly nosync: boolean;
-  /** How much later than it was committed a change shows on it, in milliseconds; 0: at once. A delayed replica never counts, and is never promoted. */
+  /** How long the member delays replay, in milliseconds; 0 for no delay. A delayed replica never joins the cohort and is never promoted. */
   readonly applyDelayMs: number;
-  /** A cascading replica: it streams from this member instead of the primary, and never counts. Null: from the primary. */
+  /** For a cascading replica, the member that it streams from; null to stream from the primary. A cascading replica never joins the cohort. */
   readonly follows: MemberId | null;
   readonly zone: string | null;
   /** Relative share of reads, 0 to 1000. */
   readonly readWeight: number;
-  /** `leaving`: it is taken out of the cohort and then stopped for good. */
+  /** A `leaving` member is removed from the cohort and then stopped permanently. */
   readonly lifecycle: 'member' | 'leaving';
 }
 
-/** The longest delay of a replica: a week of WAL lies on its disk then. */
+/** The maximum apply delay, at which a replica keeps a week of WAL on its disk. */
 export const APPLY_DELAY_MS_MAX: number = 7 * 86_400_000;
 
-/** What the operator lets be promoted. A delayed replica would first have to show all at once what it was to hold back. */
+/** Returns true if the member's configuration allows promotion. A delayed replica is excluded, because it would first have to replay everything that it is meant to hold back. */
 export function isElectable({ nofailover, applyDelayMs }: MemberSpec): boolean {
   return !nofailover && applyDelayMs === 0;
 }
 
-/** What the operator lets be counted in the cohort. */
+/** Returns true if the member's configuration allows it to be a synchronous standby. */
 export function isSynchronous({ nosync, applyDelayMs, follows }: MemberSpec): boolean {
   return !nosync && applyDelayMs === 0 && follows === null;
 }
 
 const APPLICATION_NAME = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
 
-/**
- * The name under which a replica streams. It carries the term, so that synchronous_standby_names of an older primary
- * cannot match a replica that has promised a newer term (PostgreSQL matches by name only).
- */
+/** Returns the application_name under which a replica streams from the primary. PostgreSQL matches synchronous standbys by name only. Including the term ensures that an old primary's synchronous_standby_names cannot match a replica that has promised a newer term. */
 export function streamName(id: MemberId, term: number): string {
   return `${id}_t${term}`;
 }
 
+/** Parses a name made by `formatStreamName`. Returns null for any other name. */
 export function parseStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
   const match = APPLICATION_NAME.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
@@ -59,30 +59,25 @@ export function parseStreamName(name: string): { readonly id: MemberId; readonly
 
 const CASCADE_NAME = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
 
-/**
- * The name under which a cascading replica streams from another replica. It is no stream name: what counts the streams of a primary (who acknowledges, who
- * proves that it lives) cannot count this one, even if the upstream is promoted under it.
- */
+/** Returns the application_name under which a cascading replica streams from another replica. `parseStreamName` deliberately rejects it, so the connection never counts as an acknowledgement or as proof that a primary is alive, even if the upstream is promoted. */
 export function cascadeName(id: MemberId, term: number, upstream: MemberId): string {
   return `${streamName(id, term)}_from_${upstream}`;
 }
 
 const STANDBY_NAME = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
 
-/**
- * The name under which a standby leader streams from the source. It is no stream name: the source may be a cluster with members of the same names, which
- * could be in terms of the same numbers, and must never take this stream for one of theirs, whose acknowledgement counts.
- */
+/** Returns the application_name under which a standby leader streams from the source cluster. `parseStreamName` deliberately rejects it: the source may use the same member names and term numbers, and must never mistake this connection for one of its synchronous standbys. */
 export function standbyStreamName(id: MemberId, term: number): string {
   return `${id}_t${term}_standby`;
 }
 
+/** Parses a name made by `formatStandbyStreamName`. Returns null for any other name. */
 export function parseStandbyStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
   const match = STANDBY_NAME.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
 }
 
-/** Under which name, in which term and from whom a replica streams. Null for a name that is not ours. */
+/** Parses any of the three forms of replication application_name into member, term and upstream. Returns null for a name that Understudy did not generate. */
 export function parseFollowName(name: string): FollowName | null {
   const direct = parseStreamName(name);
   if (direct) return { ...direct, upstream: null };
@@ -95,6 +90,6 @@ export function parseFollowName(name: string): FollowName | null {
 export interface FollowName {
   readonly id: MemberId;
   readonly term: number;
-  /** Null: the primary of the term; `source`: another cluster, which this one is a standby of. */
+  /** Where the replica streams from: another member, the `source` cluster of a standby cluster, or (null) the primary of the term. */
   readonly upstream: { readonly member: MemberId } | 'source' | null;
 }

@@ -1,7 +1,9 @@
-/** How far a word may be from a name, as a share of the longer one, to be taken for a slip of the finger. */
+// Suggests the intended name for a misspelled command, setting or value.
+
+/** The largest edit distance that still counts as a typo, as a fraction of the longer word's length. */
 const CLOSE_ENOUGH = 0.4;
 
-/** The name that was probably meant by `word`, or null when none is close. Case and the separators - and _ do not count. */
+/** Returns the name that `word` is most likely a misspelling of, or null if none is close. Ignores case and the separators - and _. */
 export function nearestName(word: string, names: Iterable<string>): string | null {
   const plain = simplify(word);
   let best: string | null = null;
@@ -17,7 +19,7 @@ export function nearestName(word: string, names: Iterable<string>): string | nul
   return best;
 }
 
-/** ` Did you mean X?` with its leading space, or nothing: to be put behind a message. */
+/** Returns ` Did you mean X?` (with a leading space) for appending to a message, or an empty string. */
 export function didYouMean(word: string, names: Iterable<string>): string {
   const name = nearestName(word, names);
   return name === null ? '' : ` Did you mean ${name}?`;
@@ -27,7 +29,7 @@ function simplify(text: string): string {
   return text.toLowerCase().replaceAll(/[-_]/g, '');
 }
 
-/** Optimal string alignment distance: insertions, deletions, substitutions and swaps of neighbours cost one each. */
+/** Optimal string alignment distance: insertions, deletions, substitutions and transpositions of adjacent characters cost one each. */
 function editDistance(a: string, b: string): number {
   let beforeLast: number[] = [];
   let last = Array.from({ length: b.length + 1 }, (_, j) => j);

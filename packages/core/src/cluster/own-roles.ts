@@ -1,4 +1,6 @@
-/** The superuser as which agents log in. What people do to roles of their own does not concern it. */
+// Names of the PostgreSQL roles that Understudy creates and manages.
+
+/** The superuser that agents log in as. A dedicated role keeps agents independent of changes that a DBA makes to other roles. */
 export const AGENT_ROLE = 'understudy_agent';
-/** As which replicas stream, and keep their slots in step. */
+/** The role that replicas use for streaming and for slot synchronization. */
 export const REPLICATION_ROLE = 'understudy_replication';

@@ -1,7 +1,9 @@
-/** PostgreSQL's own settings as an operator says them (`postgres:` of a configuration file): names in lower case, values as text. */
+// Validates the PostgreSQL settings that an operator supplies, and lists the settings that Understudy manages itself.
+
+/** PostgreSQL settings from the `postgres:` section of a configuration file. Names are lower case and values are strings. */
 export type PostgresSettings = Readonly<Record<string, string>>;
 
-/** Why an operator may not set what Understudy sets itself. */
+/** The explanations shown to an operator who tries to set a managed setting. */
 const REASONS = {
   address: 'the address of each member comes from `host` and `memberPort`',
   files: 'Understudy manages these files in the data directory',
@@ -16,7 +18,7 @@ const REASONS = {
 
 type Reason = keyof typeof REASONS;
 
-/** Everything that understudy.conf sets, and what would work against it. */
+/** Every setting that understudy.conf sets, plus those that would conflict with it. */
 const OWNED: Readonly<Record<string, Reason>> = {
   listen_addresses: 'address',
   port: 'address',
@@ -67,18 +69,18 @@ const OWNED: Readonly<Record<string, Reason>> = {
   include_dir: 'directive',
 };
 
-/** Whether Understudy decides this setting itself. The name is in lower case. */
+/** Returns true if Understudy manages this setting itself. `name` must be lower case. */
 export function isOwnedSetting(name: string): boolean {
   return Object.hasOwn(OWNED, name);
 }
 
-/** One that belongs to a module has a dot. */
+/** Names of extension settings contain a dot. */
 const NAME = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?$/;
-/** The most settings of one map. */
+/** The maximum number of entries in the `postgres:` section. */
 export const POSTGRES_SETTINGS_LIMIT = 200;
 const VALUE_LIMIT = 1000;
 
-/** What is wrong with one setting, as the end of a sentence that begins with its name; null: nothing that can be seen without PostgreSQL. */
+/** Checks one setting as far as is possible without a server. Returns the problem as a phrase that follows the setting's name in a sentence, or null if there is none. */
 export function postgresSettingFault(name: string, value: string): string | null {
   if (!NAME.test(name)) return 'is not the name of a PostgreSQL setting';
   const owner = OWNED[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);
@@ -87,7 +89,7 @@ export function postgresSettingFault(name: string, value: string): string | null
   return /[\n\r\0]/.test(value) ? 'must be one line' : null;
 }
 
-/** As PostgreSQL's files have it: names in lower case, every value as text. What is none is left for the check that follows. */
+/** Converts names to lower case, and booleans and numbers to strings. Values of other types are left for the schema to reject. */
 export function normalPostgresSettings(map: Readonly<Record<string, unknown>>): Record<string, unknown> {
   return Object.fromEntries(Object.entries(map).map(([name, value]) => [name.toLowerCase(), textOf(value)]));
 }
@@ -97,10 +99,7 @@ function textOf(value: unknown): unknown {
   return typeof value === 'number' ? String(value) : value;
 }
 
-/**
- * Settings of which a replica must not have less than its primary, or it does not start, and stops replaying while it runs
- * (CheckRequiredParameterValues in xlogrecovery.c).
- */
+/** Settings that must be at least as high on a replica as on its primary. Otherwise the replica refuses to start, or pauses replay if it is running (CheckRequiredParameterValues in xlogrecovery.c). */
 export const HOT_STANDBY_SETTINGS = [
   'max_connections',
   'max_worker_processes',

@@ -1,35 +1,28 @@
+// The replication rule names the primary of a term and the replicas that must acknowledge its commits. This file also defines the election quorum for a rule. Failover is safe because every set of replicas that can acknowledge a commit intersects every set that can elect a new primary.
+
 import type { MemberId } from './member.ts';
 
-/**
- * Who leads, and whose acknowledgement a commit needs: PostgreSQL's `ANY acks (cohort)`. acks 0 means that nobody's is
- * needed, and then only the primary itself holds all that was acknowledged.
- */
+/** A term's primary and its commit quorum, as in PostgreSQL's `ANY acks (cohort)`. With `acks` 0, commits wait for no replica, and only the primary is certain to have every acknowledged commit. */
 export interface AckRule {
   readonly term: number;
   readonly primary: MemberId;
-  /** Sorted by name; never contains the primary. */
+  /** The synchronous standbys, sorted by name. Never includes the primary. */
   readonly cohort: readonly MemberId[];
-  /** 0, or between 1 and the size of the cohort. */
+  /** Number of cohort members that must acknowledge a commit: from 0 to the size of the cohort. */
   readonly acks: number;
 }
 
-/** The one record that says who leads. Changed only by compare-and-swap. */
+/** The authoritative record of which member is the primary. It changes only by compare-and-swap. */
 export interface Rule extends AckRule {
-  /**
-   * The timeline that the primary of this term writes. Given out by the store, each number once, growing with the term:
-   * PostgreSQL alone would let two winners that never met take the same number, and then histories cannot be told apart.
-   */
+  /** The timeline that this term's primary writes. Timeline numbers are allocated through the store, so they are unique and increase with the term. Left to PostgreSQL, two promoted servers that never communicated could pick the same number, and their histories would be indistinguishable. */
   readonly timeline: number;
-  /** `acks` members of the cohort have flushed the promotion point; until then the rules in `before` still count. */
+  /** True once `acks` members of the cohort have flushed the promotion point. Until then, an election must also satisfy the rules in `before`. */
   readonly established: boolean;
-  /** While not established: every rule back to the last established one, which is included. Empty once established. */
+  /** The earlier rules, back to and including the last established one. Empty once this rule is established. */
   readonly before: readonly AckRule[];
 }
 
-/**
- * Whether these recruits are enough to rule out that the old primary is acknowledging, and to hold what it acknowledged: the
- * primary itself, or so many of its cohort that too few are left to acknowledge.
- */
+/** Returns true if these voters both prevent the rule's primary from acknowledging further commits, and have every commit that it acknowledged. That is the case if they include the primary itself, or so many cohort members that the rest cannot reach `acks`. */
 export function suffices(rule: AckRule, recruits: ReadonlySet<MemberId>): boolean {
   if (recruits.has(rule.primary)) return true;
   if (rule.acks === 0) return false;
@@ -37,10 +30,7 @@ export function suffices(rule: AckRule, recruits: ReadonlySet<MemberId>): boolea
   return recruited >= rule.cohort.length - rule.acks + 1;
 }
 
-/**
- * Whether these recruits may elect a successor: they suffice for the rule and, until it is established, for those before it, back to
- * the first whose own primary is among them. That one was elected with all that was acknowledged until then.
- */
+/** Returns true if these voters may elect a new primary. They must form a revocation quorum for the current rule and, if that is not established, for the earlier rules too. The check stops at the first rule whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected. */
 export function mayElect(rule: Rule, recruits: ReadonlySet<MemberId>): boolean {
   const chain: readonly AckRule[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
   for (const each of chain) {

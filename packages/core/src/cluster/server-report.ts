@@ -1,3 +1,5 @@
+// The state of one PostgreSQL server, as its agent observes it and publishes it in member reports.
+
 import type { Lsn } from './lsn.ts';
 import type { TimelineHistory, WalPosition } from './timeline.ts';
 
@@ -10,7 +12,7 @@ export interface ReplicationSender {
   readonly writeLsn: Lsn | null;
   readonly flushLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /** 0 when this walsender, by the configuration that it has read, counts for no synchronous commit. */
+  /** pg_stat_replication.sync_priority. It is 0 if, by the configuration that this walsender has loaded, its replica is not a synchronous standby. */
   readonly syncPriority: number;
 }
 
@@ -18,7 +20,7 @@ export interface ReplicationSender {
 export interface WalReceiver {
   readonly applicationName: string;
   readonly streaming: boolean;
-  /** Milliseconds since the last message of the primary arrived, keepalives included. */
+  /** Milliseconds since the last message from the primary, including keepalives. */
   readonly lastMessageAgeMs: number;
 }
 
@@ -29,42 +31,40 @@ export interface PrimaryServer {
   readonly insertLsn: Lsn;
   readonly flushLsn: Lsn;
   readonly senders: readonly ReplicationSender[];
-  /** synchronous_standby_names in force on a fresh connection, and read by every walsender (sync_priority agrees). */
+  /** synchronous_standby_names as a new connection sees it. */
   readonly synchronousNames: string;
+  /** True if every walsender has loaded `synchronousNames` (its sync_priority matches). */
   readonly synchronousNamesInForce: boolean;
-  /** Logical slots that are to survive a failover: its replicas keep copies of them (PostgreSQL 17+). Absent where the agent is of an earlier release. */
+  /** Logical failover slots, which the replicas keep copies of (PostgreSQL 17+). Absent in reports from older releases. */
   readonly failoverSlots?: readonly string[];
 }
 
 export interface ReplicaServer {
   readonly kind: 'replica';
-  /** Timeline of the last WAL that it holds. */
+  /** Timeline of the replica's newest WAL. */
   readonly timeline: number;
   readonly history: TimelineHistory;
   readonly receiveLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /**
-   * Where its durable WAL ends, once that is certain; null while it still replays WAL of its own after a restart (an
-   * understated position would let an election pass over acknowledged commits).
-   */
+  /** The end of the replica's durable WAL. Null while it is still replaying local WAL after a restart, because an understated position could make an election lose acknowledged commits. */
   readonly walEnd: WalPosition | null;
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
-  /** Why PostgreSQL has paused replay by itself: settings of which it has less than its primary, in words. Absent: it has not. */
+  /** Descriptions of the settings that are lower than on the primary, if PostgreSQL has paused replay because of them. Absent otherwise. */
   readonly lacks?: readonly string[];
-  /** application_name in its primary_conninfo; null when it follows nobody. */
+  /** The application_name in primary_conninfo, or null if the replica has no upstream configured. */
   readonly followsAs: string | null;
-  /** Host and port in its primary_conninfo, of a member of a standby cluster; null or absent: nowhere, or not told. */
+  /** For a member of a standby cluster, the host and port in primary_conninfo. Null or absent if there is none, or if it was not reported. */
   readonly followsAt?: { readonly host: string; readonly port: number } | null;
-  /** When the last transaction that it has replayed was committed, by the wall clock of the server that wrote it; null: none yet. */
+  /** Commit time of the last replayed transaction, by the wall clock of the server that wrote it. Null if none has been replayed. */
   readonly replayedCommitAtMs?: number | null;
 }
 
-/** What is known of one PostgreSQL server from its own machine. */
+/** The state of a PostgreSQL server, as observed on its own machine. */
 export type ServerReport =
-  /** No data directory, or only the leftovers of an unfinished clone: never electable. */
+  /** There is no data directory, or only the remains of an unfinished clone. The member cannot be elected. */
   | { readonly kind: 'absent' }
-  /** A data directory and no postmaster. `cleanShutdown`: pg_control says that it was shut down as a primary; `checkpointLsn` is then the start of the shutdown checkpoint. */
+  /** There is a data directory but no postmaster. `cleanShutdown` means that pg_control records a clean shutdown as a primary; `checkpointLsn` is then the start of the shutdown checkpoint. */
   | {
       readonly kind: 'stopped';
       readonly cleanShutdown: boolean;
@@ -73,8 +73,9 @@ export type ServerReport =
       readonly crashed: boolean;
     }
   /**
-   * The postmaster lives but has not accepted a query since it started. `closed`: it is a consistent replica, and PostgreSQL lets nobody in before a transaction with many subtransactions has ended on
-   * the primary; `followsAs` is then as in ReplicaServer. `replaying`: the WAL file that its recovery has come to, where the system tells.
+   * The postmaster is running but has not accepted a query yet.
+   *
+   * `closed` is set for a consistent replica that refuses connections until a transaction with many subtransactions ends on the primary; its `followsAs` is as in `ReplicaServer`. `replaying` is the WAL file that recovery has reached, if the operating system exposes it.
    */
   | {
       readonly kind: 'starting';
@@ -84,7 +85,7 @@ export type ServerReport =
     }
   | PrimaryServer
   | ReplicaServer
-  /** The postmaster lives, it has answered before, and it has not answered a fresh connection for `forMs`. `was`: its role when it last answered. */
+  /** The postmaster is running and has responded before, but has not responded to a new connection for `forMs`. `was` is its last known role. */
   | { readonly kind: 'unresponsive'; readonly forMs: number; readonly was: 'primary' | 'replica' }
-  /** The server answers but its disk takes no fsync: it can no longer do its work. Only agents of earlier releases say so of a full disk, too: see MemberReport.diskFullForMs. */
+  /** The server responds, but fsync fails on its disk. Only older releases also report a full disk this way; see `MemberReport.diskFullForMs`. */
   | { readonly kind: 'failing'; readonly forMs: number; readonly was: 'primary' | 'replica'; readonly fault: 'disk-full' | 'fsync' };

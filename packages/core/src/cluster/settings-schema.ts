@@ -1,3 +1,5 @@
+// The zod schema of Understudy's configuration, with all defaults. The settings reference, the names of environment variables and the JSON Schema for editors are derived from it.
+
 import * as z from 'zod';
 import { parseBytes } from './bytes.ts';
 import { DEFAULT_FAILOVER, type FailoverConfig } from './config.ts';
@@ -8,7 +10,7 @@ import { normalPostgresSettings, POSTGRES_SETTINGS_LIMIT, postgresSettingFault }
 import { parseSource } from './standby.ts';
 import { CONSISTENCY_LEVELS, REPLICAS_MAX, REPLICAS_MIN, type Settings, TLS_MODES } from './settings.ts';
 
-/** Environment variables and quoted YAML carry numbers as text. */
+/** An integer in a range. Also accepts digits as a string, which is how environment variables and quoted YAML carry numbers. */
 function whole(min: number, max: number): z.ZodType<number> {
   const error = (issue: { readonly input?: unknown }): string => `must be a whole number from ${min} to ${max}${butIs(issue.input)}`;
   return z.preprocess(
@@ -31,7 +33,7 @@ function oneOf<const T extends readonly string[]>(values: T): z.ZodType<T[number
   });
 }
 
-/** The value that was given, cut short, for a message. */
+/** Formats the rejected value, truncated, as the end of an error message. */
 function butIs(input: unknown): string {
   return typeof input === 'string' || typeof input === 'number' ? `, not ${JSON.stringify(input).slice(0, 40)}` : '';
 }
@@ -44,7 +46,7 @@ const longTime = whole(0, 604_800_000);
 const timing = (name: keyof FailoverConfig, description: string) =>
   whole(1, 86_400_000).default(DEFAULT_FAILOVER[name]).describe(description);
 
-/** A list in YAML, or names parted by commas in the environment. */
+/** A YAML list, or comma-separated names in an environment variable. */
 const names = z
   .preprocess(
     value => (typeof value === 'string' ? words(value) : value),
@@ -54,7 +56,7 @@ const names = z
   )
   .default([]);
 
-/** A map in YAML, or `name=level` parted by commas in the environment. */
+/** A YAML map, or comma-separated `name=level` pairs in an environment variable. */
 const levels = z
   .preprocess(
     value => (typeof value === 'string' ? Object.fromEntries(words(value).map(word => word.split('=', 2))) : value),
@@ -62,7 +64,7 @@ const levels = z
   )
   .default({});
 
-/** A map in YAML, or `name=value` parted by commas in the environment. */
+/** A YAML map, or comma-separated `name=value` pairs in an environment variable. */
 const postgres = z
   .preprocess(
     value => {
@@ -229,7 +231,7 @@ const standby = z.strictObject({
     .describe('File with the password of the role that streams from it. By default, the password of its replication role.'),
 });
 
-/** `7 days` is `7d`. */
+/** A duration of at least `min`. Long unit names are normalized: `7 days` becomes `7d`. */
 const duration = (min: string): z.ZodType<string> => {
   const error = `must be a time such as 7d or 12h, and at least ${min}`;
   return z.preprocess(
@@ -314,7 +316,7 @@ const schema = z.strictObject({
     .describe('Readable text (pretty), or one JSON object on each line. auto: pretty on a terminal and for `up` in the foreground.'),
 });
 
-/** One thing that is wrong with a configuration. */
+/** One problem in a configuration. */
 export type SettingsIssue =
   | { readonly kind: 'unknown-key'; readonly key: string }
   | { readonly kind: 'bad-value'; readonly key: string; readonly why: string };
@@ -323,14 +325,14 @@ export type SettingsResult =
   | { readonly ok: true; readonly settings: Settings }
   | { readonly ok: false; readonly issues: readonly SettingsIssue[] };
 
-/** Checks a configuration as it came from a file, the environment or flags, and fills in the defaults. Keys are written as `failover.leaseMs`. */
+/** Validates a configuration from a file, the environment or flags, and fills in the defaults. Issues name their setting with a dotted key such as `failover.leaseMs`. */
 export function parseSettings(value: unknown): SettingsResult {
   const result = schema.safeParse(value);
   if (result.success) return inconsistent(result.data) ?? { ok: true, settings: result.data };
   return { ok: false, issues: result.error.issues.flatMap(issuesOf) };
 }
 
-/** All values by themselves are fine; these do not go together. */
+/** Checks for values that are valid individually but conflict with each other. Returns null if there are none. */
 function inconsistent(settings: Settings): SettingsResult | null {
   const issue = (key: string, why: string): SettingsResult => ({ ok: false, issues: [{ kind: 'bad-value', key, why }] });
   if (settings.acks > settings.replicas) {
@@ -353,22 +355,22 @@ function issuesOf(issue: z.core.$ZodIssue): readonly SettingsIssue[] {
   return issue.keys.map(key => ({ kind: 'unknown-key', key: [...at, key].join('.') }));
 }
 
-/** One setting, for the reference and for the names of environment variables. */
+/** Describes one setting, for the reference documentation and for deriving environment variable names. */
 export interface SettingDescription {
-  /** `failover.leaseMs`. */
+  /** The dotted key, such as `failover.leaseMs`. */
   readonly key: string;
   readonly description: string;
   readonly default: string | number | boolean | null;
-  /** `1 to 65535`, `quorum | async`, or empty. */
+  /** The allowed values, such as `1 to 65535` or `quorum | async`. Empty if there is no such list or range. */
   readonly values: string;
 }
 
-/** Every setting in the order of the schema. */
+/** Describes every setting, in schema order. */
 export function describeSettings(): readonly SettingDescription[] {
   return describeObject(z.toJSONSchema(schema, { io: 'output' }) as JsonObjectSchema, '');
 }
 
-/** JSON Schema of the file, for editors. */
+/** Returns the JSON Schema of the configuration file, for editors. */
 export function settingsJsonSchema(): object {
   return z.toJSONSchema(schema, { io: 'output' });
 }
@@ -385,7 +387,7 @@ interface JsonLeafSchema extends Partial<JsonObjectSchema> {
   readonly maximum?: number;
 }
 
-/** Lists and maps are empty unless somebody fills them, and an empty text says so in a file and in the environment alike. */
+/** Lists and maps default to empty. They are shown as an empty string, which means the same in a file and in the environment. */
 function plainDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
   if (value === undefined || value === null) return null;
   return typeof value === 'object' ? '' : value;

@@ -1,12 +1,14 @@
+// The types of Understudy's configuration. Validation, defaults and the description of each setting are in `schemas/settings-schema.ts`.
+
 import type { FailoverConfig } from './config.ts';
 import type { LogLevel } from './event-levels.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
-/** The fewest and the most replicas that `up` makes: with none there is nothing to fail over to. */
+/** The range for the number of replicas that `up` creates. Failover needs at least one. */
 export const REPLICAS_MIN = 1;
 export const REPLICAS_MAX = 15;
 
-/** How fresh a read must be; see the glossary. */
+/** The consistency levels, which define how fresh a read must be. See docs/glossary.md. */
 export const CONSISTENCY_LEVELS = ['strong', 'session', 'bounded', 'eventual'] as const;
 export type ConsistencyLevel = (typeof CONSISTENCY_LEVELS)[number];
 
@@ -26,7 +28,7 @@ export interface RoutingSettings {
   readonly databaseConsistency: Readonly<Record<string, ConsistencyLevel>>;
 }
 
-/** auto: TLS is offered where the router listens beyond this machine. */
+/** With `auto`, the router offers TLS if it listens for connections from other machines. */
 export const TLS_MODES = ['off', 'auto', 'on', 'require'] as const;
 
 export interface TlsSettings {
@@ -36,26 +38,26 @@ export interface TlsSettings {
   readonly clientCa: string | null;
 }
 
-/** Of a new cluster that is to follow another one. */
+/** Settings for creating a cluster as the standby of another cluster. */
 export interface StandbySettings {
-  /** Where the other one is, as a connection string; null: an ordinary cluster. */
+  /** Connection string of the source cluster, or null for an ordinary cluster. */
   readonly of: string | null;
-  /** Its secrets: the copy has its roles with their passwords. */
+  /** Path of the source's secrets file. The standby is a copy, so it has the same roles and passwords. */
   readonly secrets: string | null;
   readonly passwordFile: string | null;
 }
 
-/** The archive of WAL and base backups. */
+/** Settings for the archive of WAL and base backups. */
 export interface BackupSettings {
-  /** A directory, or `s3://bucket/prefix`; null: there is none. */
+  /** A directory or `s3://bucket/prefix`, or null for no archive. */
   readonly to: string | null;
-  /** Text that parseDuration reads. */
+  /** A duration in the format of `parseDuration`, as are `keep` and `prove`. */
   readonly every: string;
   readonly keep: string;
   readonly prove: string;
 }
 
-/** Shell commands that read the repository of another backup tool. New replicas begin there when both are set. */
+/** Shell commands that read the repository of another backup tool. If both are set, new replicas are created from that repository. */
 export interface RepositorySettings {
   readonly fetchBackup: string | null;
   readonly fetchWal: string | null;
@@ -67,7 +69,7 @@ export interface ProxySettings {
   readonly idleInTransactionTimeoutMs: number;
   readonly queryTimeoutMs: number;
   readonly drainTimeoutMs: number;
-  /** Null: one. */
+  /** Number of worker threads. Null means one. */
   readonly workers: number | null;
   readonly maxClients: number;
   readonly maxHeld: number;
@@ -81,7 +83,7 @@ export interface ProxySettings {
   readonly lanes: 'on' | 'off';
 }
 
-/** Everything that can be configured, complete and checked. */
+/** The complete, validated configuration. */
 export interface Settings {
   readonly cluster: string;
   readonly data: string;
@@ -92,10 +94,10 @@ export interface Settings {
   readonly memberPort: number;
   readonly replicas: number;
   readonly provider: 'embedded' | 'system' | 'conda';
-  /** Major version of the embedded PostgreSQL for a new cluster; null: the one that is installed. */
+  /** Major version of the embedded PostgreSQL for a new cluster, or null for the installed version. */
   readonly postgresMajor: number | null;
   readonly binDir: string | null;
-  /** Of every server; applied while it runs where PostgreSQL can. */
+  /** PostgreSQL settings for every server. They are applied by a reload where PostgreSQL allows it. */
   readonly postgres: PostgresSettings;
   readonly durability: 'quorum' | 'async';
   readonly acks: number;

@@ -1,12 +1,14 @@
+// Types for a standby cluster, which replicates another cluster (its source), and the parser for the source's connection string.
+
 import type { Lsn } from './lsn.ts';
 
-/** One server of the cluster that a standby cluster follows. */
+/** The address of one server of the source cluster. */
 export interface SourceAddress {
   readonly host: string;
   readonly port: number;
 }
 
-/** How the connection to the source is secured; the names are libpq's sslmode. Paths are those of each member's machine. */
+/** TLS settings for connections to the source. The modes are those of libpq's sslmode, and paths are resolved on each member's machine. */
 export interface SourceTls {
   readonly mode: 'disable' | 'require' | 'verify-ca' | 'verify-full';
   readonly rootCert: string | null;
@@ -14,24 +16,24 @@ export interface SourceTls {
   readonly key: string | null;
 }
 
-/** Where the source is, and as whom it is asked. The password is no part of it. */
+/** How to connect to the source cluster. The password is deliberately not included. */
 export interface SourceSpec {
-  /** All servers that may lead the source; the order only breaks ties. */
+  /** Every server that may be the source's primary. The order only breaks ties. */
   readonly hosts: readonly SourceAddress[];
-  /** Null: the replication role that the source's own members use. */
+  /** The role to connect as, or null for the replication role that the source's members use. */
   readonly user: string | null;
-  /** Null: as between the members of this cluster. */
+  /** Null to use the same TLS settings as between this cluster's members. */
   readonly tls: SourceTls | null;
 }
 
-/** This cluster follows another one, and takes no writes until it is promoted. */
+/** Marks a cluster as the standby of another cluster. It accepts no writes until it is promoted. */
 export interface StandbyOf {
   readonly source: SourceSpec;
-  /** Wall clock, for people. */
+  /** When the cluster became a standby. Wall-clock time, for display only. */
   readonly sinceMs: number;
 }
 
-/** The most servers of a source that are named. */
+/** The maximum number of hosts in a source's connection string. */
 export const SOURCE_HOSTS_MAX = 16;
 
 export type SourceResult = { readonly ok: true; readonly source: SourceSpec } | { readonly ok: false; readonly why: string };
@@ -39,10 +41,7 @@ export type SourceResult = { readonly ok: true; readonly source: SourceSpec } | 
 const TLS_MODES: readonly string[] = ['disable', 'require', 'verify-ca', 'verify-full'] satisfies readonly SourceTls['mode'][];
 const KEYS: readonly string[] = ['host', 'port', 'user', 'sslmode', 'sslrootcert', 'sslcert', 'sslkey'];
 
-/**
- * Reads a libpq connection string such as `host=10.1.0.1,10.1.0.2 port=5433 sslmode=verify-full sslrootcert=/etc/ca.crt`. Only what says where
- * the source is and how it is secured is taken; everything else is refused, so that nothing is silently left out.
- */
+/** Parses a libpq connection string such as `host=10.1.0.1,10.1.0.2 port=5433 sslmode=verify-full sslrootcert=/etc/ca.crt`. Only the address, user and TLS options are supported. Any other option is rejected rather than silently ignored. */
 export function parseSource(text: string): SourceResult {
   const refused = (why: string): SourceResult => ({ ok: false, why });
   const options = optionsOf(text);
@@ -62,7 +61,7 @@ export function parseSource(text: string): SourceResult {
   return { ok: true, source: { hosts, user: options.get('user') || null, tls } };
 }
 
-/** Quoted or not, as libpq reads it; null for text that is something else. */
+/** Parses `key=value` pairs with libpq's quoting rules. Returns null if the text has another form. */
 function optionsOf(text: string): Map<string, string> | null {
   const options = new Map<string, string>();
   const rest = text.replace(/\s*(\w+)\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|[^\s\\'])*))(?=\s|$)/gsy, (_all, key: string, quoted, plain) => {
@@ -83,21 +82,22 @@ function hostsOf(hostList: string, portList: string): readonly SourceAddress[] |
   return new Set(hosts.map(addressText)).size < hosts.length ? 'must not name a server twice' : hosts;
 }
 
+/** Formats an address as `host:port`, with brackets around an IPv6 address. */
 export function addressText({ host, port }: SourceAddress): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
 }
 
-/** For people: `10.1.0.1:5433, 10.1.0.2:5433`. */
+/** Formats the source's hosts for display: `10.1.0.1:5433, 10.1.0.2:5433`. */
 export function sourceText({ hosts }: Pick<SourceSpec, 'hosts'>): string {
   return hosts.map(addressText).join(', ');
 }
 
-/** Physical slot of a standby cluster on each server of its source. It does not begin as the slots of members do, which a source drops when it does not know them. */
+/** Returns the name of the physical slot that a standby cluster keeps on each server of its source. The prefix differs from that of member slots, because the source drops member slots that it does not recognize. */
 export function standbySlotName(cluster: string): string {
   return `standby_${cluster.replaceAll('-', '_')}`;
 }
 
-/** Why a server of the source is of no use now. */
+/** The reason why a server of the source cannot be followed at the moment. */
 export type SourceFaultCode = 'unreachable' | 'login' | 'other-cluster' | 'other-version' | 'settings' | 'in-this-cluster';
 
 export interface SourceFault extends SourceAddress {
@@ -105,27 +105,24 @@ export interface SourceFault extends SourceAddress {
   readonly why: string;
 }
 
-/** A server of the source as it was seen last. */
+/** The last observed state of a server of the source. */
 export interface SourceServer extends SourceAddress {
   readonly role: 'primary' | 'replica';
   readonly timeline: number;
-  /** Up to where it holds the WAL durably. */
+  /** The end of the server's durable WAL. */
   readonly lsn: Lsn;
 }
 
-/** What a member of a standby cluster says of the source. */
+/** What a member of a standby cluster reports about the source. */
 export interface SourceReport {
   readonly servers: readonly SourceServer[];
   readonly faults: readonly SourceFault[];
-  /** For how long this was known when it was told, in milliseconds; null: it has not been looked at yet. */
+  /** Age of the observation when the report was sent, in milliseconds. Null if the source has not been observed yet. */
   readonly ageMs: number | null;
-  /** The furthest position ever seen there by this agent, and how long ago; null: none. */
+  /** The furthest position that this agent has ever seen on the source, and the age of that observation. Null if there is none. */
   readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
-  /** How long ago this agent last saw a primary there; null: never. */
+  /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
-  /**
-   * Whether the WAL that this member holds ends with the record that a primary writes when it is shut down cleanly: the source has no more than this. Null: it was
-   * not looked at as it is now, since a primary of the source answers, or it has only just gone.
-   */
+  /** True if this member's WAL ends with a shutdown checkpoint, which proves that the source has no further WAL. Null if the current end of WAL has not been checked, because the source's primary still responds or has only just stopped. */
   readonly endsWithShutdown: boolean | null;
 }

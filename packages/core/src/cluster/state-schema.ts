@@ -1,3 +1,5 @@
+// The zod schema of the cluster state. It validates what is read from the store, and tolerates additions by newer releases.
+
 import * as z from 'zod';
 import { APPLY_DELAY_MS_MAX } from './member.ts';
 import type { AckRule } from './rule.ts';
@@ -11,17 +13,17 @@ const KNOWN_INTENTS: ReadonlySet<string> = new Set(['switchover', 'failover', 'r
 
 const ackRule = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
-/** A rule that asks for more than its cohort would let nobody acknowledge and anybody elect. */
+/** If `acks` exceeded the size of the cohort, no commit could be acknowledged and any set of voters could elect a primary. */
 const isPossible = ({ primary, cohort, acks }: AckRule): boolean => !cohort.includes(primary) && acks <= cohort.length;
 const IMPOSSIBLE = 'the cohort holds the primary, or fewer members than must acknowledge';
 
-/** What began a term is only told to people: a release that knows another cause says it in its own word. */
+/** Accepts any trigger. It is only displayed, and a newer release may have added values. */
 const trigger = z
   .string()
   .min(1)
   .transform(text => text as Trigger);
 
-/** An order that this release does not know waits for a member that does. */
+/** An intent of an unknown kind is kept for a member whose release supports it. */
 const unknownIntent = z
   .looseObject({ kind: z.string(), id: z.string(), fromTerm: term, atMs: z.number() })
   .refine(({ kind }) => !KNOWN_INTENTS.has(kind), 'an order of a known kind with wrong contents')
@@ -47,11 +49,7 @@ const standby = z.looseObject({
   sinceMs: z.number(),
 });
 
-/**
- * The state may have been written by a later release, while the machines of a cluster are upgraded one after the other. Keys that this one does not know are kept
- * where they stand, and written back with every change. What must not be overlooked is no such key: it raises `schema`, which nobody does before all
- * members have a release that knows it.
- */
+/** During a rolling upgrade, the state may have been written by a newer release. Unknown keys are therefore preserved and written back with every change. A change that older releases must not ignore increments `schema` instead, and is written only when all members support it. */
 const schema = z.looseObject({
   schema: z.literal(1),
   name: z.string().min(1).max(63),
@@ -140,7 +138,11 @@ const schema = z.looseObject({
     .max(HISTORY_LIMIT),
 });
 
-/** Checks a state that came from outside. Throws ZodError. */
+/**
+ * Validates a cluster state from an external source.
+ *
+ * @throws ZodError if the value is not a valid state.
+ */
 export function parseClusterState(value: unknown): ClusterState {
   return schema.parse(value);
 }

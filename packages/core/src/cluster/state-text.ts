@@ -1,15 +1,21 @@
+// JSON encoding for data that contains LSNs. JSON has no bigint, so an LSN is written as a prefixed string.
+
 import { formatLsn, parseLsn } from './lsn.ts';
 
 const LSN_MARK = 'lsn:';
-/** Before a string that itself begins with a mark. */
+/** Escapes an ordinary string that happens to start with one of the two prefixes. */
 const TEXT_MARK = 'text:';
 
-/** JSON text of plain data in which bigints are LSNs (JSON has no bigint). */
+/** Serializes plain data as JSON. Every bigint is treated as an LSN. */
 export function encodeState(value: unknown): string {
   return JSON.stringify(value, (_key, v: unknown) => marked(v), 2);
 }
 
-/** Reads what `encodeState` wrote. Throws SyntaxError or RangeError on anything else. */
+/**
+ * Parses the output of `encodeState`.
+ *
+ * @throws SyntaxError or RangeError if the text is malformed.
+ */
 export function decodeState(text: string): unknown {
   return JSON.parse(text, (_key, v: unknown) => unmarked(v));
 }

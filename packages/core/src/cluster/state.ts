@@ -1,10 +1,12 @@
+// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that each member publishes about itself. Different releases read each other's data, so field names must stay stable.
+
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
 import type { Rule } from './rule.ts';
 import type { ServerReport } from './server-report.ts';
 import type { SourceReport, StandbyOf } from './standby.ts';
 
-/** Why a term was raised. */
+/** The reasons for which a new term can start. */
 export const TRIGGERS = [
   'bootstrap',
   'primary-exited',
@@ -16,24 +18,24 @@ export const TRIGGERS = [
   'switchover',
   'operator',
   'election-stalled',
-  // Of a standby cluster: its leader was replaced; it was promoted; it was made of a cluster that took writes.
+  // For standby clusters: the standby leader was replaced, the cluster was promoted, or an ordinary cluster was demoted.
   'standby-leader-lost',
   'promotion',
   'demotion',
 ] as const;
 export type Trigger = (typeof TRIGGERS)[number];
 
-/** The highest term that anybody has asked for. Above rule.term an election is under way. */
+/** The highest term that any member has proposed. If it is above `rule.term`, an election is in progress. */
 export interface Proposal {
   readonly term: number;
   readonly by: MemberId;
   readonly trigger: Trigger;
-  /** For people: wall clock of the coordinator, and for how long it had known of the trouble. */
+  /** The proposer's wall-clock time. For display only, as is `noticedMs`: how long the proposer had seen the failure. */
   readonly atMs: number;
   readonly noticedMs: number;
 }
 
-/** A word of the operator that waits to be done; at most one at a time. */
+/** A pending operator request. The state holds at most one at a time. */
 export type Intent =
   | { readonly kind: 'switchover'; readonly id: string; readonly to: MemberId | null; readonly fromTerm: number; readonly atMs: number }
   | {
@@ -44,7 +46,7 @@ export type Intent =
       readonly fromTerm: number;
       readonly atMs: number;
     }
-  /** Replaces the postmaster that began at that moment (pg_postmaster_start_time); done when another one does its work. */
+  /** Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The intent is complete when a new postmaster has taken over its role. */
   | {
       readonly kind: 'restart';
       readonly id: string;
@@ -54,65 +56,65 @@ export type Intent =
       readonly atMs: number;
     };
 
-/** One line of the cluster's history: how a term came to be. Times are wall clock, for people only. */
+/** One entry in the cluster's history, describing how a term began. Times are wall-clock times, for display only. */
 export interface TermRecord {
   readonly term: number;
   readonly primary: MemberId;
   readonly timeline: number;
   readonly trigger: Trigger;
   readonly reason: string;
-  /** Milliseconds of each phase; null until it has happened. */
+  /** How long failure detection took. The timestamps below mark the later phases; each is null until its phase is reached. */
   readonly detectMs: number | null;
   readonly raisedAtMs: number;
   readonly electedAtMs: number;
   readonly promotedAtMs: number | null;
   readonly establishedAtMs: number | null;
-  /** In async durability: bytes of WAL known to exist on the old primary that the new one lacks; 0 in quorum. */
+  /** With `async` durability, the bytes of WAL that the old primary is known to have had and the new primary lacks. 0 with `quorum`. */
   readonly lostBytes: number;
 }
 
-/** The most term records that are kept. */
+/** The maximum number of term records that are kept. */
 export const HISTORY_LIMIT = 100;
 
-/** All that the store holds under compare-and-swap: one document, one revision. */
+/** The cluster's shared state. The store keeps it as a single document with one revision, and replaces it only by compare-and-swap. */
 export interface ClusterState {
   readonly schema: 1;
   readonly name: string;
-  /** PostgreSQL's system identifier in decimal; null until the first member was made. */
+  /** PostgreSQL's system identifier in decimal, or null until the first member is initialized. */
   readonly systemId: string | null;
   readonly proposal: Proposal | null;
-  /** Of a standby cluster: the source. Its rule names the standby leader as the primary, and nobody takes writes. Not there, or null: an ordinary cluster. */
+  /** Set in a standby cluster, where `rule.primary` is the standby leader and no member accepts writes. Absent or null in an ordinary cluster. */
   readonly standby?: StandbyOf | null | undefined;
   readonly rule: Rule | null;
   readonly members: Readonly<Record<MemberId, MemberSpec>>;
   readonly intent: Intent | null;
-  /** A restart of all that has been begun: when each postmaster that it replaces began. Not there: none has. */
+  /** Present during a rolling restart of all members: the start time of each postmaster that is to be replaced. */
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
   readonly paused: { readonly atMs: number } | null;
-  /** The cluster is to go on without Understudy, and who does so already. Not there: it is not. */
+  /** Present once an operator has released the cluster from Understudy's management. */
   readonly released?: Release | undefined;
   readonly durability: Durability;
-  /** Not there: the cluster never had one. */
+  /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
-  /** Of a cluster on several machines: tells it from one that was begun anew with the same data. */
+  /** Distinguishes a multi-machine cluster from another one that was created from the same data. */
   readonly id?: string | undefined;
-  /** The store was lost once, and filled from a copy of this term (failover/lost-store.ts). */
+  /** Present if the store was lost and then recovered from a member's copy: the term of that copy. See `failover/store-recovery.ts`. */
   readonly recoveredFromTerm?: number | undefined;
-  /** Which generation of the machines' secrets.json is in use. Not there: 0. */
+  /** The generation of the machines' secrets.json that is in use. Absent means 0. */
   readonly secretsGeneration?: number | undefined;
   readonly history: readonly TermRecord[];
 }
 
 export interface ArchiveSpec {
-  /** Tells this cluster's archive from that of a copy, which has the same system identifier. */
+  /** Distinguishes this cluster's archive from that of a copy of the cluster, which has the same system identifier. */
   readonly id: string;
-  /** A directory, or `s3://bucket/prefix`; null: switched off. */
+  /** A directory or `s3://bucket/prefix`, or null if archiving is turned off. */
   readonly to: string | null;
-  /** Something has arrived there: if it is empty later, that is no beginning but a loss. */
+  /** Set once anything has been archived. From then on, an empty location means that the archive was lost, not that it is new. */
   readonly begun?: true | undefined;
 }
 
-/** The end of a cluster's time with Understudy: each member makes its server a plain one and is done. */
+/** The progress of a release, in which each member turns its server into an unmanaged PostgreSQL server. `done` lists the members that have finished. */
 export interface Release {
   readonly atMs: number;
   readonly done: readonly MemberId[];
@@ -120,100 +122,98 @@ export interface Release {
 
 export interface Durability {
   readonly mode: 'quorum' | 'async';
-  /** How many replicas must hold a commit before it is acknowledged, in quorum. */
+  /** In `quorum` mode, the number of replicas that must have a commit before it is acknowledged. */
   readonly acks: number;
-  /** With no replica left in quorum: go on without protection, or stop taking writes. */
+  /** In `quorum` mode with no replica left: continue without synchronous replication, or block writes. */
   readonly whenAlone: 'continue' | 'block';
-  /** Whose acknowledgements count: any replica's, or only those in another zone than the primary's while there are some. */
+  /** Which replicas may acknowledge commits: all of them, or only those outside the primary's zone as long as there are any. */
   readonly acksFrom: 'any-zone' | 'other-zones';
-  /** In async: a replica further behind than this is not promoted by itself. */
+  /** In `async` mode, a replica that lags by more than this is not promoted automatically. */
   readonly maxLossBytes: number;
 }
 
-/** What a member says of itself, renewed every heartbeat. Not under compare-and-swap; it ages by the hearer's clock. */
+/** A member's description of its own state, published at every heartbeat. Reports are not subject to compare-and-swap, and each receiver measures their age on its own clock. */
 export interface MemberReport {
   readonly id: MemberId;
-  /** Grows with each report of one agent's life. */
+  /** Increases with each report of one agent process. */
   readonly sequence: number;
-  /** The durable promise: it takes no WAL from a primary of a term below this. */
+  /** The member's durable promise: it accepts no WAL from the primary of a lower term. */
   readonly promisedTerm: number;
-  /** System identifier of its data directory, in decimal. */
+  /** System identifier of the member's data directory, in decimal. */
   readonly systemId: string | null;
   readonly server: ServerReport;
   readonly operation: Operation | null;
   readonly postmasterPid: number | null;
   readonly serverVersion: number | null;
-  /** When this life of its postmaster began, by the server's wall clock: tells one from the next. This and the following are absent where the agent is of an earlier release. */
+  /** Start time of the postmaster by the server's wall clock, which identifies one run of the server. This field and the following ones are absent in reports from older releases. */
   readonly startedAtMs?: number | null;
-  /** server_version_num of the programs that the next start takes. */
+  /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
-  /** Settings whose new values wait for a restart. */
+  /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
   readonly limits?: StandbyLimits | null;
-  /** Of a primary that is open: a position after the notes that it made when it started. */
+  /** On a primary that accepts writes: an LSN after the WAL records that it wrote at startup. */
   readonly openLsn?: Lsn | null;
-  /**
-   * Of a primary that was promoted: the lowest transaction ID (xid8, in decimal) of which no commit had come to it by then. Whatever its predecessor gave that
-   * ID or a higher one was surely not committed; lower ones have the outcome that pg_xact_status() tells here. Null or absent: not known.
-   */
+  /** On a promoted primary: the lowest transaction ID (xid8, in decimal) for which it had received no commit at promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs, pg_xact_status() on this server gives the outcome. Null or absent if unknown. */
   readonly xidBoundary?: string | null;
-  /** Of a primary that was started again as such; null or absent: not known, or it was not. */
+  /** Set on a primary that was restarted as the primary. Null or absent if it was not, or if that is unknown. */
   readonly restart?: Restart | null;
-  /** The primary of this postmaster's life has seen `acks` of its cohort flush all that was there when it opened: its old commits cannot be lost any more. */
+  /** The term in which this primary has confirmed, since its postmaster started, that `acks` cohort members flushed all of its earlier WAL. From then on, its earlier commits cannot be lost. */
   readonly openTerm: number | null;
-  /** Of a member of a standby cluster. */
+  /** In a standby cluster, the member's observation of the source. */
   readonly source?: SourceReport | null;
-  /** Human decisions that this member waits for. */
+  /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
-  /** What its agent has found on its server that a person should know: codes of alarms, with the words of PostgreSQL. Absent where there is nothing. */
+  /** Problems that the agent found on its server, as alarm codes with PostgreSQL's message. Absent if there are none. */
   readonly findings?: readonly Finding[];
-  /** Its data is damaged: no read is sent there, and it is copied anew. Absent: not that anybody knows. */
+  /** Set if the member's data is known to be corrupt. It receives no reads and is cloned again. */
   readonly isDamaged?: true;
-  /** Its agent takes the cluster for paused, and so would not fence a primary whose lease ends. */
+  /** Set if the agent believes that the cluster is paused, and so would not fence a primary whose lease expires. */
   readonly isPaused?: true;
-  /** For how long its disk has been full; absent: it has room. Its server goes on: only what needs room fails. */
+  /** How long the member's disk has been full; absent if it has free space. The server keeps running, and only operations that need space fail. */
   readonly diskFullForMs?: number;
-  /** What a replica sees of the others while it, or another one, does not hear the primary; null or absent: it need not look. */
+  /** The results of a replica's probes of the other members. Null or absent unless this or another replica has lost contact with the primary. */
   readonly sight?: Sight | null;
-  /** For how long the store had answered this member nothing when this was sent. */
+  /** How long the member had received no response from the store when it sent this report. */
   readonly unansweredMs?: number;
-  /** The member is at rest: unless something happens, its next report comes this much later than a heartbeat. */
+  /** Set in idle mode: unless something happens, the next report comes this much later than a normal heartbeat. */
   readonly restMs?: number;
 }
 
-/** A primary that has ended and came back as what it was. What it had not flushed is gone, and its transaction IDs are given out again. */
+/** Describes a primary that exited and was restarted as the primary. Its unflushed WAL is lost, and the transaction IDs in that WAL are assigned again. */
 export interface Restart {
-  /** When the life of its postmaster began that ended (startedAtMs). */
+  /** The `startedAtMs` of the postmaster that exited. */
   readonly before: number;
-  /** The lowest transaction ID (xid8, in decimal) that it had no record of when it came back. */
+  /** The lowest transaction ID (xid8, in decimal) that the server had no record of after the restart. */
   readonly xidBoundary: string;
 }
 
+/** A problem that an agent found on its server: an alarm code, and PostgreSQL's message. */
 export interface Finding {
   readonly code: string;
   readonly words: string;
 }
 
-/** Found by attempts to connect to the others' servers. A member that is in no list answered once and not another time. */
+/** The results of a replica's attempts to connect to the other members' servers. A member with mixed results appears in none of the lists. */
 export interface Sight {
-  /** For how long no message of this term's primary has come, by the monotonic clock. */
+  /** Time since the last message from this term's primary, on the monotonic clock. */
   readonly silentMs: number;
-  /** Their servers took a connection. */
+  /** Members whose server accepted a connection. */
   readonly reached: readonly MemberId[];
-  /** Their machines said that no server listens. Absent in reports of earlier releases. */
+  /** Members whose machine refused the connection. Absent in reports from older releases. */
   readonly refused?: readonly MemberId[];
-  /** Nothing came back from their machines, several times in a row. */
+  /** Members whose machine did not respond several times in a row. */
   readonly lost: readonly MemberId[];
 }
 
-/** The settings of which a replica must not have less than its primary (HOT_STANDBY_SETTINGS), by name. */
+/** A server's values of `HOT_STANDBY_SETTINGS`, by name. They must be at least as high on a replica as on its primary. */
 export interface StandbyLimits {
   readonly running: Readonly<Record<string, number>>;
-  /** As the files say it: what the next start takes. */
+  /** The values in the configuration files, which the next start will use. */
   readonly configured: Readonly<Record<string, number>>;
 }
 
-/** A slow thing that a member's agent is doing; while it runs, decide asks for nothing but a fence. */
+/** A long-running operation of a member's agent. While it runs, `decide` requests only promises and fencing. */
 export type Operation =
   | { readonly kind: 'initdb' | 'starting' | 'promoting' | 'rewinding' | 'stopping' | 'reconfiguring' }
   | { readonly kind: 'cloning'; readonly bytesDone: number; readonly bytesTotal: number | null };

@@ -1,8 +1,10 @@
+// The interface of the store (what Patroni calls the DCS), through which members share the cluster state and their reports.
+
 import type { ClusterState, MemberReport } from './state.ts';
 
-/** The document with the number that compare-and-swap goes by. */
+/** The cluster state, with the revision that compare-and-swap checks. */
 export interface VersionedState {
-  /** Grows with every change; 0 before the first. */
+  /** Increases with every change. It is 0 before the first one. */
   readonly revision: number;
   readonly state: ClusterState;
 }
@@ -11,26 +13,27 @@ export type ChangeResult =
   | { readonly kind: 'done'; readonly now: VersionedState }
   | { readonly kind: 'conflict'; readonly now: VersionedState };
 
-/** What a store tells those who watch it. */
+/** Receives updates from `Store.watch`. */
 export interface StoreListener {
-  /** A newer state. Some in between may be left out, none comes out of order. */
+  /** Called with each newer state. Intermediate states may be skipped, but states never arrive out of order. */
   state(now: VersionedState): void;
-  /** Somebody's report, the caller's own included. */
+  /** Called with each member's report, including the watcher's own. */
   report(report: MemberReport): void;
 }
 
 /**
- * Where the rule lives. Two adapters: embedded (one machine, one file) and etcd (many). Every method rejects when the store
- * cannot be reached; then nothing is known of whether a change took effect, and the next state that is heard tells.
+ * Holds the cluster state and distributes member reports. There are two implementations: a file for one machine, and etcd for several.
+ *
+ * Every method rejects if the store is unreachable. A rejected change may or may not have taken effect; the next state received shows which.
  */
 export interface Store {
-  /** The newest state (linearizable). */
+  /** Returns the newest state (a linearizable read). */
   read(): Promise<VersionedState>;
-  /** Replaces the state if it still has this revision. Durable before it answers. */
+  /** Replaces the state if it still has `expectedRevision`. The change is durable before the promise resolves. */
   change(expectedRevision: number, next: ClusterState): Promise<ChangeResult>;
-  /** Publishes a member's report and renews its lease; resolves when the store has it. */
+  /** Publishes a member's report and renews its lease. Resolves when the store has the report. */
   report(report: MemberReport): Promise<void>;
-  /** Calls the listener with the present state and reports, then with every change; returns how to stop. */
+  /** Calls the listener with the current state and reports, and then with every change. Returns a function that stops watching. */
   watch(listener: StoreListener): () => void;
   close(): Promise<void>;
 }

@@ -1,6 +1,8 @@
+// WAL positions across timelines: how to order them, and where two histories diverge.
+
 import { type Lsn, minLsn } from './lsn.ts';
 
-/** Where an older timeline was left: its history goes up to endLsn, exclusive. */
+/** The point at which a history left an older timeline. `endLsn` is exclusive. */
 export interface TimelineEnd {
   readonly timeline: number;
   readonly endLsn: Lsn;
@@ -9,23 +11,20 @@ export interface TimelineEnd {
 /** Ancestors of a timeline, oldest first, as in PostgreSQL's NNNNNNNN.history file (timeline.c). */
 export type TimelineHistory = readonly TimelineEnd[];
 
-/** The end of what a server durably holds, with the way it came there. */
+/** The end of a server's durable WAL, with the timeline history that leads to it. */
 export interface WalPosition {
   readonly timeline: number;
   readonly lsn: Lsn;
   readonly history: TimelineHistory;
 }
 
-/**
- * Orders positions by how much of the acknowledged past they may hold: by timeline, then by LSN. Comparing the numbers of
- * timelines is sound here only because the store hands out each number once, in the order of terms (Rule.timeline).
- */
+/** Orders WAL positions by timeline, then by LSN. Comparing timeline numbers is valid only because the store allocates each number once, in term order (see `ReplicationRule.timeline`). */
 export function comparePositions(a: WalPosition, b: WalPosition): number {
   if (a.timeline !== b.timeline) return a.timeline - b.timeline;
   return a.lsn < b.lsn ? -1 : a.lsn > b.lsn ? 1 : 0;
 }
 
-/** The LSN up to which both positions lie on one common history. */
+/** Returns the LSN up to which the two positions have the same history. */
 export function commonLsn(a: WalPosition, b: WalPosition): Lsn {
   let common: Lsn = 0n;
   for (const segment of segments(a)) {
@@ -37,7 +36,7 @@ export function commonLsn(a: WalPosition, b: WalPosition): Lsn {
   return common;
 }
 
-/** Whether `behind` can stream on from `ahead` as it is: all that it holds is part of the history of `ahead`. */
+/** Returns true if all WAL up to `behind` is part of the history of `ahead`, so that a server at `behind` can stream from one at `ahead` without a rewind. */
 export function isAncestor(behind: WalPosition, ahead: WalPosition): boolean {
   return commonLsn(behind, ahead) >= behind.lsn;
 }

@@ -1,4 +1,6 @@
-/** What the words mean that status, tour and dashboard use. docs/glossary.md says more. */
+// Short definitions of technical terms, which the tour and the dashboard show next to a term's first use.
+
+/** Definitions of the terms used in the status, the tour and the dashboard. docs/glossary.md has more detail. */
 export const WORDS = {
   primary: 'The server that takes all writes.',
   replica: 'A server that copies the primary and answers reads.',
@@ -16,13 +18,13 @@ export type Word = keyof typeof WORDS;
 
 export interface TextPart {
   readonly text: string;
-  /** Null: nothing to explain here. */
+  /** The glossary term that this part consists of, or null for plain text. */
   readonly word: Word | null;
 }
 
 const FINDER = new RegExp(`\\b(${Object.keys(WORDS).join('|')})s?\\b`);
 
-/** Cuts a text where a word stands for the first time, so that it can be explained there. */
+/** Splits a text at the first occurrence of each glossary term, so that the caller can attach the definition there. */
 export function explained(text: string, known: ReadonlySet<Word> = new Set()): readonly TextPart[] {
   const parts: TextPart[] = [];
   const seen = new Set(known);

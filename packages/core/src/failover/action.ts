@@ -1,22 +1,21 @@
+// The output of `decide`: the actions that an agent can be asked to execute.
+
 import type { ClusterState, Lsn, MemberId, SourceSpec, WalPosition } from '../cluster/index.ts';
 
-/** An effect that an agent is to perform. Each is safe to perform twice, and safe to be cut off in the middle. */
+/** An action for the agent to execute. Every action is idempotent, and safe to interrupt at any point. */
 export type Action =
-  /** Compare-and-swap of the whole document; a conflict is no error: the next view decides again. */
+  /** Replace the cluster state by compare-and-swap. A conflict is not an error: the agent decides again from the newer state. */
   | { readonly kind: 'change-store'; readonly next: ClusterState }
-  /** Write the promise with fsync. Nothing else of the promise is answered before the server is isolated, too. */
+  /** Persist the promise with fsync. The promise counts as a vote only once the server is also isolated. */
   | { readonly kind: 'promise'; readonly term: number }
   | { readonly kind: 'initdb' }
-  /** Start the stopped server with standby.signal, following nobody, with the fail-closed synchronous names. */
+  /** Start the stopped server as a standby with no upstream, and with synchronous names that no replica can satisfy. */
   | { readonly kind: 'start-isolated' }
-  /**
-   * Start the stopped server as the primary of a term that it already leads (no promotion). Names of this term that stand in its
-   * configuration are kept: a change of the store that this agent asked for and heard no more of may rest on them. Else these are set before.
-   */
+  /** Start the stopped server as the primary of the term that it already holds, without a promotion. If its configuration has synchronous names of this term, they are kept, because a state change whose outcome this agent never learned may depend on them. Otherwise `synchronousNames` is set first. */
   | { readonly kind: 'start-primary'; readonly term: number; readonly synchronousNames: string }
-  /** Empty primary_conninfo and see the walreceiver gone. */
+  /** Clear primary_conninfo and wait for the walreceiver to exit. */
   | { readonly kind: 'isolate' }
-  /** Start if need be, and stream from that member under the name of this term. */
+  /** Start the server if necessary, and stream from the given member under this term's application_name. */
   | {
       readonly kind: 'follow';
       readonly from: MemberId;
@@ -25,29 +24,29 @@ export type Action =
       readonly applicationName: string;
       readonly slot: string;
     }
-  /** Promote, with names that nobody can satisfy in force until these are; see to it that the new timeline gets this number. */
+  /** Promote the server onto the given timeline. Synchronous names that no replica can satisfy stay in force until `synchronousNames` replaces them. */
   | { readonly kind: 'promote'; readonly term: number; readonly timeline: number; readonly synchronousNames: string }
-  /** Change the synchronous names of the running primary; reports back when they are in force in every walsender, with the insert LSN of that moment (LocalFacts.namesInForceSince). */
+  /** Change synchronous_standby_names on the running primary. When every walsender has loaded the new value, the agent records the insert LSN in `LocalAgentState.namesInForceSince`. */
   | { readonly kind: 'set-synchronous-names'; readonly synchronousNames: string }
-  /** Mark the start of an open primary (LocalFacts.open): barrierLsn is its insert LSN now. */
+  /** Record the primary's current insert LSN as the barrier that its cohort must flush (`LocalAgentState.open`). */
   | { readonly kind: 'begin-confirm'; readonly term: number }
-  /** Tell the routers that the old commits of this primary cannot be lost any more. */
+  /** Report to the routers that this primary's earlier commits can no longer be lost. */
   | { readonly kind: 'confirm'; readonly term: number }
-  /** SIGKILL of the postmaster and every child. */
+  /** Kill the postmaster and all its children with SIGKILL. */
   | { readonly kind: 'fence' }
-  /** Clean shutdown within the deadline, else the fence. */
+  /** Shut the server down cleanly, and fence it if that exceeds the timeout. */
   | { readonly kind: 'shutdown'; readonly deadlineMs: number }
-  /** Keep the WAL past `fromLsn` aside, then rewind where that is safe, else clone anew. */
+  /** Save the diverged WAL after `fromLsn`, then rewind if that is safe, or else clone again. */
   | {
       readonly kind: 'rejoin';
       readonly primary: MemberId;
       readonly host: string;
       readonly port: number;
       readonly fromLsn: Lsn;
-      /** Where its own WAL ends. */
+      /** The end of this member's WAL. */
       readonly toLsn: Lsn;
     }
-  /** Standby leader: see to its slot there, start if need be, and stream from a server of the source. */
+  /** On the standby leader: ensure its slot on a server of the source, start if necessary, and stream from that server. */
   | {
       readonly kind: 'follow-source';
       readonly host: string;
@@ -56,7 +55,7 @@ export type Action =
       readonly applicationName: string;
       readonly slot: string;
     }
-  /** Standby leader: keep the WAL past the fork aside where there is one, then copy that server of the source anew. What is here is kept until the copy is complete. */
+  /** On the standby leader: save any WAL after the fork point, then clone the given server of the source. The existing data is kept until the clone is complete. */
   | {
       readonly kind: 'copy-source';
       readonly host: string;
@@ -65,26 +64,26 @@ export type Action =
       readonly slot: string;
       readonly forkLsn: Lsn | null;
     }
-  /** Take a copy of the leader of the term, or of a replica that streams under it. */
+  /** Clone the term's primary, or a replica that streams in that term. */
   | {
       readonly kind: 'clone';
       readonly from: MemberId;
       readonly host: string;
       readonly port: number;
-      /** The primary's timelines, once there are several: WAL of the old data that is no part of them is set aside first. */
+      /** The primary's timeline history, if it has one. WAL of the old data directory that is not part of this history is saved first. */
       readonly lineage?: Omit<WalPosition, 'lsn'>;
     }
-  /** Physical slots that should exist on this member; others of ours are dropped only when listed in `drop`. */
+  /** Create the physical slots in `ensure` on this member. Other managed slots are dropped only if they are listed in `drop`. */
   | { readonly kind: 'slots'; readonly ensure: readonly string[]; readonly drop: readonly string[] }
-  /** A person must decide: said once, kept until it no longer holds. */
+  /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
   | { readonly kind: 'alarm'; readonly code: string }
   | { readonly kind: 'leave' }
-  /** Turn the server's files into those of a plain one that goes on as it is: no restart. */
+  /** Reconfigure the server as an unmanaged PostgreSQL server, without a restart. */
   | { readonly kind: 'release' }
-  /** Forget the server, and leave it running. */
+  /** Stop managing the server and leave it running. */
   | { readonly kind: 'end-release' };
 
-/** One decision: what, why in words for the operator, and the facts it rests on. */
+/** An action, with a reason for the operator and the inputs that led to it. Together they form an entry in the event log. */
 export interface Decision {
   readonly action: Action;
   readonly reason: string;

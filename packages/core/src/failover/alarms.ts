@@ -1,7 +1,9 @@
+// The catalog of alarms: conditions that Understudy cannot resolve by itself, or that an operator should know about.
+
 import { decision } from './facts.ts';
 import type { Decision } from './action.ts';
 
-/** What only a person can decide, in words: what is the case, and what to do. */
+/** The text of an alarm: the problem, and what the operator should do about it. */
 export interface AlarmText {
   readonly sentence: string;
   readonly remedy: string;
@@ -32,7 +34,7 @@ export type AlarmCode =
   | 'store-unheard'
   | FindingCode;
 
-/** What an agent finds on its own server, and says in the server's words. None of it is a reason for a failover. */
+/** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
 export type FindingCode =
   | 'login-refused'
   | 'own-objects-lost'
@@ -41,7 +43,7 @@ export type FindingCode =
   | 'tablespace-shared'
   | 'collation-changed';
 
-/** Every alarm of the failover brain. An alarm stands as long as `decide` keeps returning it. */
+/** The text of every alarm. An alarm stays active for as long as `decide` keeps returning it. */
 export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   'foreign-data': {
     sentence: 'The data directory belongs to another cluster (its system identifier differs), so it is not touched.',
@@ -162,7 +164,7 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   },
 };
 
-/** Says that a person must decide. */
+/** Returns the decision to raise an alarm. */
 export function alarm(code: AlarmCode, inputs: Decision['inputs'] = {}): Decision {
   return decision({ kind: 'alarm', code }, `${ALARMS[code].sentence} ${ALARMS[code].remedy}`, inputs);
 }

@@ -1,13 +1,12 @@
+// Bootstraps a new cluster, which has no replication rule yet. One member claims the task in the store, runs initdb (unless it already has data), and records itself as the first primary. The other members then clone it.
+
 import type { ClusterState, MemberId, MemberReport, Rule } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
 import { alarm } from './alarms.ts';
 import { askedTerm, changeStore, decision, isForeign, isLive, mayLead, reportOf, selfReport } from './facts.ts';
 import type { View } from './view.ts';
 
-/**
- * No rule yet: one member claims the task in the store, makes the data (or brought it), and the store says that it leads; the others
- * clone from it. Nothing is made on the strength of an old view: two would make data that can never be joined.
- */
+/** Returns this member's next bootstrap step. Does nothing if the view is stale, because two members could then create data directories that can never replicate from each other. */
 export function bootstrap(view: View, nowMs: number): readonly Decision[] {
   const report = selfReport(view);
   const { state } = view;
@@ -32,7 +31,7 @@ export function bootstrap(view: View, nowMs: number): readonly Decision[] {
   ];
 }
 
-/** The live member that has data; else the one that claimed the task; else the first by name, or the first live one when that does not come. */
+/** Returns the member that should bootstrap the cluster. In order of preference: a live member that has data, the member that claimed the task, the first electable member by name, and, after a timeout, the first live one. Returns null if there is none. */
 export function chosenMember(view: View, owners: readonly MemberId[], nowMs: number): MemberId | null {
   const claimer = view.state.proposal?.by;
   if (owners[0] !== undefined) return owners[0];
@@ -44,6 +43,7 @@ export function chosenMember(view: View, owners: readonly MemberId[], nowMs: num
   return (patient ? able[0] : able.find(id => isLive(view, id, nowMs))) ?? null;
 }
 
+/** Returns the live members that have a data directory of this cluster, sorted by name. */
 export function dataOwners(view: View, nowMs: number): readonly MemberId[] {
   const owns = (report: MemberReport | null): boolean =>
     report !== null && report.server.kind !== 'absent' && report.systemId !== null && !isForeign(view.state, report);

@@ -1,20 +1,19 @@
+// Detects that the whole cluster is idle, so that agents can poll and report less often.
+
 import type { Lsn, MemberReport, Rule } from '../cluster/index.ts';
 import { electionUnderWay, isLive, leadingServer, reportOf } from './facts.ts';
 import { overdueAtMs } from './sight.ts';
 import type { View } from './view.ts';
 
-/**
- * The position at which the whole cluster stands still: everybody is well, has all WAL, and nothing is asked for. Null when anything is under way or amiss.
- * An agent that sees the same position for a while may rest.
- */
+/** Returns the LSN at which the cluster is idle: every member is healthy and has replayed all WAL, and no operation is pending. Returns null otherwise. An agent that sees the same LSN for a while may enter idle mode. */
 export function calmAt(view: View, nowMs: number): Lsn | null {
   const { state, self, local } = view;
   const { rule } = state;
   if (!rule?.established || electionUnderWay(state) || state.intent !== null || state.standby || local.busy) return null;
   const members = Object.keys(state.members);
-  // Its reports renew the lease by which it leads. One that is alone needs it the moment a replica is added.
+  // A primary without synchronous standbys depends on the lease that its reports renew. Even a single member needs the lease as soon as a replica is added.
   if (rule.primary === self && rule.acks === 0) return null;
-  // Without acknowledgements nobody looks out for it, and the end of its lease must not be slept through.
+  // Stay active once the primary's report is overdue. With `acks` 0 no replica probes the primary, so the expiry of its lease must not be missed.
   if (nowMs >= overdueAtMs(view)) return null;
   const lsn = leadingServer(reportOf(view, rule.primary), rule)?.flushLsn;
   if (lsn === undefined) return null;

@@ -1,3 +1,5 @@
+// Maintains the cohort (the synchronous standbys) on the primary: adds replicas that have caught up and removes those that are absent, in the safe order given by `nextCohortStep`.
+
 import type { MemberId, PrimaryServer, ReplicationSender, Rule } from '../cluster/index.ts';
 import { lagBytes, parseStreamName } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
@@ -8,10 +10,10 @@ import { type AckSet, parseSynchronousNames, synchronousNames } from './synchron
 import type { View } from './view.ts';
 import { countedByZone } from './zones.ts';
 
-/** A replica joins the cohort when it is this close behind: further away it would only make commits wait. */
+/** A replica joins the cohort only if it lags by at most this much. With more lag it would only delay commits. */
 const JOIN_LAG_BYTES = 4 * 1024 * 1024;
 
-/** Members that stream under the present term, with their senders. */
+/** Returns the walsender of each member that streams from this primary in the current term. */
 export function streamingMembers(server: PrimaryServer, rule: Rule): ReadonlyMap<MemberId, ReplicationSender> {
   const streaming = new Map<MemberId, ReplicationSender>();
   for (const sender of server.senders) {
@@ -21,13 +23,13 @@ export function streamingMembers(server: PrimaryServer, rule: Rule): ReadonlyMap
   return streaming;
 }
 
-/** How many of these members have flushed `lsn` of this primary's timeline. */
+/** Returns how many members of `cohort` stream from this primary and have flushed `lsn`. */
 export function holdersOf(server: PrimaryServer, rule: Rule, cohort: readonly MemberId[], lsn: bigint): number {
   const streaming = streamingMembers(server, rule);
   return cohort.filter(id => (streaming.get(id)?.flushLsn ?? -1n) >= lsn).length;
 }
 
-/** Who should acknowledge: members of the cohort that are not away for too long, and those that stream closely behind. */
+/** Returns the cohort that the primary should have: current members that have not been absent too long, plus streaming replicas that have caught up. */
 export function desiredSet(view: View, rule: Rule, server: PrimaryServer, nowMs: number): AckSet {
   const { durability, members } = view.state;
   if (durability.mode === 'async') return { cohort: [], acks: 0 };
@@ -44,7 +46,7 @@ export function desiredSet(view: View, rule: Rule, server: PrimaryServer, nowMs:
     .filter(id => id !== rule.primary && maySync(members[id]) && (rule.cohort.includes(id) ? stays(id) : joins(id)))
     .sort();
   const cohort = countedByZone(view.state, rule.primary, able);
-  // Those that are away, not those that the operator took out: and they alone, where they alone stand in another zone.
+  // The members that blocked writes wait for: absent members stay, but those that the operator excluded do not. The zone filter applies here too.
   const counted = countedByZone(
     view.state,
     rule.primary,
@@ -55,7 +57,7 @@ export function desiredSet(view: View, rule: Rule, server: PrimaryServer, nowMs:
   return { cohort, acks: Math.min(durability.acks, cohort.length) };
 }
 
-/** One step of the cohort towards what it should be, in an order that is safe at each moment (nextCohortStep). */
+/** Returns the next step towards the desired cohort, plus an alarm if writes are blocked. */
 export function keepCohort(view: View, rule: Rule, server: PrimaryServer, nowMs: number): readonly Decision[] {
   const inForce = parseSynchronousNames(server.synchronousNames, rule.term);
   const target = desiredSet(view, rule, server, nowMs);
@@ -85,13 +87,14 @@ export function keepCohort(view: View, rule: Rule, server: PrimaryServer, nowMs:
   }
 }
 
-/** Enough members of the new cohort hold all that the old one may have acknowledged. */
+/** Returns true if enough members of the new cohort have flushed everything that the old cohort may have acknowledged. */
 function barrierPassed(view: View, rule: Rule, server: PrimaryServer, inForce: AckSet): boolean {
   const since = view.local.namesInForceSince;
   if (since === null || since.names !== server.synchronousNames) return false;
   return holdersOf(server, rule, inForce.cohort, since.lsn) >= inForce.acks;
 }
 
+/** Returns the decision to set synchronous_standby_names to `set` for the rule's term. */
 export function setNames(rule: Rule, set: AckSet, reason: string, inputs: Decision['inputs'] = {}): Decision {
   return decision({ kind: 'set-synchronous-names', synchronousNames: synchronousNames(set, rule.term) }, reason, inputs);
 }

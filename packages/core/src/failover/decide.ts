@@ -1,3 +1,5 @@
+// The entry point of the failover logic, comparable to Patroni's HA loop. `decide` keeps no state between calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
+
 import type { Rule } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
 import { alarm } from './alarms.ts';
@@ -19,11 +21,9 @@ import { watchPrimary } from './triggers.ts';
 import type { View } from './view.ts';
 
 /**
- * What this member should do next, from any state: a pure function of the view and the monotonic clock. The agent performs the
- * first decision that is not under way already, then observes and asks again. Alarms are not performed: they stand as long as they
- * are returned.
+ * Returns what this member should do next, as a pure function of the view and the monotonic clock.
  *
- * Every agent runs this for itself, and whatever several of them do at once is settled by compare-and-swap in the store.
+ * The agent executes the first decision that is not already in progress, observes the result, and calls `decide` again. Alarms are not executed; they stay active for as long as they are returned. Every agent decides independently, and compare-and-swap in the store resolves any races between them.
  */
 export function decide(view: View, nowMs: number): readonly Decision[] {
   const report = selfReport(view);
@@ -46,10 +46,9 @@ export function decide(view: View, nowMs: number): readonly Decision[] {
 }
 
 /**
- * Paused: nothing is done by itself, not even an election that has begun. It may stand still at any step: members that have
- * promised take no WAL from the old primary, so nothing can be acknowledged that a later election would miss. A wish of the operator is refused
- * rather than kept for a surprise at the end of the pause. The one exception: a primary of an older term that waits for no replica is fenced, since
- * two would acknowledge writes.
+ * While the cluster is paused, nothing happens automatically, and even a running election stops. That is safe at any step: members that have promised accept no WAL from the old primary, so no commit can be acknowledged that a later election would miss. Operator intents are refused, so that they do not take effect unexpectedly on resume.
+ *
+ * The one exception is a primary of an older term without synchronous standbys. It is fenced to prevent split brain.
  */
 function paused(view: View): readonly Decision[] {
   const { rule, intent } = view.state;
@@ -82,7 +81,7 @@ function asReplica(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   ];
 }
 
-/** A failover by order does not wait for the primary's agent. */
+/** Any member handles a failover that an operator requested, without waiting for the primary's agent. */
 function commanded(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const { intent } = view.state;
   if (intent === null || intent.kind !== 'failover') return [];

@@ -1,3 +1,17 @@
+// The election of a new primary. It guarantees that the winner has every acknowledged commit, and that the old primary can acknowledge no more.
+//
+// There is no coordinator, and members exchange no messages. Each agent reads the cluster state and the members' reports from the store, and any agent may take the next step:
+//
+// 1. Propose. A member that suspects the primary raises the term by compare-and-swap (`triggers.ts`).
+// 2. Promise. Every member that sees the new term durably promises to reject WAL from older terms. The old primary, if it sees the term, is fenced (`fencing.ts`).
+// 3. Vote. Each member stops streaming and reports where its WAL ends. That report is its vote (`votes.ts`). Unlike in Raft, a vote names no candidate.
+// 4. Elect. Once the voters form a quorum, the voter with the most advanced WAL wins. An agent writes the new rule (primary, cohort and timeline) by compare-and-swap, so a term has at most one winner.
+// 5. Establish. The winner is promoted. Routers use it only after `acks` members of its cohort have flushed the promotion point (`primary/running-primary.ts`).
+//
+// Safety follows from quorum intersection. A commit is acknowledged once `acks` members of the cohort (the synchronous standbys) have flushed it, and a quorum is either the old primary itself or `cohort.length - acks + 1` members of the cohort. With a cohort of {B, C} and `acks` 1, for example, both B and C must vote. So at least one voter has each acknowledged commit, and too few replicas remain for the old primary to get another acknowledgement, even if it is partitioned and still running. Until a term is established its cohort may lack older commits, so the next election must also have a quorum under the preceding rules (`hasElectionQuorum`).
+//
+// This argument does not depend on clocks; timeouts only decide when an election starts and how long it waits for more votes. The exception is an election without a quorum, which `async` durability or `--accept-data-loss` allows. It waits for the old primary's lease to expire, and records how much WAL was lost.
+
 import type { ClusterState, MemberId, MemberSpec, Rule, TermRecord, WalPosition } from '../cluster/index.ts';
 import { comparePositions, HISTORY_LIMIT, isAncestor, lagBytes, mayElect } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
@@ -25,12 +39,12 @@ import { furthest, idsOf, knownLossBytes, type Recruit, recruitsOf } from './rec
 import type { View } from './view.ts';
 import { countedByZone } from './zones.ts';
 
-/** An election is under way: answer it, and end it if that can be done. */
+/** Returns this member's steps in a running election: conclude it if possible, and prepare its own vote. */
 export function takePartInElection(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   return [...endElection(view, rule, nowMs), ...answerElection(view, rule, nowMs)];
 }
 
-/** Own part: become an isolated replica whose end of WAL is certain. The report then says so by itself. */
+/** Brings the local server into a state in which it can vote: an isolated replica whose end of WAL is certain. The member's next report then serves as its vote. */
 function answerElection(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const server = selfReport(view)?.server;
   const term = askedTerm(view.state);
@@ -43,8 +57,7 @@ function answerElection(view: View, rule: Rule, nowMs: number): readonly Decisio
       }),
     ];
   if (server?.kind !== 'stopped' || !repairDue(view, nowMs)) return [];
-  // A clean stop answers as it is, and starting would take that answer back for a while. A crashed primary whose replicas can do without it
-  // would only take the processor from them, and its agent, busy with the start, could not end the election that it asked for.
+  // Delay the start in two cases. A cleanly stopped server has already voted, and starting it would withdraw that vote for a while. A crashed primary whose replicas can elect without it would only compete with them for CPU, and its agent would be too busy to conclude the election that it proposed.
   const isReplaced = rule.primary === view.self && !isStalled(view) && couldReplace(view, rule, nowMs);
   const isNeedless = (server.cleanShutdown && !server.crashed) || isReplaced;
   const waitMs = isNeedless ? view.config.electionTimeoutMs / 2 : 0;
@@ -54,7 +67,7 @@ function answerElection(view: View, rule: Rule, nowMs: number): readonly Decisio
   ];
 }
 
-/** Any agent may end the election, from the reports and the store's state alone. */
+/** Concludes the election if there is a winner, or raises an alarm if it has timed out. Any agent may do this, using only the cluster state and the reports. */
 function endElection(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const term = askedTerm(view.state);
   const recruits = recruitsOf(view, term, nowMs);
@@ -69,21 +82,18 @@ function endElection(view: View, rule: Rule, nowMs: number): readonly Decision[]
   if (choice.kind === 'barred') return [alarm('only-nofailover-holds-data', { member: choice.id, term })];
   const missing = Object.keys(view.state.members).filter(id => !recruits.some(recruit => recruit.id === id));
   const inputs = { term, missing: missing.join(', ') };
-  // Whoever is only late, or starts, may hold the newest writes: nobody is to give those up.
+  // A member that is merely slow or still starting may have the newest commits, so do not suggest accepting data loss.
   if (!missing.some(id => isGone(view, id))) return [alarm('election-waits', inputs)];
   return [alarm(rule.acks === 0 ? 'needs-accept-data-loss' : 'election-needs-members', inputs)];
 }
 
-/**
- * A little patience for live replicas that have not answered yet: they are the new cohort. And some more for a primary that only lacked
- * acknowledgements, and has stepped down for others to give them: what it wrote since would have to be thrown away under another one.
- */
+/** Returns true if the election should wait although it has a winner. It waits briefly for live replicas that have not voted, because they will form the new cohort. It waits longer for a primary that stepped down only to get a different cohort, because its recent WAL would be discarded under another primary. */
 function awaitsMore(view: View, rule: Rule, recruits: readonly Recruit[], nowMs: number): boolean {
   const sinceMs = nowMs - view.local.seen.proposalAtMs;
   const answered = idsOf(recruits);
   if (isStalled(view) && !answered.has(rule.primary) && canAnswer(view, rule.primary, nowMs))
     return sinceMs < view.config.electionTimeoutMs;
-  // The others would suffice, and one of them would lead in place of the member that the operator has named.
+  // In a switchover, wait for the requested target. The other voters may already form a quorum, and would elect a different member.
   const wish = view.state.proposal?.trigger === 'switchover' ? wishedLeader(view.state.intent) : null;
   if (wish !== null && !answered.has(wish) && canAnswer(view, wish, nowMs)) return sinceMs < view.config.electionTimeoutMs;
   if (sinceMs >= 2 * view.config.heartbeatMs) return false;
@@ -92,12 +102,12 @@ function awaitsMore(view: View, rule: Rule, recruits: readonly Recruit[], nowMs:
   );
 }
 
-/** A delayed replica may not know where its WAL ends before it has applied it, and nobody waits for that. */
+/** Elections do not wait for a member that can do neither, such as a delayed replica, which may not know its end of WAL until it has replayed everything. */
 function isOfUse(spec: MemberSpec | undefined): boolean {
   return mayLead(spec) || maySync(spec);
 }
 
-/** The present election was asked for since a term could not be established, not since its primary was gone. */
+/** Returns true if this election started because the previous term could not be established, rather than because its primary failed. */
 function isStalled(view: View): boolean {
   return view.state.proposal?.trigger === 'election-stalled';
 }
@@ -112,10 +122,7 @@ type Choice =
   | { readonly kind: 'barred'; readonly id: MemberId }
   | { readonly kind: 'none' };
 
-/**
- * The recruit whose WAL goes furthest, of a set that suffices by itself. The old primary (unless its term only stalled) and members that must not
- * lead are left out if the others suffice without them.
- */
+/** Chooses the voter with the most advanced WAL from a set of voters that forms a quorum. The old primary (unless its term merely stalled) and unelectable members are left out if the others form a quorum without them. */
 function choose(view: View, rule: Rule, recruits: readonly Recruit[], nowMs: number): Choice {
   const leaders = recruits.filter(recruit => mayLead(view.state.members[recruit.id]));
   const others = leaders.filter(recruit => recruit.id !== rule.primary);
@@ -137,14 +144,14 @@ function choose(view: View, rule: Rule, recruits: readonly Recruit[], nowMs: num
   return barred ? { kind: 'barred', id: barred.id } : { kind: 'none' };
 }
 
-/** Ties: the operator's wish, then priority, then name. */
+/** Chooses among voters with the same WAL position: the operator's target first, then by priority, then by name. */
 function preferred(view: View, best: readonly Recruit[]): Recruit | null {
   const wish = wishedLeader(view.state.intent);
   const rank = (id: MemberId): number => (id === wish ? 1001 : (view.state.members[id]?.priority ?? 0));
   return best.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Asynchronous durability within its bound, or an operator who accepted the loss: once the old primary must have fenced itself. */
+/** Chooses a winner without a quorum, if the loss is within the limit of `async` durability or an operator has accepted it. Unless the old primary has voted, this waits until its lease has expired and it must have fenced itself. Returns null if there is no such winner yet. */
 function chooseWithLoss(view: View, rule: Rule, recruits: readonly Recruit[], leaders: readonly Recruit[], nowMs: number): Choice | null {
   const intent = view.state.intent;
   const accepted = intent?.kind === 'failover' && intent.acceptDataLoss && intent.fromTerm === rule.term;
@@ -178,7 +185,7 @@ function isAsync(view: View, rule: Rule): boolean {
   return view.state.durability.mode === 'async' && rule.acks === 0 && rule.before.every(older => older.acks === 0);
 }
 
-/** Whether asynchronous durability would let a live member take over from a primary that is gone. */
+/** Returns true if `async` durability would allow a live replica to replace a lost primary, because its lag is within `maxLossBytes`. */
 export function couldReplaceWithLoss(view: View, rule: Rule, nowMs: number): boolean {
   if (!isAsync(view, rule)) return false;
   return liveCandidates(view, rule, nowMs).some(id => {
@@ -219,7 +226,7 @@ function newRule(view: View, rule: Rule, winner: Recruit, recruits: readonly Rec
   };
 }
 
-/** The running recruits that can follow the winner as they are: one that must be rewound first would hold up the new term. */
+/** Returns the new term's cohort: the running voters that can follow the winner without a rewind. A member that needs a rewind would delay establishing the term. */
 function newCohort(
   view: View,
   winner: Recruit,

@@ -1,3 +1,5 @@
+// Small queries on an agent's view that all failover logic shares (liveness, terms, eligibility, backoff), and the constructors of decisions.
+
 import type {
   AckRule,
   ClusterState,
@@ -15,11 +17,12 @@ import { isElectable, isSynchronous, mayElect } from '../cluster/index.ts';
 import type { Action, Decision } from './action.ts';
 import type { View } from './view.ts';
 
-/** One decision with its sentence. */
+/** Combines an action with the reason and inputs that are logged for it. */
 export function decision(action: Action, reason: string, inputs: Decision['inputs'] = {}): Decision {
   return { action, reason, inputs };
 }
 
+/** Returns the decision to replace the cluster state with `next` by compare-and-swap. */
 export function changeStore(next: ClusterState, reason: string, inputs: Decision['inputs'] = {}): Decision {
   return decision({ kind: 'change-store', next }, reason, inputs);
 }
@@ -32,12 +35,12 @@ export function selfReport(view: View): MemberReport | null {
   return reportOf(view, view.self);
 }
 
-/** For how long `id` had been silent when the store last answered; a member never heard of counts from this agent's start. */
+/** Returns how long the member had gone without reporting when this agent was last in sync with the store. For a member that has never reported, the time counts from this agent's start. */
 export function silenceMs(view: View, id: MemberId): number {
   return silentSinceMs(view, id, view.members[id]?.heardAtMs);
 }
 
-/** The same, but what a member gets out that is itself answered nothing does not count. Not for a lease: that counts from what may be answered yet. */
+/** Like `msSinceLastReport`, but ignores reports from a member that receives no responses from the store. Do not use this for leases: any report that reached the store may still renew one. */
 export function absenceMs(view: View, id: MemberId): number {
   return silentSinceMs(view, id, view.members[id]?.takesPartAtMs ?? view.members[id]?.heardAtMs);
 }
@@ -47,29 +50,29 @@ function silentSinceMs(view: View, id: MemberId, heardAtMs: number = view.local.
   return Math.max(0, view.storeHeardAtMs - Math.max(heardAtMs, view.local.startedAtMs));
 }
 
-/** Heard of lately enough to be counted on. */
+/** Returns true if the member has reported within `leaseMs`. An agent always considers itself live. */
 export function isLive(view: View, id: MemberId, nowMs: number): boolean {
   if (id === view.self) return true;
   const heard = view.members[id];
   return heard !== undefined && nowMs - heard.heardAtMs <= view.config.leaseMs;
 }
 
-/** A member is given up after so many replica timeouts without a word. */
+/** A member counts as lost after this many replica timeouts without a report. */
 const GONE_TIMEOUTS = 3;
 
-/** Really gone, as far as can be told: nothing was heard of it for long, or it has no data of this cluster. Only then may a person be told to go on without what it holds. */
+/** Returns true if the member has not reported for a long time, or has no data of this cluster. Only then may an alarm advise the operator to continue without the member's data. */
 export function isGone(view: View, id: MemberId): boolean {
   const report = reportOf(view, id);
   if (report !== null && (report.server.kind === 'absent' || isForeign(view.state, report))) return true;
   return silenceMs(view, id) >= GONE_TIMEOUTS * view.config.replicaTimeoutMs;
 }
 
-/** Beyond the lease by as much as two clocks may disagree: only then may another act as if a primary without acks had fenced itself. */
+/** Returns the margin for clock drift. Other members wait this much beyond the lease before they assume that a primary with `acks` 0 has fenced itself. */
 export function leaseMarginMs(view: View): number {
   return Math.max(view.config.heartbeatMs, view.config.leaseMs / 4);
 }
 
-/** Highest term that anybody has asked for. */
+/** Returns the highest term in the state, whether proposed or already in force. */
 export function askedTerm(state: ClusterState): number {
   return Math.max(state.proposal?.term ?? 0, state.rule?.term ?? 0);
 }
@@ -78,21 +81,18 @@ export function electionUnderWay(state: ClusterState): boolean {
   return askedTerm(state) > (state.rule?.term ?? 0);
 }
 
-/** The server of a member that really leads the term: the rule names it and it writes the timeline given to that term. */
+/** Returns the member's server if it is the current term's primary: the rule names the member, and its server writes the term's timeline. Otherwise returns null. */
 export function leadingServer(report: MemberReport | null, rule: Rule): PrimaryServer | null {
   if (report === null || report.id !== rule.primary || report.server.kind !== 'primary') return null;
   return report.server.timeline === rule.timeline ? report.server : null;
 }
 
-/** A replica that follows nobody and whose end of WAL is certain: its WAL changes no more by itself. */
+/** Returns the end of WAL of a replica that has no upstream, and whose WAL therefore cannot grow. Returns null if the replica has an upstream or its end of WAL is not certain yet. */
 export function isolatedWalEnd(server: ReplicaServer): WalPosition | null {
   return server.followsAs === null && server.receiver === null ? server.walEnd : null;
 }
 
-/**
- * A delayed replica with WAL of its own to apply before PostgreSQL asks for more (it does so again only when there is none left). Until then it need not
- * stream, and the end of its WAL may not be known.
- */
+/** Returns true for a delayed replica that still has local WAL to replay. PostgreSQL requests more WAL only when none is left, so until then the replica may not be streaming and its end of WAL may be unknown. */
 export function isHoldingBack(spec: MemberSpec | undefined, { receiver, replayLsn, walEnd }: ReplicaServer): boolean {
   if (spec === undefined || spec.applyDelayMs === 0 || receiver?.streaming) return false;
   return walEnd === null || (replayLsn ?? 0n) < walEnd.lsn;
@@ -102,27 +102,27 @@ export function ackRule(rule: Rule): AckRule {
   return { term: rule.term, primary: rule.primary, cohort: rule.cohort, acks: rule.acks };
 }
 
-/** The member that an operator wants to lead. */
+/** Returns the target of a switchover or failover intent, or null if there is none. */
 export function wishedLeader(intent: Intent | null): MemberId | null {
   return intent?.kind === 'switchover' || intent?.kind === 'failover' ? intent.to : null;
 }
 
-/** May be made the primary by an election, as far as the operator's wishes go. */
+/** Returns true if the member is electable and is not leaving the cluster. */
 export function mayLead(spec: MemberSpec | undefined): boolean {
   return spec !== undefined && spec.lifecycle === 'member' && isElectable(spec);
 }
 
-/** May be counted in the cohort. */
+/** Returns true if the member may be a synchronous standby and is not leaving the cluster. */
 export function maySync(spec: MemberSpec | undefined): boolean {
   return spec !== undefined && spec.lifecycle === 'member' && isSynchronous(spec);
 }
 
-/** Its disk has no room for the WAL of a new term. It can tell an election where its WAL ends, all the same. */
+/** Returns true if the member's disk is full. Such a member can still vote, but has no space for the WAL of a new term. */
 export function isFull(report: MemberReport | null): boolean {
   return report?.diskFullForMs !== undefined;
 }
 
-/** Live members other than the primary that hold data and can be recruited without being repaired first. */
+/** Returns the live members, other than the primary, that have data and can vote without a repair. Sorted by name. */
 export function liveCandidates(view: View, rule: Rule, nowMs: number): readonly MemberId[] {
   return Object.keys(view.state.members)
     .filter(id => {
@@ -134,21 +134,18 @@ export function liveCandidates(view: View, rule: Rule, nowMs: number): readonly 
     .sort();
 }
 
-/** Whether an election could end without the present primary: never fence a primary for an election that cannot. */
+/** Returns true if an election could succeed without the current primary. A primary must never be fenced for an election that cannot. */
 export function couldReplace(view: View, rule: Rule, nowMs: number): boolean {
   const candidates = liveCandidates(view, rule, nowMs);
   return mayElect(rule, new Set(candidates)) && candidates.some(id => mayLead(view.state.members[id]) && !isFull(reportOf(view, id)));
 }
 
-/** Its data directory belongs to another cluster. */
+/** Returns true if the member's data directory belongs to another cluster. */
 export function isForeign(state: ClusterState, report: MemberReport): boolean {
   return state.systemId !== null && report.systemId !== null && report.systemId !== state.systemId;
 }
 
-/**
- * Whether it is this agent's turn to try what any agent may try: at once for the first of the live ones, a heartbeat later for
- * the next. Only saves useless races; compare-and-swap keeps them harmless.
- */
+/** Staggers a step that any agent may take: the first live member (or `first`) acts at `sinceMs`, and each further member one heartbeat later. This only avoids needless races; compare-and-swap makes them harmless anyway. */
 export function isMyTurn(view: View, sinceMs: number, nowMs: number, first: MemberId | null = null): boolean {
   const live = Object.keys(view.state.members)
     .filter(id => isLive(view, id, nowMs))
@@ -157,19 +154,19 @@ export function isMyTurn(view: View, sinceMs: number, nowMs: number, first: Memb
   return nowMs - sinceMs >= rank * view.config.heartbeatMs;
 }
 
-/** Waits between attempts of a repair: doubled each time, at most half a minute. */
+/** Returns true if the next repair attempt may start. Attempts use exponential backoff, capped at 30 seconds. */
 export function repairDue(view: View, nowMs: number): boolean {
   const { attempts, lastAtMs } = view.local.repair;
   if (attempts === 0) return true;
   return nowMs - lastAtMs >= Math.min(30_000, 250 * 2 ** Math.min(attempts, 10));
 }
 
-/** The present term began by an automatic failover a short while ago, and the primary still answers: do not go round in circles. */
+/** Returns true if the current term began with an automatic failover less than `flapBlockMs` ago. Callers use it to prevent flapping while the primary still responds. */
 export function flapBlocked(view: View, nowMs: number): boolean {
   return beganLately(view, nowMs, trigger => trigger.startsWith('primary-'));
 }
 
-/** The present term began so, less than `flapBlockMs` ago. */
+/** Returns true if the current term began less than `flapBlockMs` ago with a matching trigger. */
 export function beganLately(view: View, nowMs: number, began: (trigger: Trigger) => boolean): boolean {
   const last = view.state.history.at(-1);
   if (last === undefined || !began(last.trigger)) return false;

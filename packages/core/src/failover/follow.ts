@@ -1,3 +1,5 @@
+// Keeps a replica streaming in the current term. It uses the least disruptive step that works: start the server, point it at its upstream, rewind it if its WAL has diverged, or clone it again.
+
 import type { MemberId, PrimaryServer, ReplicaServer, Rule, ServerReport, WalPosition } from '../cluster/index.ts';
 import { commonLsn, formatLsn, isAncestor, lagBytes, maxLsn, parseFollowName, streamName } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
@@ -18,17 +20,17 @@ import { slotName } from './slots.ts';
 import { copySourceOf, type Source, sourceOf } from './upstream.ts';
 import type { View } from './view.ts';
 
-/** A replica that gets no WAL for this many replica timeouts, from a primary that is well, is cloned anew: what it needs is gone there. */
+/** A replica that receives no WAL from a healthy primary for this many replica timeouts is cloned again, on the assumption that the primary has removed the WAL it needs. */
 export const STARVED_TIMEOUTS = 6;
 
-/** So many times a cascading replica asks its upstream for its first copy. */
+/** How often a cascading replica tries to take its initial clone from its upstream before it uses the primary. */
 const UPSTREAM_COPIES = 2;
 
-/** A member that does not lead: follow the primary of this term, by the gentlest way that leads there. */
+/** Returns the next steps that make this member a replica of the current term's primary. */
 export function follow(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const steps = followByAnyWay(view, rule, nowMs);
   if (!isFull(selfReport(view))) return steps;
-  // Where there is no room for a copy either, what is here still serves reads. Of a first copy an earlier attempt may be what fills the disk: the next one clears it away.
+  // With a full disk a clone or rewind would fail, while the existing data can still serve reads. An initial clone is allowed, because an earlier attempt may be what fills the disk, and the next attempt removes it.
   const hasData = selfReport(view)?.server.kind !== 'absent';
   return [alarm('replica-disk-full'), ...steps.filter(({ action: { kind } }) => !hasData || (kind !== 'clone' && kind !== 'rejoin'))];
 }
@@ -58,10 +60,7 @@ function followByAnyWay(view: View, rule: Rule, nowMs: number): readonly Decisio
   }
 }
 
-/**
- * Whether another member is being copied anew. One after the other: each copy costs the primary as much as it costs the replica, and commits need those that are left. Only the first copies of a
- * cluster are taken side by side.
- */
+/** Returns true if another member is being cloned or rewound. Members are rebuilt one at a time, because each rebuild loads the primary and commits depend on the remaining replicas. Only initial clones run in parallel. */
 function isAnotherCopied(view: View, nowMs: number): boolean {
   const kindOf = (id: string): string | undefined => reportOf(view, id)?.operation?.kind;
   return Object.keys(view.state.members).some(
@@ -74,11 +73,11 @@ function replaceDamaged(view: View, rule: Rule, leader: PrimaryServer | null, no
   return [clone(view, rule.primary, 'Its own data is damaged.'), ...repairAlarm(view)];
 }
 
-/** Isolated at first: only a running server can say where its WAL ends, and so whether it may follow as it is. */
+/** Starts the server without an upstream. Only a running server can report where its WAL ends, which determines whether it can follow without a rewind. */
 function startReplica(view: View, rule: Rule, leader: PrimaryServer | null, nowMs: number): readonly Decision[] {
   const { attempts, fault } = view.local.repair;
   if (!repairDue(view, nowMs)) return repairAlarm(view);
-  // While the new primary opens, a member that it does not wait for keeps out of its way.
+  // While the new term is being established, a member outside the cohort delays its start so as not to slow that down.
   const isOpening = !rule.established && nowMs - view.local.seen.ruleAtMs < view.config.electionTimeoutMs / 2;
   if (isOpening && !rule.cohort.includes(view.self)) return [];
   if (attempts >= 3 && leader !== null && fault === 'unknown' && !isAnotherCopied(view, nowMs))
@@ -88,7 +87,7 @@ function startReplica(view: View, rule: Rule, leader: PrimaryServer | null, nowM
   return [decision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }), ...alarms];
 }
 
-/** A closed replica cannot be told to follow somebody else and be believed: it is started anew. */
+/** A replica that accepts no connections cannot confirm a change of its upstream, so it is restarted instead. */
 function followWhileClosed(rule: Rule, { closed }: Extract<ServerReport, { kind: 'starting' }>): readonly Decision[] {
   if (!closed || (closed.followsAs !== null && parseFollowName(closed.followsAs)?.term === rule.term)) return [];
   return [
@@ -111,7 +110,7 @@ function followAsReplica(view: View, rule: Rule, server: ReplicaServer, leader: 
   const end = server.walEnd;
   const isAsked = server.followsAs !== null;
   if (isHoldingBack(view.state.members[view.self], server)) {
-    // Whether it may follow as it is shows when it has applied what it has: nobody counts on it, and it is repaired then like any other.
+    // Divergence only shows once the delayed replica has replayed its local WAL. No commit depends on it, so it can be repaired then like any other replica.
     return isAsked ? [] : followSource(view, rule, source, end, 'once the local WAL has been replayed');
   }
   if (end === null) return [];
@@ -126,10 +125,9 @@ function followSource(view: View, rule: Rule, source: Source, end: WalPosition |
 }
 
 /**
- * Connecting takes as long as the promotion itself, so who counts in the new term connects to the elected member before that is a primary, and streams on
- * through its promotion. Not when that member has received the beginning of a record and not its rest: its new timeline begins before that part, and
- * what was flushed of the part would be counted as an acknowledgement of what is written in its place (a walsender keeps the positions that it was
- * told of across a change of timeline: StartReplication in walsender.c).
+ * Connects a cohort member to the elected member before that one is promoted. Connecting takes about as long as the promotion, and the stream continues across it.
+ *
+ * This is skipped if the elected member has received an incomplete record. Its new timeline would start before that fragment, and a replica that had flushed the fragment would appear to acknowledge the WAL that replaces it (a walsender keeps the reported positions across a timeline switch; see StartReplication in walsender.c).
  */
 function followElected(view: View, rule: Rule, server: ReplicaServer, nowMs: number): readonly Decision[] {
   if (rule.established || !rule.cohort.includes(view.self) || server.followsAs !== null || !isLive(view, rule.primary, nowMs)) return [];
@@ -145,6 +143,7 @@ function followElected(view: View, rule: Rule, server: ReplicaServer, nowMs: num
   return followMember(view, rule, source, end, reason);
 }
 
+/** Returns the decision to stream from the given member, or nothing if that member is not in the cluster state. */
 export function followMember(
   view: View,
   rule: Rule,
@@ -158,13 +157,13 @@ export function followMember(
   return [decision(action, reason, { from: id, term: rule.term, walEnd: end && formatLsn(end.lsn), timeline: end?.timeline ?? null })];
 }
 
-/** A report is older than the WAL that was streamed meanwhile; on the leader's own timeline nobody else has written. */
+/** The replica may have streamed WAL since the primary's last report. Only the primary writes its timeline, so it has at least as much of it as the replica. */
 function endOfLeader(leader: PrimaryServer, server: ReplicaServer): WalPosition {
   const lsn = server.walEnd?.timeline === leader.timeline ? maxLsn(leader.flushLsn, server.walEnd.lsn) : leader.flushLsn;
   return { timeline: leader.timeline, lsn, history: leader.history };
 }
 
-/** What lies past the fork was never part of this term. The leader of the term holds the data: that was seen just now. */
+/** Rewinds or clones a replica whose WAL has diverged. WAL after the fork point was never part of this term, and the caller has just verified that the term's primary has the data. */
 function rejoin(view: View, rule: Rule, end: WalPosition, leaderEnd: WalPosition, nowMs: number): readonly Decision[] {
   const fromLsn = commonLsn(end, leaderEnd);
   const divergedBytes = lagBytes(end.lsn, fromLsn);
@@ -186,7 +185,7 @@ function rejoin(view: View, rule: Rule, end: WalPosition, leaderEnd: WalPosition
   ];
 }
 
-/** An asynchronous failover could only estimate its loss; the diverged WAL says it to the byte. */
+/** An asynchronous failover can only estimate its data loss. The diverged WAL gives the exact amount, so update the term's record if that is higher. */
 function reportLoss(view: View, end: WalPosition, fromLsn: bigint): Decision | null {
   if (view.state.durability.mode !== 'async') return null;
   const next = view.state.history.find(record => record.timeline > end.timeline);
@@ -204,16 +203,13 @@ function reportLoss(view: View, end: WalPosition, fromLsn: bigint): Decision | n
   );
 }
 
-/**
- * Since when nothing has come to a replica that asks for WAL. Not from before it asked, or from before there was a primary to give it: after a long absence of either it would be copied anew before a
- * connection is made.
- */
+/** Returns the monotonic time since which a replica has been waiting for WAL. The time before it had this upstream, or before there was a primary, does not count. Otherwise a long outage of either would trigger a clone before the replica had a chance to connect. */
 export function starvedSinceMs({ local, self }: View): number {
   const { seen, startedAtMs, streamedAtMs, cascade } = local;
   return Math.max(streamedAtMs[self] ?? 0, seen.ruleAtMs, seen.leadingSinceMs ?? 0, startedAtMs, cascade.sinceMs);
 }
 
-/** It follows, the primary is well, and yet nothing comes for a long time. */
+/** Clones the replica again if it has received nothing from a healthy primary for a long time. */
 function starved(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const sinceMs = starvedSinceMs(view);
   const isPatient = nowMs - sinceMs < STARVED_TIMEOUTS * view.config.replicaTimeoutMs;
@@ -228,12 +224,13 @@ function starved(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   ];
 }
 
-/** A cascading replica is to spare the primary, and the link to it, the copy, too. When its upstream has failed to give one, the primary does. */
+/** A cascading replica clones its upstream, to spare the primary and the network link to it. If that fails repeatedly, it clones the primary. */
 function firstCopy(view: View, rule: Rule, nowMs: number): Decision {
   const upstream = view.local.repair.attempts < UPSTREAM_COPIES ? copySourceOf(view, rule, nowMs) : null;
   return clone(view, upstream ?? rule.primary, 'It has no data yet.');
 }
 
+/** Returns the decision to clone member `from`. `why` is appended to the logged reason. */
 export function clone(view: View, from: MemberId, why: string): Decision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;
@@ -245,6 +242,7 @@ export function clone(view: View, from: MemberId, why: string): Decision {
   });
 }
 
+/** Returns the `repair-failed` alarm once `repairAttempts` attempts have failed, and nothing before that. */
 export function repairAlarm(view: View): readonly Decision[] {
   const { attempts } = view.local.repair;
   return attempts >= view.config.repairAttempts ? [alarm('repair-failed', { attempts })] : [];

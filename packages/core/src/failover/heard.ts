@@ -1,16 +1,19 @@
+// Updates an agent's record of a member when a report from that member arrives.
+
 import type { MemberReport } from '../cluster/index.ts';
 import type { HeardMember } from './view.ts';
 
-/** How this agent itself stands with the store. */
+/** The receiving agent's own contact with the store. */
 export interface Hearer {
   readonly leaseMs: number;
-  /** Monotonic time at which the store answered this agent again after it had not for a lease (its start, when it always did). */
+  /** Monotonic time at which the store responded again after an outage longer than a lease. The agent's start time if there was no outage. */
   readonly storeBackAtMs: number;
 }
 
 /**
- * Takes note of a report. One whose sender had got no answer of the store for a lease shows that something of it still gets out, not that it takes part:
- * where one direction alone is cut, every attempt of its arrives. Not so just after the store was away for all.
+ * Returns the updated record of a member after its report has arrived.
+ *
+ * A sender that has had no response from the store for a whole lease does not count as participating: in a one-way partition its reports arrive, but it cannot see an election. The exception is just after this agent's own store outage, which probably affected all members.
  */
 export function hear(
   before: HeardMember | undefined,

@@ -1,3 +1,7 @@
+// The failover logic, as pure functions of plain data. Start with `decide.ts`, then `election/election.ts`.
+//
+// Each subfolder imports only those listed before it: `model` (the view and the actions), `replication` (cohort, slots, following), `election`, `operations` (operator requests), `primary`, `standby` (standby clusters).
+
 export type * from './action.ts';
 export { ALARMS, type AlarmCode, type AlarmText, type FindingCode } from './alarms.ts';
 export { calmAt } from './calm.ts';

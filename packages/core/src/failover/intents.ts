@@ -1,3 +1,5 @@
+// Carries out or refuses operator intents: switchover, forced failover and restart. An intent stays in the cluster state until it has succeeded or an agent drops it with a reason.
+
 import type { Intent, MemberId, PrimaryServer, Rule } from '../cluster/index.ts';
 import { lagBytes } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
@@ -8,16 +10,16 @@ import { raiseTerm } from './triggers.ts';
 import type { View } from './view.ts';
 import { countedByZone } from './zones.ts';
 
-/** A switchover target further behind than this is refused: the clients would wait for it. */
+/** A switchover to a replica that lags by more than this is refused, because clients would have to wait for it to catch up. */
 const SWITCHOVER_LAG_BYTES = 16 * 1024 * 1024;
 
-/** Takes an operator's wish off the list, with the reason; nobody was touched. */
+/** Returns the decision to remove the pending intent from the state without carrying it out. */
 export function dropIntent(view: View, reason: string): Decision {
   const { intent } = view.state;
   return changeStore({ ...view.state, intent: null }, reason, { intent: intent?.kind ?? null, to: wishedLeader(intent) });
 }
 
-/** What the primary's own agent does about a wish while it leads. */
+/** Handles the pending intent, if any, on the agent of a running primary. */
 export function serveIntent(view: View, rule: Rule, server: PrimaryServer, nowMs: number): readonly Decision[] {
   const { intent } = view.state;
   if (intent === null) return [];
@@ -31,7 +33,7 @@ export function serveIntent(view: View, rule: Rule, server: PrimaryServer, nowMs
     case 'restart':
       return servePrimaryRestart(view, intent, nowMs);
     default:
-      // An order of a later release: a member that knows it carries it out.
+      // An intent from a newer release. Leave it for a member that supports it.
       intent satisfies never;
       return [];
   }
@@ -50,7 +52,7 @@ function switchover(view: View, rule: Rule, server: PrimaryServer, intent: Switc
   return [decision({ kind: 'shutdown', deadlineMs: drainTimeoutMs }, reason, { target, waitedMs: Math.round(waitedMs) })];
 }
 
-/** Why this member cannot take over without a wait or a loss; null when it can. */
+/** Returns why `target` cannot take over without a delay or data loss, or null if it can. */
 function refusalOf(view: View, rule: Rule, server: PrimaryServer, target: MemberId, nowMs: number): string | null {
   const spec = view.state.members[target];
   if (spec === undefined) return `there is no member ${target}`;
@@ -63,7 +65,7 @@ function refusalOf(view: View, rule: Rule, server: PrimaryServer, target: Member
   if (sender === undefined) return `${target} does not stream from the primary`;
   const behind = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
   if (behind > SWITCHOVER_LAG_BYTES) return `${target} is ${behind} bytes behind`;
-  // One that stands in the primary's own zone does not count, and may lead for all that: it gets the last record of a primary that shuts down.
+  // A replica that is outside the cohort only because of its zone may still take over: it receives the primary's last record during the clean shutdown.
   const counts = countedByZone(view.state, rule.primary, [...rule.cohort, target]).includes(target);
   if (rule.acks > 0 && counts && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
   return null;
@@ -74,7 +76,7 @@ function bestTarget(view: View, rule: Rule, server: PrimaryServer, nowMs: number
   return fit.toSorted((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1))[0]?.id ?? null;
 }
 
-/** A primary that was shut down for a switchover hands over; the election sees to it that the winner holds its last record. */
+/** Starts the election after the primary has shut down for a switchover. The election ensures that the winner has the primary's last record. Returns null if no switchover is pending. */
 export function handOver(view: View, rule: Rule, nowMs: number): Decision | null {
   const { intent } = view.state;
   if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;
@@ -84,7 +86,7 @@ export function handOver(view: View, rule: Rule, nowMs: number): Decision | null
   return raiseTerm(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
 }
 
-/** A failover by order raises the term at once, if anybody could win. Any agent may do it. */
+/** Handles a failover that an operator requested: raises the term if an election could succeed, and otherwise drops the intent. Any agent may do this. */
 export function failover(view: View, rule: Rule, intent: Intent, nowMs: number): readonly Decision[] {
   if (intent.kind !== 'failover' || intent.fromTerm !== rule.term) return [];
   if (!isMyTurn(view, view.local.seen.intentAtMs, nowMs)) return [];

@@ -1,3 +1,5 @@
+// The decisions of a running primary: establish its term, handle operator intents, maintain the cohort, and remove members that have left.
+
 import type { ClusterState, MemberId, PrimaryServer, Rule } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
 import { alarm } from './alarms.ts';
@@ -9,7 +11,7 @@ import { sameSet } from './cohort-plan.ts';
 import { establishingStalled } from './triggers.ts';
 import type { View } from './view.ts';
 
-/** The duties of a primary that leads its term: open it, then keep the cohort, then the operator's wishes. */
+/** Returns the next steps for the primary of the current term. Confirming its earlier commits comes first, then operator intents, then the cohort. */
 export function lead(view: View, rule: Rule, server: PrimaryServer, nowMs: number): readonly Decision[] {
   const opening = open(view, rule, server, nowMs);
   if (opening !== null) return opening;
@@ -20,10 +22,7 @@ export function lead(view: View, rule: Rule, server: PrimaryServer, nowMs: numbe
   return [...cohort, ...removeLeft(view, rule), ...leaving];
 }
 
-/**
- * Until `acks` of the cohort have flushed all that was there when it opened, an old commit seen here could still be lost (Raft's
- * figure 8), after a promotion and after a restart alike. Null when the primary is open.
- */
+/** Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until then, a commit that is visible here could still be lost in the next failover (figure 8 of the Raft paper). Returns null once the primary is confirmed. */
 function open(view: View, rule: Rule, server: PrimaryServer, nowMs: number): readonly Decision[] | null {
   const opened = view.local.open;
   if (opened === null || opened.term !== rule.term)
@@ -51,7 +50,7 @@ function establishedState(state: ClusterState, rule: Rule, promotedAtMs: number,
   return { ...state, rule: { ...rule, established: true, before: [] }, history };
 }
 
-/** A member that has left the cohort and stopped is taken off the list; then its slots go, too. */
+/** Removes a leaving member from the cluster state once it is out of the cohort and has stopped. Its slots are dropped afterwards. */
 export function removeLeft(view: View, rule: Rule): readonly Decision[] {
   const gone = Object.values(view.state.members).find(
     spec => spec.lifecycle === 'leaving' && spec.id !== rule.primary && hasLeft(view, rule, spec.id),

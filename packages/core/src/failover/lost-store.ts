@@ -1,23 +1,26 @@
+// Rebuilds the cluster state after etcd has lost its data, from the copy that each member keeps on disk. The copy may be of any age, so the recovered rule requires a vote from every member.
+
 import type { ClusterState, MemberId } from '../cluster/index.ts';
 import { askedTerm } from './facts.ts';
 import { underLeader } from './standby/succession.ts';
 
-/** Leads the rule that stands for all those that were lost with the store. Never recruited, so that the whole cohort has to be. */
+/** The placeholder primary of the rule that stands in for all lost rules. It never votes, so the entire cohort must. */
 const NOBODY: MemberId = 'nobodyisknown';
 
-/** Left unused after those of the copy: members that are away may have had them, and two histories of one number cannot be told apart. */
+/** How many terms and timelines are skipped after those in the copy. Absent members may already have used them, and two histories with the same timeline number would be indistinguishable. */
 const [TERM_GAP, TIMELINE_GAP] = [1000, 20];
 
-/** What a member remembers of its cluster. Either may be older than what the store held last. */
+/** What a member has stored on its own disk about the cluster. Both values may be older than the last state in the store. */
 export interface Remembered {
-  /** Null: it has none. */
+  /** The member's copy of the cluster state, or null if it has none. */
   readonly copy: ClusterState | null;
   readonly promisedTerm: number;
 }
 
 /**
- * The state for a store that was lost, from a copy of any age. Nobody knows who led last, nor whose acknowledgements counted: so there is an election that needs every member,
- * and the one whose WAL goes furthest holds all that was acknowledged. In a standby cluster nobody writes, and any leader will do.
+ * Returns the state with which to refill a lost store, given a copy of any age.
+ *
+ * The last primary and cohort are unknown, so the state starts an election that needs every member. The member with the most advanced WAL then has every acknowledged commit. A standby cluster has no writes to lose, so `by` simply becomes its leader.
  */
 export function recoveredState(copy: ClusterState, by: MemberId, wallMs: number): ClusterState {
   const state = { ...copy, intent: null, paused: null, restarting: undefined, recoveredFromTerm: askedTerm(copy) };
@@ -33,9 +36,7 @@ export function recoveredState(copy: ClusterState, by: MemberId, wallMs: number)
   };
 }
 
-/**
- * What a member adds to such a state before it takes part: members, terms and timelines that the copy was too old for. The same state when it knows nothing more, and any other state.
- */
+/** Adds to a recovered state the members, terms and timelines that this member has stored but the copy lacked. Each member does this before it votes. Returns `state` itself if there is nothing to add, or if it is not a recovered state. */
 export function withRemembered(state: ClusterState, remembered: Remembered): ClusterState {
   const { rule, proposal } = state;
   const { copy, promisedTerm } = remembered;
@@ -54,16 +55,16 @@ export function withRemembered(state: ClusterState, remembered: Remembered): Clu
   return JSON.stringify(next) === JSON.stringify(state) ? state : next;
 }
 
-/** Each term after that of the copy's rule may have been given one, but for those of a gap. */
+/** Returns an upper bound for the timelines in use. Each term after the copy's rule may have been allocated one, except for the terms skipped by `TERM_GAP`. */
 function highestTimeline({ copy, promisedTerm }: Remembered): number {
   if (!copy?.rule) return 1;
   return copy.rule.timeline + ((Math.max(promisedTerm, askedTerm(copy)) - copy.rule.term) % TERM_GAP);
 }
 
-/** Why a member must not believe this state, for people: its rule may name a primary that lacks acknowledged writes. Null: it may. */
+/** Returns a message that explains why the member must not trust this state, or null if it can. A state that contradicts the member's own records may name a primary that lacks acknowledged commits. */
 export function contradiction(state: ClusterState, { copy, promisedTerm }: Remembered): string | null {
   if (askedTerm(state) < promisedTerm) return `it has been in term ${promisedTerm}, which etcd does not know`;
-  // Without a promise it has no data of that cluster any more.
+  // A member without a promise no longer has data of that cluster.
   if (promisedTerm === 0 || !copy?.rule || copy.released) return null;
   if (copy.systemId !== state.systemId || copy.id !== state.id) return 'etcd holds another cluster of the same name';
   const laterTerms = askedTerm(copy) - (state.recoveredFromTerm ?? Number.POSITIVE_INFINITY);

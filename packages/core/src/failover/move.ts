@@ -1,7 +1,9 @@
+// Plans the move of a member to another machine, which is done by adding a new member there and removing the old one.
+
 import type { ClusterState, MemberId, MemberSpec } from '../cluster/index.ts';
 import { type HeardReports, restartViewOf } from './restart-view.ts';
 
-/** A member that gives its place to another one, which runs on another machine. */
+/** A request to replace member `from` with member `to`, which runs on another machine. */
 export interface Move {
   readonly from: MemberId;
   readonly to: MemberId;
@@ -15,8 +17,9 @@ export type MoveStep =
   | { readonly kind: 'done' };
 
 /**
- * What a move does next: the new member is waited for until it counts, then leads if the old one did, and then the old one goes. From what is seen alone, so
- * it goes on where it was cut off; and at no moment do fewer replicas count than before. Pure.
+ * Returns the next step of a move: wait until the new member is healthy, switch over to it if the old member is the primary, then remove the old member.
+ *
+ * The step depends only on the current state, so an interrupted move can be resumed. The number of synchronous standbys never drops during a move.
  */
 export function nextMoveStep(state: ClusterState, reports: HeardReports, { from, to }: Move): MoveStep {
   const view = restartViewOf(state, reports, { kind: 'lives', startedAtMs: {} });
@@ -34,13 +37,13 @@ export function nextMoveStep(state: ClusterState, reports: HeardReports, { from,
   const left = others.filter(({ inCohort, isWell }) => inCohort && isWell).length;
   const isEnough = !view.protects || left >= Math.max(1, view.acks);
   const away = others.find(({ isWell }) => !isWell);
-  // After a change of the primary some come back a moment later.
+  // After a switchover, some replicas take a moment to reconnect.
   if (!isEnough && away !== undefined) return { kind: 'wait', why: `${away.id} is ${away.detail ?? 'not back yet'}` };
   if (!isEnough) return { kind: 'refused', why: `Without ${from} fewer replicas would be left than commits wait for (${view.acks}).` };
   return { kind: 'remove', member: from };
 }
 
-/** Who streamed from the member that goes streams from the one that takes its place; that one from whom it streamed itself. Pure. */
+/** Returns the members with their cascading replication updated for a move. Replicas that followed `from` now follow `to`. If `to` itself followed `from`, it takes over the upstream of `from`. */
 export function followersMoved(members: ClusterState['members'], { from, to }: Move): ClusterState['members'] {
   const after = (spec: MemberSpec): MemberSpec => {
     if (spec.follows !== from) return spec;

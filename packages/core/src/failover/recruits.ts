@@ -1,22 +1,24 @@
+// Derives election votes from member reports, and estimates the data loss of electing a member without a quorum.
+
 import type { MemberId, MemberReport, Rule, WalPosition } from '../cluster/index.ts';
 import { commonLsn, comparePositions, lagBytes, maxLsn } from '../cluster/index.ts';
 import { isForeign, isFull, isLive, isolatedWalEnd, reportOf } from './facts.ts';
 import type { View } from './view.ts';
 
-/** A member that has answered an election: it acknowledges for no older term any more, and its WAL ends here. */
+/** A member's vote in an election. It states that the member no longer acknowledges commits of older terms, and that its WAL ends at `end`. */
 export interface Recruit {
   readonly id: MemberId;
   readonly end: WalPosition;
-  /** Its PostgreSQL runs and the member is heard of: it could be promoted now. */
+  /** True if the member is live and its server is running, so that it could be promoted now. */
   readonly ready: boolean;
-  /** Its disk is not full. */
+  /** True if the member's disk is not full. */
   readonly hasRoom: boolean;
 }
 
 /**
- * The answer to an election is a report, nothing else: the promise of exactly this term, no operation under way that could still make
- * it a primary or a follower, and an isolated replica whose end of WAL is certain. A primary that was shut down cleanly answers
- * without being started: its last record is the shutdown checkpoint.
+ * Returns the vote that a report represents, or null if it is not a vote in `term`.
+ *
+ * A report is a vote if the member has promised exactly this term, runs no operation that could still promote or connect its server, and is an isolated replica whose end of WAL is certain. A primary that was shut down cleanly votes without being started, because its last record is the shutdown checkpoint.
  */
 export function recruitOf(report: MemberReport, term: number): { readonly end: WalPosition; readonly running: boolean } | null {
   if (report.promisedTerm !== term || report.operation !== null) return null;
@@ -30,6 +32,7 @@ export function recruitOf(report: MemberReport, term: number): { readonly end: W
   return null;
 }
 
+/** Returns the votes of all members in `term`, sorted by member name. */
 export function recruitsOf(view: View, term: number, nowMs: number): readonly Recruit[] {
   return Object.keys(view.state.members)
     .sort()
@@ -44,14 +47,15 @@ export function idsOf(recruits: readonly Recruit[]): ReadonlySet<MemberId> {
   return new Set(recruits.map(recruit => recruit.id));
 }
 
-/** The greatest end of WAL among the recruits. */
+/** Returns the most advanced end of WAL among the votes, or null if there are no votes. */
 export function furthest(recruits: readonly Recruit[]): WalPosition | null {
   return recruits.reduce<WalPosition | null>((best, { end }) => (best === null || comparePositions(end, best) > 0 ? end : best), null);
 }
 
 /**
- * Bytes that the primary of this rule is known to have had and that `end` lacks; null when nothing is known of the primary, histories
- * cannot be compared, or there is no end to it: a primary that was last heard of in a pause goes on without a lease.
+ * Returns how many bytes of WAL the rule's primary is known to have had beyond `end`.
+ *
+ * Returns null if the primary's position is unknown, if the histories cannot be compared, or if the loss is unbounded: a primary that last reported during a pause keeps running without a lease.
  */
 export function knownLossBytes(view: View, rule: Rule, end: WalPosition): number | null {
   const { server, isPaused } = reportOf(view, rule.primary) ?? {};

@@ -1,13 +1,12 @@
+// Releases a cluster from Understudy's management, leaving its servers running as ordinary PostgreSQL servers.
+
 import type { ClusterState, Release } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
 import { changeStore, decision, electionUnderWay } from './facts.ts';
 import { type HeardReports, restartViewOf } from './restart-view.ts';
 import type { View } from './view.ts';
 
-/**
- * A cluster that is to go on without Understudy: nothing else is decided any more. The primary goes first, since it lets replicas in by its own rules then; each
- * member makes its server a plain one, says so in the store, and ends.
- */
+/** Returns this member's next step in a release; no other decisions are made during one. Each member reconfigures its server, records that in the store, and stops managing it. The primary goes first, because it then admits the replicas by its own access rules. */
 export function release(view: View, { done }: Release): readonly Decision[] {
   const { state, self, local } = view;
   if (local.busy) return [];
@@ -19,10 +18,7 @@ export function release(view: View, { done }: Release): readonly Decision[] {
   return [changeStore(next, `${self} continues without Understudy.`, { member: self })];
 }
 
-/**
- * Why a cluster cannot be released as it is; null when it can. Whoever is away, or holds what others do not, would come back as a server that nobody has told
- * whom to follow.
- */
+/** Returns why the cluster cannot be released now, or null if it can. A member that is absent or has diverged would later start without being pointed at the right primary. */
 export function releaseRefusal(state: ClusterState, reports: HeardReports): string | null {
   const { primary, members } = restartViewOf(state, reports, { kind: 'lives', startedAtMs: {} });
   if (electionUnderWay(state) || state.rule?.established !== true) return 'an election is in progress';

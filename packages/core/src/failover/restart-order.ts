@@ -1,3 +1,5 @@
+// Carries out a `restart` intent, which restarts the PostgreSQL server of one member. A rolling restart issues these intents one at a time.
+
 import type { Intent, Rule } from '../cluster/index.ts';
 import { parseFollowName } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
@@ -6,10 +8,10 @@ import type { View } from './view.ts';
 
 type RestartIntent = Extract<Intent, { kind: 'restart' }>;
 
-/** Heartbeats that routers get to take a replica out of their choice before it is restarted. */
+/** How many heartbeats routers get to stop sending reads to a replica before it is restarted. */
 const REPLICA_DRAIN_HEARTBEATS = 2;
 
-/** What a primary that is open does about an order to restart a server: its own after a drain, as for a switchover; others see to theirs. */
+/** Handles a restart intent on the primary's agent. The primary restarts after draining, as in a switchover. Intents for other members are left to their agents. */
 export function servePrimaryRestart(view: View, intent: RestartIntent, nowMs: number): readonly Decision[] {
   if (intent.member !== view.self) {
     const spec = view.state.members[intent.member];
@@ -24,7 +26,7 @@ export function servePrimaryRestart(view: View, intent: RestartIntent, nowMs: nu
   return [decision({ kind: 'shutdown', deadlineMs: drainTimeoutMs }, reason, { waitedMs: Math.round(waitedMs) })];
 }
 
-/** The same of a replica, unless commits could then not be acknowledged. */
+/** Handles a restart intent for this replica. The intent is refused if commits could not be acknowledged without the replica. */
 export function serveReplicaRestart(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const { intent } = view.state;
   const server = selfReport(view)?.server;
@@ -45,7 +47,7 @@ export function serveReplicaRestart(view: View, rule: Rule, nowMs: number): read
   ];
 }
 
-/** Null while the server that is to be replaced still runs; else the order is done, or it cannot be told yet. */
+/** Returns null while the old postmaster is still running. Otherwise returns the decision that completes the intent, or nothing if the new postmaster's start time is not known yet. */
 function endOrder(view: View, intent: RestartIntent): readonly Decision[] | null {
   const startedAtMs = selfReport(view)?.startedAtMs ?? null;
   if (startedAtMs === intent.startedAtMs) return null;
@@ -65,7 +67,7 @@ function refuse(view: View, { member }: RestartIntent, why: string): Decision {
   });
 }
 
-/** As many others of the cohort stream as a commit waits for. */
+/** Returns true if at least `acks` other cohort members are streaming, or if commits do not depend on this member. */
 function commitsGoOn(view: View, rule: Rule, nowMs: number): boolean {
   if (rule.acks === 0 || !rule.cohort.includes(view.self)) return true;
   const streams = rule.cohort.filter(id => {

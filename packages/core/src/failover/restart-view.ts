@@ -1,22 +1,24 @@
+// Condenses the cluster state and the members' reports into a `RestartView`, from which rolling restarts, moves and releases are planned.
+
 import type { ClusterState, MemberId, MemberReport, MemberSpec, Rule } from '../cluster/index.ts';
 import { parseFollowName } from '../cluster/index.ts';
 import { electionUnderWay, isForeign, isHoldingBack, leadingServer, mayLead } from './facts.ts';
 import { isToCount } from './zones.ts';
 import type { RestartCandidate, RestartView } from './rolling-restart.ts';
 
-/** Which servers a rolling restart replaces. */
+/** Selects the servers that a rolling restart restarts. */
 export type RestartScope =
-  /** Those with settings that wait for a restart. */
+  /** Servers that have settings pending a restart. */
   | { readonly kind: 'pending' }
-  /** Those that run another minor version than is installed. */
+  /** Servers that run a different minor version from the installed one. */
   | { readonly kind: 'upgrade' }
-  /** These lives of these servers: when each of their postmasters began. */
+  /** Specific postmasters, identified by member and start time. */
   | { readonly kind: 'lives'; readonly startedAtMs: Readonly<Record<MemberId, number>> };
 
-/** A member's newest report, if it was heard of lately. */
+/** The newest report of each member that has reported recently. */
 export type HeardReports = ReadonlyMap<MemberId, MemberReport>;
 
-/** What a rolling restart has before it. `reports`: of the members that were heard of lately. Pure. */
+/** Builds the input for `nextRestartStep` from the cluster state and the reports of live members. */
 export function restartViewOf(state: ClusterState, reports: HeardReports, scope: RestartScope): RestartView {
   const { rule } = state;
   const specs = Object.values(state.members).filter(({ lifecycle }) => lifecycle === 'member');
@@ -49,12 +51,12 @@ function candidateOf(state: ClusterState, rule: Rule, spec: MemberSpec, reports:
   };
 }
 
-/** What its agent has not said yet, without which it cannot be told whether it is due. */
+/** Returns a message if the report lacks the data that shows whether the member needs a restart, otherwise null. */
 function unknownOf(scope: RestartScope, report: MemberReport): string | null {
   return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
 }
 
-/** Null when the member does what it should. */
+/** Returns a short description of what is wrong with the member, or null if it is healthy. */
 function troubleOf(state: ClusterState, rule: Rule, spec: MemberSpec, report: MemberReport): string | null {
   const { server } = report;
   if (isForeign(state, report)) return 'of another cluster';
@@ -83,19 +85,19 @@ function isOutdated({ serverVersion, installedVersion = null }: MemberReport): b
   return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
 }
 
-/** A replica is held to the limits that the primary noted in the WAL when it started, which was before it opened. */
+/** A primary writes its hot standby limits to the WAL at startup, before `openLsn`. A replica is bound by those limits once it has replayed that far. */
 function hasReplayedStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;
   return openLsn === null || (replica.server.replayLsn !== null && replica.server.replayLsn >= openLsn);
 }
 
-/** PostgreSQL's major version of a server_version_num. */
+/** Returns the PostgreSQL major version of a server_version_num. */
 export function majorOf(version: number): number {
   return Math.floor(version / 10_000);
 }
 
-/** The first member on which another major version is installed than runs: data of the one cannot be used by the other. Pure. */
+/** Returns the first member whose installed binaries have a different major version from its running server, or null if there is none. Such a server could not start again on its data. */
 export function majorDifference(
   reports: HeardReports,
 ): { readonly id: MemberId; readonly running: number; readonly installed: number } | null {

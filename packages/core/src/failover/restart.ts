@@ -1,3 +1,5 @@
+// Handles the case in which the rule names this member as the primary, but its server is not working as one. The server is promoted or restarted, or the term is given up so that a replica can take over.
+
 import type { Rule, ServerReport } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
 import { type AlarmCode, alarm } from './alarms.ts';
@@ -8,10 +10,10 @@ import { synchronousNames } from './synchronous-names.ts';
 import { raiseTerm } from './triggers.ts';
 import type { View } from './view.ts';
 
-/** A primary that hangs and that nobody can replace gets this many hang timeouts before it is started anew: a restart recovers, and drops every client. */
+/** A hung primary that no replica can replace is restarted only after this many hang timeouts, because a restart runs crash recovery and disconnects every client. */
 const PATIENT_TIMEOUTS = 10;
 
-/** The rule names this member, but its server does not lead (yet, or any more): promote it, start it again, or give the term away. */
+/** Returns the next step when this member is the rule's primary but its server is not yet, or no longer, running as the primary. */
 export function becomePrimary(view: View, rule: Rule, server: ServerReport, nowMs: number): readonly Decision[] {
   switch (server.kind) {
     case 'replica':
@@ -46,7 +48,7 @@ function promoteReplica(view: View, rule: Rule, server: Extract<ServerReport, { 
     return [decision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
   const end = isolatedWalEnd(server);
   if (end === null || !leaseHolds(view, rule, nowMs)) return [];
-  // A second promotion onto the same timeline would make two histories with one number.
+  // A second promotion onto the same timeline would create two histories with the same number.
   if (end.timeline >= rule.timeline)
     return [raiseTerm(view, 'primary-exited', 0, `Timeline ${rule.timeline} has been used before; writes can only resume in a new term.`)];
   return [
@@ -73,7 +75,7 @@ function startStopped(view: View, rule: Rule, server: Extract<ServerReport, { ki
         `PostgreSQL on the primary ${server.crashed ? 'has exited' : 'does not start'}, and a replica can take over.`,
       ),
     ];
-  // One that needs room to start does so when there is some: nobody is to give up its data for that.
+  // A server that fails to start on a full disk will start once there is space, so do not raise the alarm that suggests accepting data loss.
   const alarms = isFull(selfReport(view))
     ? [alarm('primary-disk-full')]
     : attempts >= view.config.repairAttempts
@@ -105,10 +107,7 @@ function failing(view: View, rule: Rule, server: Extract<ServerReport, { kind: '
   return replaceOr(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
-/**
- * A primary whose disk is full gives its term to a member that has room. Where there is none it leads on: reads need no room, and PostgreSQL tells writers what is wrong. Null: it has room, or has
- * lacked it for a moment only.
- */
+/** Handles a full disk on the primary by starting an election if a replica has free space. Otherwise the primary stays and an alarm is raised: reads still work, and writers get PostgreSQL's own error. Returns null if the disk is not full, or has been full only briefly. */
 export function leadWithoutRoom(view: View, rule: Rule, nowMs: number): Decision | null {
   const forMs = selfReport(view)?.diskFullForMs;
   if (forMs === undefined) return null;
@@ -116,7 +115,7 @@ export function leadWithoutRoom(view: View, rule: Rule, nowMs: number): Decision
   if (!couldReplace(view, rule, nowMs)) return alarm('primary-disk-full');
   const { hangTimeoutMs } = view.config;
   if (forMs < hangTimeoutMs) return null;
-  // On a disk that they share, room comes to all of them within a moment.
+  // Members that share a disk all regain free space at about the same time, so wait before trusting a replica that was full a moment ago.
   const isNews = Object.keys(view.state.members).every(
     id => id === view.self || nowMs - (view.local.fullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
   );

@@ -1,47 +1,51 @@
+// Plans a rolling restart: the replicas restart one at a time, and a switchover then restarts the primary.
+//
+// Two constraints shape the order. Enough synchronous standbys must stay up for commits to be acknowledged. And a replica's limits (`HOT_STANDBY_SETTINGS`, such as max_connections) must never be below its primary's, so raised limits reach the replicas first and lowered limits reach the primary first.
+
 import type { MemberId, StandbyLimits } from '../cluster/index.ts';
 import { HOT_STANDBY_SETTINGS } from '../cluster/index.ts';
 
-/** What is known of one member when it is decided what to restart next. */
+/** The state of one member, as far as it matters for a rolling restart. */
 export interface RestartCandidate {
   readonly id: MemberId;
-  /** Its server is one of those that are to be replaced, and has not been yet. */
+  /** True if the member's server is in the restart's scope and has not been restarted yet. */
   readonly isDue: boolean;
-  /** Leads and is open, or streams from who does and counts as it should, with nothing else under way. */
+  /** True if the member is the writable primary, or streams in the current term and is in the cohort if it should be. No other operation may be running on it. */
   readonly isWell: boolean;
-  /** What it is instead of well, for people. */
+  /** Why the member is not healthy, for display. Null if it is. */
   readonly detail: string | null;
   readonly inCohort: boolean;
   readonly mayLead: boolean;
   readonly limits: StandbyLimits | null;
-  /** A replica that has replayed what its primary noted when it started: the limits that it will be held to. */
+  /** False for a replica that has not yet replayed the limits that its primary logged at startup. */
   readonly knowsLimits: boolean;
 }
 
-/** Everything that the next step depends on. */
+/** The input of `nextRestartStep`. */
 export interface RestartView {
-  /** Null: nobody leads and is open now. */
+  /** The primary, or null if none accepts writes at the moment. */
   readonly primary: MemberId | null;
-  /** How many of the cohort a commit waits for. */
+  /** Number of cohort members that a commit waits for. */
   readonly acks: number;
-  /** Whether commits are to be protected at all (durability `quorum`). */
+  /** True if durability is `quorum`, so that commits must stay synchronously replicated. */
   readonly protects: boolean;
-  /** Those that stay, in the order in which they are preferred as the primary. */
+  /** The members that are not leaving, in order of preference as the primary. */
   readonly members: readonly RestartCandidate[];
 }
 
 export type RestartStep =
-  /** Shut down and started again where it is, as what it is. */
+  /** Restart the member in place, in its current role. */
   | { readonly kind: 'restart'; readonly member: MemberId }
-  /** Another one leads; the old primary is started anew on the way, as a replica. */
+  /** Switch over to another member. The old primary comes back as a replica, which restarts it. */
   | { readonly kind: 'switchover'; readonly from: MemberId; readonly to: MemberId }
   | { readonly kind: 'wait'; readonly why: string }
   | { readonly kind: 'refused'; readonly why: string }
   | { readonly kind: 'done' };
 
 /**
- * What a rolling restart does next: replicas one at a time, each waited for, then a switchover, which starts the old primary anew. Derived from what is
- * seen alone, so that it goes on where it was cut off. No step takes more members away than commits can do without, and no server is started with a
- * limit below its primary's: it would not start. A primary whose limits are lowered goes first, in place.
+ * Returns the next step of a rolling restart. The step depends only on the view, so an interrupted restart can be resumed.
+ *
+ * No step takes down a replica that commits depend on, and no replica is started with a limit below its primary's, because it would refuse to start. A primary whose limits are being lowered restarts first, in place.
  */
 export function nextRestartStep(view: RestartView): RestartStep {
   const leader = view.members.find(({ id }) => id === view.primary);
@@ -56,7 +60,7 @@ export function nextRestartStep(view: RestartView): RestartStep {
   return { kind: 'done' };
 }
 
-/** A replica whose own files are behind is started with what its primary has and is going to keep (standby-needs.ts in the server). */
+/** Returns the member with the limits that it will actually start with. If a replica's configuration is behind, its agent raises each limit to the value that the primary has and will keep. */
 function raised(member: RestartCandidate, leader: RestartCandidate | undefined): RestartCandidate {
   if (member.limits === null || leader === undefined || member.id === leader.id) return member;
   const kept = (name: string): number => Math.min(running(leader)[name] ?? 0, (leader.isDue ? configured : running)(leader)[name] ?? 0);
@@ -70,12 +74,12 @@ function restartReplica(view: RestartView, member: RestartCandidate): RestartSte
   return { kind: 'restart', member: member.id };
 }
 
-/** What it has replayed holds it to limits that it has now at least: only a lower one has to be waited for, which a delayed replica does last. */
+/** A replica's running limits already satisfy the WAL that it has replayed. So it only has to wait for the primary's new limits if one of its own is being lowered, which takes longest on a delayed replica. */
 function mayStart(member: RestartCandidate): boolean {
   return member.knowsLimits || (member.limits !== null && lacking(configured(member), running(member)) === null);
 }
 
-/** Clients wait least for a switchover. Where nobody can take over and leave commits protected, the primary is restarted as it is. */
+/** Prefers a switchover, which interrupts clients least. If no replica can take over while keeping the commit quorum, the primary restarts in place. */
 function restartPrimary(view: RestartView, leader: RestartCandidate): RestartStep {
   const others = view.members.filter(member => member !== leader);
   const successor = others.find(
@@ -90,7 +94,7 @@ function restartPrimary(view: RestartView, leader: RestartCandidate): RestartSte
   return restartInPlace(view, leader);
 }
 
-/** Its replicas stop replaying when the primary's limits become greater than theirs. */
+/** Refuses if the primary would come back with a limit above a replica's, because that replica would stop replaying. */
 function restartInPlace(view: RestartView, leader: RestartCandidate): RestartStep {
   const lesser = view.members.find(member => member !== leader && lacking(running(member), configured(leader)) !== null);
   if (lesser === undefined) return { kind: 'restart', member: leader.id };
@@ -99,7 +103,7 @@ function restartInPlace(view: RestartView, leader: RestartCandidate): RestartSte
   return { kind: 'refused', why };
 }
 
-/** While this member is away, or leads, as many of the cohort are left as a commit waits for. */
+/** Returns true if at least `acks` cohort members remain while this member is down or is the primary. */
 function staysProtected({ protects, acks, members }: RestartView, without: RestartCandidate): boolean {
   if (!protects || !without.inCohort) return true;
   return acks > 0 && members.filter(member => member.inCohort && member.id !== without.id).length >= acks;
@@ -109,12 +113,12 @@ function unprotected({ acks }: RestartView, { id }: RestartCandidate): string {
   return `While ${id} restarts, fewer replicas would be left than commits wait for (${acks}). Writes would block, or would not be protected.`;
 }
 
-/** Whether it would start as a replica of this primary. */
+/** Returns true if the member's configured limits allow it to start as a replica of `primary`. */
 function fits(member: RestartCandidate, primary: RestartCandidate): boolean {
   return lacking(configured(member), running(primary)) === null;
 }
 
-/** Whether the limits of one that is to lead are within those of a replica that runs. */
+/** Returns true if no running limit of the prospective primary exceeds that of the replica. */
 function isWithin(leader: RestartCandidate, replica: RestartCandidate): boolean {
   return lacking(running(replica), running(leader)) === null;
 }
@@ -129,13 +133,13 @@ function configured({ limits }: RestartCandidate): Limits {
   return limits?.configured ?? {};
 }
 
-/** The first limit of a replica that is below the primary's. What is not known does not count. */
+/** Returns the name of the first limit that is lower on the replica than on the primary, or null if there is none. Unknown values are ignored. */
 function lacking(replica: Limits, primary: Limits): string | null {
   const known = (limits: Limits, name: string): number | null => limits[name] ?? null;
   return HOT_STANDBY_SETTINGS.find(name => (known(replica, name) ?? Number.POSITIVE_INFINITY) < (known(primary, name) ?? 0)) ?? null;
 }
 
-/** What the view should be once the step is done. */
+/** Returns the view that is expected after `step` has succeeded. */
 export function afterStep(view: RestartView, step: RestartStep): RestartView {
   const leader = view.members.find(({ id }) => id === view.primary);
   const renew = (id: MemberId): readonly RestartCandidate[] =>
@@ -162,7 +166,7 @@ function renewed(member: RestartCandidate): RestartCandidate {
   return { ...member, isDue: false, limits: limits && { ...limits, running: limits.configured } };
 }
 
-/** All steps to the end, if each goes well; the last one says how it ends. */
+/** Returns all remaining steps, assuming that each succeeds. The last step (`done`, `wait` or `refused`) gives the outcome. */
 export function foreseenSteps(view: RestartView): readonly RestartStep[] {
   const steps: RestartStep[] = [];
   for (let now = view; steps.length <= 2 * view.members.length; now = afterStep(now, steps.at(-1)!)) {

@@ -1,21 +1,20 @@
+// Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that whichever member is promoted still has the WAL that the others need.
+
 import type { MemberId, MemberReport, Rule } from '../cluster/index.ts';
 import { streamName } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
 import { decision, isLive, leadingServer, reportOf, selfReport } from './facts.ts';
 import type { View } from './view.ts';
 
-/** Name of the physical replication slot that a member keeps for another. */
+/** Returns the name of the physical replication slot that the other members keep for member `id`. */
 export function slotName(id: MemberId): string {
   return `understudy_${id}`;
 }
 
-/** Name of the slot that every member keeps for the cluster's archive. No member's can be the same: their ids have no underscore. */
+/** The slot that every member keeps for the archive. It cannot collide with a member's slot, because member IDs contain no underscore. */
 export const ARCHIVE_SLOT = 'understudy__archive';
 
-/**
- * Every member keeps a slot for every other, and for the archive, so that whoever is promoted has the WAL that the others need. A slot goes only when
- * its member or the archive has gone, or when a replica that streams keeps it from having a copy of the primary's own.
- */
+/** Returns the decision that creates missing slots and drops obsolete ones, if there are any. A slot is dropped only if its member or the archive is gone, or if it is a stale logical slot that prevents synchronization of the primary's slot with the same name. */
 export function keepSlots(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const report = selfReport(view);
   const existing = view.local.slots;
@@ -31,7 +30,7 @@ export function keepSlots(view: View, rule: Rule, nowMs: number): readonly Decis
   return [decision({ kind: 'slots', ensure: wanted, drop }, reason, { missing: missing.join(','), drop: drop.join(',') })];
 }
 
-/** Nothing is lost with them: the primary of this term, from which this replica streams, is seen to have a slot of the same name. */
+/** Returns the logical slots that are left from this replica's time as a primary and are safe to drop, because the primary that it streams from has a slot of the same name. */
 function leftovers(view: View, { server }: MemberReport, rule: Rule, nowMs: number): readonly string[] {
   const isFollower = server.kind === 'replica' && server.receiver?.streaming && server.followsAs === streamName(view.self, rule.term);
   const leader = isLive(view, rule.primary, nowMs) ? leadingServer(reportOf(view, rule.primary), rule) : null;

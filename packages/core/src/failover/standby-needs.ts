@@ -1,11 +1,10 @@
+// Restarts a replica that has paused replay because a setting such as max_connections is lower than on the primary. Such a replica can neither catch up nor be promoted. The agent raises the settings when it starts the server again.
+
 import type { Decision } from './action.ts';
 import { decision, electionUnderWay, isLive, reportOf, selfReport } from './facts.ts';
 import type { View } from './view.ts';
 
-/**
- * A replica with less of some setting than its primary has paused its replay for good, and could not be promoted either: a restart gives it what it needs (the agent sees to that). One
- * replica after the other, so that commits go on; at once when an election waits for them.
- */
+/** Returns the decision to shut this replica down if its settings are too low. Replicas restart one at a time so that commits continue, or all at once if an election is waiting for them. */
 export function restartWithMore(view: View, nowMs: number): readonly Decision[] {
   const lacks = lacksOf(view, view.self);
   if (lacks === null || view.local.busy || selfReport(view)?.operation != null) return [];

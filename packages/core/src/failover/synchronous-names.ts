@@ -1,13 +1,15 @@
+// Formats and parses synchronous_standby_names. The names include the term, so that only replicas that stream in that term can acknowledge commits.
+
 import { type MemberId, parseStreamName, streamName } from '../cluster/index.ts';
 
-/** Whose acknowledgement a commit needs: `acks` of the cohort. */
+/** A commit quorum: any `acks` members of `cohort` (the synchronous standbys) must acknowledge each commit. */
 export interface AckSet {
   /** Sorted by name. */
   readonly cohort: readonly MemberId[];
   readonly acks: number;
 }
 
-/** PostgreSQL's synchronous_standby_names for a term; empty when nobody's acknowledgement is needed. */
+/** Returns the value of synchronous_standby_names for a term. It is empty if no acknowledgement is needed. */
 export function synchronousNames(set: AckSet, term: number): string {
   if (set.acks === 0) return '';
   return `ANY ${set.acks} (${set.cohort.map(id => streamName(id, term)).join(', ')})`;
@@ -15,7 +17,7 @@ export function synchronousNames(set: AckSet, term: number): string {
 
 const ANY = /^ANY (\d{1,4}) \(([^()]*)\)$/;
 
-/** Reads what `synchronousNames` wrote; null for anything else and for names of another term. */
+/** Parses the output of `formatSynchronousNames`. Returns null for any other text, and for names of another term. */
 export function parseSynchronousNames(text: string, term: number): AckSet | null {
   if (text === '') return { cohort: [], acks: 0 };
   const match = ANY.exec(text);

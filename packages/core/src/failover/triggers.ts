@@ -1,3 +1,5 @@
+// Failure detection: decides when a member starts an election by raising the term. A wrong suspicion costs an unnecessary failover, but never safety, which the election itself guarantees.
+
 import type { Rule, Trigger } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
 import { alarm } from './alarms.ts';
@@ -24,23 +26,23 @@ import { hasVanished } from './vanished.ts';
 import type { View } from './view.ts';
 import { countedByZone } from './zones.ts';
 
-/** Raises the term: from now on every member promises and answers. */
+/** Returns the decision to propose the next term, which starts an election. */
 export function raiseTerm(view: View, trigger: Trigger, noticedMs: number, reason: string): Decision {
   const term = askedTerm(view.state) + 1;
   const proposal = { term, by: view.self, trigger, atMs: view.wallMs, noticedMs: Math.round(noticedMs) };
   return changeStore({ ...view.state, proposal }, reason, { term, trigger, noticedMs: proposal.noticedMs });
 }
 
-/** What another member sees wrong with the primary, and since when it may act. */
+/** A failure of the primary, as detected by another member. */
 interface Trouble {
   readonly trigger: Trigger;
   readonly noticedMs: number;
-  /** Monotonic time from which the others may act, one after the other. */
+  /** Monotonic time from which the members may act on the failure, each in its turn. */
   readonly sinceMs: number;
   readonly reason: string;
 }
 
-/** A member that is not the primary: raise the term if the primary is gone, or cannot do its work and does not say so itself. */
+/** Runs on every member except the primary. Raises the term if the primary is lost, or has failed without stepping down. Raises an alarm instead if the primary is lost and cannot be replaced. */
 export function watchPrimary(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const trouble = troubleOfPrimary(view, rule, nowMs);
   if (trouble === null) return [];
@@ -55,12 +57,12 @@ export function watchPrimary(view: View, rule: Rule, nowMs: number): readonly De
 
 function troubleOfPrimary(view: View, rule: Rule, nowMs: number): Trouble | null {
   const { config, local } = view;
-  // Without acks the lease alone keeps the primary from acknowledging, and it counts from any report that the store has.
+  // With `acks` 0, only the lease stops the primary from acknowledging commits, and any report that reached the store may have renewed it.
   const silent = rule.acks === 0 ? silenceMs(view, rule.primary) : absenceMs(view, rule.primary);
   const leaseMs = config.leaseMs + (rule.acks === 0 ? leaseMarginMs(view) : 0);
   if (hasVanished(view, rule, nowMs) && couldReplace(view, rule, nowMs)) {
     const reason = `The primary ${rule.primary} has been silent for ${Math.round(silent)} ms, and no replica can connect to it.`;
-    // No turns: the primary would still have the first one.
+    // Skip the stagger delay: the primary still counts as live, and would take the first turn.
     return { trigger: 'primary-lost', noticedMs: silent, sinceMs: Number.NEGATIVE_INFINITY, reason };
   }
   if (silent > leaseMs) {
@@ -76,7 +78,7 @@ function troubleOfPrimary(view: View, rule: Rule, nowMs: number): Trouble | null
   if (!isLive(view, rule.primary, nowMs)) return null;
   if (leadingServer(reportOf(view, rule.primary), rule)) return troubleOfReplicas(view, rule, nowMs);
   if (reportOf(view, rule.primary)?.server.kind === 'failing' && flapBlocked(view, nowMs)) return null;
-  // Its own agent acts at once; the others step in when it does not.
+  // The primary's own agent reacts immediately. The other members step in only if it does not.
   const sinceMs = Math.max(local.seen.leadingAtMs, local.seen.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
   if (nowMs < sinceMs) return null;
   return {
@@ -87,7 +89,7 @@ function troubleOfPrimary(view: View, rule: Rule, nowMs: number): Trouble | null
   };
 }
 
-/** The primary is well, and those whose acknowledgements its commits wait for are cut off from it. */
+/** Detects a healthy primary that is partitioned from the replicas that its commits wait for. */
 function troubleOfReplicas(view: View, rule: Rule, nowMs: number): Trouble | null {
   const unheard = unheardPrimary(view, rule, nowMs);
   if (unheard === null) return null;
@@ -101,9 +103,9 @@ function troubleOfReplicas(view: View, rule: Rule, nowMs: number): Trouble | nul
 }
 
 /**
- * A live replica that has just had a message of this term's primary proves that its PostgreSQL works, whatever its agent does. One that is on an
- * older timeline may have it of a member that was elected and never promoted. And where only what the primary sends arrives, a keepalive may come long after
- * it could last be told anything: once it has been absent for as long as a message counts, one who gets no answer of its machine does not speak for it.
+ * Returns a replica that vetoes the failover, or null. A live replica that recently received a message from this term's primary proves that PostgreSQL is running there, even if the agent is not.
+ *
+ * Two kinds of replica cannot veto. A replica on an older timeline may be streaming from a member that was elected but never promoted. And in a one-way partition, keepalives still arrive from a primary that receives nothing, so once the primary has been absent for `streamVetoMs`, a replica whose probes of it are lost is ignored.
  */
 function vetoOf(view: View, rule: Rule, nowMs: number): string | null {
   const isLongAbsent = rule.acks > 0 && absenceMs(view, rule.primary) >= view.config.streamVetoMs;
@@ -118,18 +120,19 @@ function vetoOf(view: View, rule: Rule, nowMs: number): string | null {
   return null;
 }
 
-/** A term that is not established waits at most this many times as long as the first of its row. */
+/** The cap on the backoff for consecutive terms that are not established, as a multiple of the first timeout. */
 const LONGEST_STALL = 16;
 
 /**
- * A primary that cannot establish its term: the next term may have others in its cohort. At once when there are some that could help; else each term of
- * a row waits twice as long as the one before, since a copy that is being made, or a replica that must be cloned anew, starts over with each of them.
+ * Raises the term if the primary has failed to establish it in time, so that the next term can have a different cohort. Returns null to keep waiting.
+ *
+ * If no other replica could join the cohort, the timeout doubles with each consecutive term, because every new term restarts any clone that is in progress.
  */
 export function establishingStalled(view: View, rule: Rule, nowMs: number): Decision | null {
   const waitedMs = nowMs - view.local.seen.ruleAtMs;
   const leastMs = 2 * view.config.electionTimeoutMs;
   if (rule.established || waitedMs < leastMs) return null;
-  // One that still copies, or starts, would not be recruited in time: the next term would have no more in its cohort than this one.
+  // Count only running replicas. A member that is still cloning or starting would not vote in time to join the next cohort.
   const able = liveCandidates(view, rule, nowMs).filter(
     id => maySync(view.state.members[id]) && reportOf(view, id)?.server.kind === 'replica',
   );

@@ -1,30 +1,30 @@
+// Detects a primary that is running and reaches the store, but is partitioned from its replicas, so that its commits cannot be acknowledged.
+
 import type { MemberId, ReplicaServer, Rule, Sight } from '../cluster/index.ts';
 import { lagBytes, maxLsn, parseStreamName } from '../cluster/index.ts';
 import { absenceMs, beganLately, isLive, liveCandidates, mayLead, maySync, reportOf } from './facts.ts';
 import type { View } from './view.ts';
 
-/** Who is further behind than this would let commits wait for longer than a primary that goes on alone. */
+/** A replica that lags by more than this would delay commits for longer than the primary takes to continue without replicas. */
 const CATCH_UP_BYTES = 16 * 1024 * 1024;
 
 export interface Unheard {
-  /** For how long all of these have not heard the primary. */
+  /** How long all of these replicas have received nothing from the primary. */
   readonly silentMs: number;
   readonly by: readonly MemberId[];
 }
 
 /**
- * A primary that runs and reaches the store, and has lost its replicas: too few of the cohort hear it for a commit to be acknowledged, and whoever may be
- * elected in its place reaches enough of the others. Null: it is heard, or nobody is known to be better placed.
+ * Returns the partition if too few cohort members can reach the primary to acknowledge a commit, and every possible successor is reachable by enough replicas. Otherwise returns null.
  *
- * Silence alone says little, since a replica whose disk stalls takes no messages either: those who do not hear the primary must have tried to connect to
- * it, and have got nothing back from its machine. And a member that nobody reaches would be no better.
+ * Missing messages alone prove little, because a replica with a stalled disk receives none either. The replicas must also have probed the primary and got no response from its machine.
  */
 export function unheardPrimary(view: View, rule: Rule, nowMs: number): Unheard | null {
   if (!rule.established || rule.acks === 0) return null;
-  // A network that goes to and fro: the primary that has lost its replicas once more goes on as `whenAlone` says.
+  // On a flapping network, do not fail over again. The primary then handles the loss of its replicas according to `whenAlone`.
   if (beganLately(view, nowMs, trigger => trigger === 'primary-unheard')) return null;
   const by = rule.cohort.filter(id => hasLostPrimary(view, rule, id, nowMs));
-  // Whoever is silent may acknowledge all the same.
+  // A cohort member that has not reported a partition may still be acknowledging commits.
   if (rule.cohort.length - by.length >= rule.acks) return null;
   if (!isBetterPlaced(view, rule, nowMs)) return null;
   return { by, silentMs: Math.min(...by.map(id => publishedSight(view, id)!.silentMs)) };
@@ -34,12 +34,12 @@ function hasLostPrimary(view: View, rule: Rule, id: MemberId, nowMs: number): bo
   const replica = replicaOf(view, id, nowMs);
   const sight = publishedSight(view, id);
   if (replica === null || sight === null || parseStreamName(replica.followsAs ?? '')?.term !== rule.term) return false;
-  // One that does not hear the store would not answer an election, which could then only choose the same primary again.
+  // A replica that receives nothing from the store would not vote, and the election could then only choose the same primary again.
   if (absenceMs(view, id) > view.config.leaseMs) return false;
   return sight.silentMs >= view.config.streamVetoMs && sight.lost.includes(rule.primary);
 }
 
-/** Whoever an election could choose is reached by as many replicas as commits wait for, none of them far behind. */
+/** Returns true if every member that an election could choose is reachable by at least `acks` replicas with little lag. */
 function isBetterPlaced(view: View, rule: Rule, nowMs: number): boolean {
   const replicas = Object.keys(view.state.members).flatMap(id => {
     const server = id === rule.primary ? null : replicaOf(view, id, nowMs);

@@ -1,3 +1,5 @@
+// Chooses the member that a replica streams from. A cascading replica uses its configured upstream while that works, and falls back to the primary otherwise.
+
 import {
   type ClusterState,
   cascadeName,
@@ -11,22 +13,16 @@ import {
 import { isLive, reportOf } from './facts.ts';
 import type { View } from './view.ts';
 
-/**
- * From the primary a cascading replica goes back to its upstream after so many replica timeouts at the earliest: where the two do not reach each other it
- * would else go to and fro.
- */
+/** A cascading replica that fell back to the primary stays there for at least this many replica timeouts. Otherwise it would flap if it cannot reach its upstream. */
 const RETURN_TIMEOUTS = 6;
 
-/** From whom a replica is to stream. */
+/** The member that a replica should stream from. */
 export type Source =
   | { readonly kind: 'member'; readonly id: MemberId; readonly applicationName: string }
-  /** Its upstream, which does not stream itself yet: it is waited for a little. */
+  /** The configured upstream is not streaming yet, and the replica waits briefly for it. */
   | { readonly kind: 'not-yet'; readonly id: MemberId };
 
-/**
- * The primary; or the upstream of a cascading replica, while that streams under the present term. When it has not done so for a replica timeout, or serves
- * this one nothing for as long, the primary takes its place.
- */
+/** Returns the upstream of a cascading replica while that upstream streams in the current term, and the primary otherwise. The replica falls back to the primary when the upstream has not streamed, or has sent it nothing, for one replica timeout. */
 export function sourceOf(view: View, rule: Rule, server: ReplicaServer, nowMs: number): Source {
   const primary = { kind: 'member', id: rule.primary, applicationName: streamName(view.self, rule.term) } as const;
   const upstream = upstreamOf(view.state, rule, view.self);
@@ -47,14 +43,14 @@ export function sourceOf(view: View, rule: Rule, server: ReplicaServer, nowMs: n
   }
 }
 
-/** The upstream that can give a cascading replica its first copy; null for the primary. A delayed one would give away the past, which it holds back. */
+/** Returns the upstream from which a cascading replica can take its initial clone, or null to use the primary. A delayed upstream is never used, because its data is deliberately out of date. */
 export function copySourceOf(view: View, rule: Rule, nowMs: number): MemberId | null {
   const upstream = upstreamOf(view.state, rule, view.self);
   if (upstream === null || view.state.members[upstream]?.applyDelayMs !== 0) return null;
   return isLive(view, upstream, nowMs) && streamsUnder(reportOf(view, upstream), rule.term) ? upstream : null;
 }
 
-/** The member that a cascading replica should stream from; null for the primary. Members that name each other in a circle follow the primary. */
+/** Returns the configured upstream of a cascading replica, or null if the member should stream from the primary. Members whose `follows` settings form a cycle stream from the primary. */
 export function upstreamOf({ members }: Pick<ClusterState, 'members'>, rule: Pick<Rule, 'primary'>, self: MemberId): MemberId | null {
   const upstream = members[self]?.follows ?? null;
   if (upstream === null || members[upstream]?.lifecycle !== 'member') return null;
@@ -70,7 +66,7 @@ export function upstreamOf({ members }: Pick<ClusterState, 'members'>, rule: Pic
   return upstream === rule.primary ? null : upstream;
 }
 
-/** A replica that streams, from whomever, under this term: what it has is part of the history of that term's primary. */
+/** Returns true if the member is a replica that streams in `term`, from any upstream. Its WAL is then part of the history of that term's primary. */
 export function streamsUnder(report: MemberReport | null, term: number): boolean {
   if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
   return parseFollowName(report.server.followsAs ?? '')?.term === term;

@@ -1,13 +1,14 @@
+// Detects a primary whose machine has gone down, so that a failover can start before its lease expires.
+
 import type { MemberId, Rule } from '../cluster/index.ts';
 import { absenceMs, isLive, leadingServer, reportOf } from './facts.ts';
 import { lookoutTimes } from './sight.ts';
 import type { View } from './view.ts';
 
 /**
- * Whether the primary is gone by so much evidence that nobody need wait for its lease: it has missed a report in the middle of its work, and every replica of its cohort has
- * tried to connect to it, in vain. A machine that is only starved gives no such evidence, since its kernel takes connections for it.
+ * Returns true if the primary missed a report during normal operation, and every cohort member has tried and failed to connect to it. A machine that is merely overloaded does not meet this test, because its kernel still accepts connections.
  *
- * Never without acks: there the lease is what keeps the old primary from acknowledging.
+ * Always false with `acks` 0, where only the lease stops the old primary from acknowledging commits.
  */
 export function hasVanished(view: View, rule: Rule, nowMs: number): boolean {
   if (!rule.established || rule.acks === 0 || view.state.intent !== null) return false;
@@ -18,7 +19,7 @@ export function hasVanished(view: View, rule: Rule, nowMs: number): boolean {
   return !Object.keys(view.members).some(id => isLive(view, id, nowMs) && mayHear(view, id, rule.primary));
 }
 
-/** A replica outside the cohort, too, may be the one that still has a way to the primary. */
+/** Any streaming replica may still reach the primary, including one outside the cohort. */
 function mayHear(view: View, id: MemberId, primary: MemberId): boolean {
   const report = reportOf(view, id);
   if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
@@ -30,7 +31,7 @@ function findsNothing(view: View, id: MemberId, primary: MemberId): boolean {
   if (report?.server.kind !== 'replica' || !report.sight) return false;
   const { lost, refused = [], reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
-  // A cut that is older than the missed report is another matter (unheard.ts), and who reaches nobody may be cut off itself.
+  // A partition that began before the missed report is handled in `partitioned-primary.ts`. A replica that reaches no member at all may be isolated itself.
   const beganWithIt = silentMs >= lookoutTimes(view.config).overdueMs && silentMs <= absenceMs(view, primary) + view.config.streamVetoMs;
   return lost.includes(primary) && beganWithIt && reached.length > 0;
 }

@@ -1,88 +1,81 @@
+// The input of `decide`: everything that one agent knows about the cluster and about its own server.
+
 import type { SourceFacts } from './standby/source.ts';
 import type { ClusterState, FailoverConfig, MemberId, MemberReport } from '../cluster/index.ts';
 
-/** A member as this agent sees it. */
+/** A member's newest report, and when this agent received it. */
 export interface HeardMember {
   readonly report: MemberReport;
-  /** This agent's monotonic clock when the newest report arrived, plus the rest that it announced; for itself: now. */
+  /** Arrival time of the newest report on this agent's monotonic clock, plus any idle delay that it announced. For the agent's own member, the current time. */
   readonly heardAtMs: number;
-  /** When the newest report arrived whose sender had answers of the store; absent: `heardAtMs`. */
+  /** Arrival time of the newest report that was sent while the member was receiving responses from the store. Defaults to `lastSeenAtMs`. */
   readonly takesPartAtMs?: number;
 }
 
-/** Why the last attempt failed: by what is around the server (its port is taken, its disk is full), which other data would not help, or not. */
+/** Why the last repair attempt failed. `environment` means a cause that a new clone would not fix, such as a port in use or a full disk. */
 export type RepairFault = 'surroundings' | 'unknown';
 
-/** What only the member's own agent knows. */
+/** The state that only the member's own agent has. */
 export interface LocalFacts {
-  /** The durable promise, as read from or written to its own disk. */
+  /** The durable promise, as stored on the member's own disk. */
   readonly promisedTerm: number;
-  /** A slow operation of this agent is under way; decide asks for nothing but a fence then. */
+  /** True while the agent runs a long operation. `decide` then requests only promises and fencing. */
   readonly busy: boolean;
-  /** Failed attempts of the repair now needed, and when the last one ended (monotonic); reset by success. */
+  /** The failed attempts of the current repair, and the monotonic time at which the last one ended. Reset on success. */
   readonly repair: { readonly attempts: number; readonly lastAtMs: number; readonly fault: RepairFault };
-  /** Monotonic time at which this agent began; it does not judge others before it could have heard of them. */
+  /** Monotonic time at which this agent started. Other members are not considered silent for any time before it. */
   readonly startedAtMs: number;
-  /** Monotonic time of *sending* the last renewal that the store has confirmed; the lease of a primary with acks 0 counts from here. */
+  /** Monotonic time at which the last confirmed lease renewal was *sent*. The lease of a primary with `acks` 0 counts from this time. */
   readonly leaseSentAtMs: number;
-  /** What the primary's agent waits for, once its PostgreSQL is open in this term: see action `confirm`. */
+  /** On a primary: the LSN that its cohort must flush before clients may use it in this term. See the `begin-confirm` and `confirm` actions. */
   readonly open: { readonly term: number; readonly barrierLsn: bigint; readonly confirmed: boolean; readonly atWallMs: number } | null;
-  /** A change of the synchronous set whose barrier is not passed yet: the names that are in force since `lsn`. */
+  /** During a cohort change: the synchronous names in force, and the LSN at which they took effect. That LSN is the barrier for the change. */
   readonly namesInForceSince: { readonly names: string; readonly lsn: bigint } | null;
-  /**
-   * Monotonic time at which this agent first saw the present proposal.term, rule.term and intent.id (its start, when they
-   * were there already), and when it last saw a report in which the rule's primary led its term (`leadingServer`).
-   */
+  /** Monotonic times at which this agent first saw the current proposal, rule term and intent (its start time, if they already existed). `leadingAtMs` is when it last saw a report in which the rule's primary was active (`getActivePrimary`). */
   readonly seen: {
     readonly proposalAtMs: number;
     readonly ruleAtMs: number;
     readonly intentAtMs: number;
     readonly leadingAtMs: number;
-    /** Since when it has led without a gap; absent: as long as anybody knows. */
+    /** Since when the primary has been active without interruption. Absent if no interruption is known. */
     readonly leadingSinceMs?: number;
   };
-  /**
-   * On a primary: when each replica was last seen streaming under the present term and answering (pg_stat_replication.reply_time
-   * is newer than a few heartbeats). On a replica: under its own name, when its walreceiver last streamed under the present term.
-   */
+  /** On a primary: when each replica was last seen streaming in the current term and responding (pg_stat_replication.reply_time within a few heartbeats). On a replica: when its own walreceiver last streamed in the current term, under its own ID. */
   readonly streamedAtMs: Readonly<Record<MemberId, number>>;
-  /** Of a cascading replica: when its upstream was last seen to stream under the present term, and since when it follows whom it follows now (monotonic). */
+  /** On a cascading replica: when its upstream was last seen streaming in the current term, and since when it has followed its current source. Both are monotonic times. */
   readonly cascade: { readonly upstreamAtMs: number; readonly sinceMs: number };
-  /** The greatest flush LSN that the primary of this term has reported: the measure of what an async failover loses. */
+  /** The highest flush LSN that this term's primary has reported. An asynchronous failover measures its loss against it. */
   readonly primaryFlush: { readonly term: number; readonly lsn: bigint } | null;
-  /** Every router has said that no transaction is open on the primary any more (switchover). False while unknown. */
+  /** True if every router has reported that no transaction is open on the primary, as a switchover requires. False while unknown. */
   readonly routersDrained: boolean;
-  /** Names of the physical slots of ours (understudy_*) on this server; null while unknown. */
+  /** Names of the managed physical slots (understudy_*) on this server, or null while unknown. */
   readonly slots: readonly string[] | null;
-  /**
-   * On a replica: logical failover slots from its own time as a primary. PostgreSQL makes no copy of the present primary's slot where one of the same
-   * name is in the way, and such a leftover holds back WAL for ever.
-   */
+  /** On a replica: logical failover slots left from its time as a primary. Such a slot prevents synchronization of the primary's slot with the same name, and retains WAL forever. */
   readonly leftoverSlots: readonly string[];
-  /** When each member was last heard to have a full disk. Absent: never. */
+  /** When each member last reported a full disk. Members that never did are absent. */
   readonly fullAtMs?: Readonly<Record<MemberId, number>>;
-  /** Its data is damaged, and only a new copy helps. */
+  /** True if the local data is corrupt and must be cloned again. */
   readonly isDamaged?: boolean;
-  /** This server's files are those of a plain one already. */
+  /** True if the server has already been reconfigured to run without Understudy. */
   readonly isReleased: boolean;
-  /** Of a member of a standby cluster: what it has seen of the source; null or absent: it has not looked yet. */
+  /** In a standby cluster: this agent's last observation of the source. Null or absent before the first one. */
   readonly source?: SourceFacts | null;
 }
 
-/** Everything that a decision may depend on. Plain data: the same view gives the same decision. */
+/** Everything that a decision may depend on. It is plain data, so the same view always gives the same decisions. */
 export interface View {
   readonly self: MemberId;
   readonly config: FailoverConfig;
-  /** The newest state of the store that this agent has; a change is refused by compare-and-swap if it is not the newest. */
+  /** The newest cluster state that this agent has received. If it is stale, compare-and-swap rejects any change based on it. */
   readonly state: ClusterState;
   readonly members: Readonly<Record<MemberId, HeardMember>>;
   readonly local: LocalFacts;
   /**
-   * Monotonic time of *sending* the newest request by whose answer `state` and `members` are known to be no older than that
-   * moment. Others are judged silent at this time, never at `now`, so an agent that lost the store declares nobody dead.
-   * Losing the store demotes nobody, save with acks 0.
+   * The monotonic time as of which `state` and `members` are known to be current: when the newest request that proves this was *sent*.
+   *
+   * The silence of other members is measured up to this time, never up to now, so an agent that has lost the store declares no member dead. Losing the store does not demote a primary, except with `acks` 0.
    */
   readonly storeHeardAtMs: number;
-  /** Wall clock, only to be written into records for people. */
+  /** Wall-clock time. Used only for records that are displayed. */
   readonly wallMs: number;
 }

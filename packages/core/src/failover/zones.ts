@@ -1,9 +1,8 @@
+// Applies the `acksFrom` setting, which can restrict synchronous standbys to zones other than the primary's.
+
 import { type ClusterState, isSynchronous, type MemberId, type MemberSpec, type Rule } from '../cluster/index.ts';
 
-/**
- * Of these replicas those whose acknowledgement counts by where they stand: with `acksFrom: other-zones` those in another zone than the primary's where
- * there are any, else all. A member that has no zone is in nobody's other one.
- */
+/** Returns those of `ids` whose zone allows them to acknowledge commits. With `acksFrom: other-zones` these are the replicas outside the primary's zone, or all of them if there are none. A member without a zone never counts as being in another zone. */
 export function countedByZone(
   { members, durability }: Pick<ClusterState, 'members' | 'durability'>,
   primary: MemberId,
@@ -18,7 +17,7 @@ export function countedByZone(
   return elsewhere.length > 0 ? elsewhere : ids;
 }
 
-/** Whether commits are to wait for this replica, once it is close enough: where other zones alone count, not for one in the primary's own while there are others. */
+/** Returns true if the replica belongs in the cohort once it has caught up, given the durability mode, its configuration and its zone. */
 export function isToCount(
   state: Pick<ClusterState, 'members' | 'durability'>,
   rule: Pick<Rule, 'primary' | 'cohort'> | null,

@@ -1,17 +1,22 @@
-/** Where a server, or an API, listens. */
+// Parses and formats the `host:port` addresses of servers and APIs.
+
+/** The host and port on which a server or an API listens. */
 export interface Address {
   readonly host: string;
   readonly port: number;
 }
 
-/** PostgreSQL's port. */
+/** PostgreSQL's default port. */
 export const DEFAULT_PORT = 5432;
-/** Scheme, login, hosts and the rest of a connection string that may name several hosts. */
+/** Splits a connection URL into scheme, credentials, host list and remainder. Unlike `URL`, it accepts several hosts. */
 export const URL_PARTS: RegExp = /^([a-z]+(?:\+[a-z]+)?):\/\/(?:([^@/?#]*)@)?([^/?#]*)(.*)$/s;
 
 const MAX_PORT = 65_535;
 
-/** `host`, `host:port`, `[address]:port`, or a connection string with one server. Throws TypeError for anything else. */
+/**
+ * Parses `host`, `host:port`, `[address]:port`, or a connection string that names one server.
+ * @throws TypeError for any other text.
+ */
 export function readAddress(text: string, defaultPort: number = DEFAULT_PORT): Address {
   const inside = URL_PARTS.exec(text)?.[3] ?? text;
   const [, bracketed, plain, digits] = /^(?:\[([^\]]+)\]|([^:,\s]+))(?::(\d+))?$/.exec(inside) ?? [];
@@ -21,13 +26,16 @@ export function readAddress(text: string, defaultPort: number = DEFAULT_PORT): A
   return { host, port };
 }
 
-/** A list with commas, each server once. Throws TypeError for what is none, and for a list of nothing. */
+/**
+ * Parses a comma-separated list of addresses and removes duplicates.
+ * @throws TypeError if an entry is invalid or the list is empty.
+ */
 export function readAddresses(text: string, defaultPort: number = DEFAULT_PORT): readonly Address[] {
   const addresses = text.split(',').map(one => readAddress(one.trim(), defaultPort));
   return [...new Map(addresses.map(address => [addressName(address), address])).values()];
 }
 
-/** As {@link readAddress} reads it; also what a server is called that has no other name. */
+/** Formats an address in the form that {@link parseAddress} accepts. The result also serves as the ID of a server that has no member name. */
 export function addressName({ host, port }: Address): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
 }

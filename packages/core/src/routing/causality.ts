@@ -1,70 +1,75 @@
+// Tracks which commits later reads must see, for the router as a whole (`strong` consistency) and for each session (read-your-writes and monotonic reads).
+//
+// PostgreSQL does not return the LSN of a commit, and querying it after every statement would cost a round trip. The router therefore records only the ID of the next probe (a query for the server's WAL position). That probe is sent after the statement completed, so its result is at or past everything the statement wrote or saw. Once the result arrives it becomes a floor: the minimum WAL position that a replica must have replayed to serve the read.
+
 import type { MemberId } from '../cluster/member.ts';
 import { type Floor, mergeFloors, NO_FLOOR } from './floors.ts';
 import { markNow, newProbes, type Probes, probeAnswered } from './probes.ts';
 import type { ReplicaState } from './replica.ts';
 import type { Topology } from './topology.ts';
 
-/** What a router has acknowledged, shared by all its sessions (and workers). Changed in place by the functions below. */
+/** Tracks the commits that the router has acknowledged, shared by all its sessions and workers. The functions in this file mutate it in place. */
 export interface RouterCausality {
-  /** Questions for the primary's insert position. */
+  /** Counts the probes for the primary's WAL insert position. */
   readonly probes: Probes;
-  /** The floor that the last answer gave. */
+  /** The position that the latest probe returned. */
   floor: Floor;
-  /** The question whose answer covers every commit acknowledged so far; 0: none. */
+  /** ID of the probe whose result covers every commit acknowledged so far, or 0 if no probe is needed. */
   mark: number;
 }
 
-/** What one session has seen. Changed in place by the functions below. */
+/** Tracks what one session has written and read. The functions in this file mutate it in place. */
 export interface SessionCausality {
   floor: Floor;
-  /** The primary's question that covers what this session did on the primary; 0: nothing that `floor` does not hold. */
+  /** ID of the primary's probe that covers the session's work on the primary, or 0 if `floor` already includes that work. */
   primaryMark: number;
-  /** The replica that served its last read, while how far that replica was is not known yet; null otherwise. */
+  /** The replica that served the session's last read, until a probe has returned that replica's position. Null otherwise. */
   replicaId: MemberId | null;
-  /** That replica's question whose answer is at or past what the read saw. */
+  /** ID of that replica's probe whose result is at or past everything the read saw. */
   replicaMark: number;
 }
 
-/** The first question is due at once: what this router acknowledged before it was started again must be seen as well. */
+/** Creates the router's state. The first probe is required from the start, because reads must also see commits that the router acknowledged before it restarted. */
 export function newRouterCausality(): RouterCausality {
   return { probes: newProbes(), floor: NO_FLOOR, mark: 1 };
 }
 
+/** Creates the state of a session that has not read or written anything. */
 export function newSessionCausality(): SessionCausality {
   return { floor: NO_FLOOR, primaryMark: 0, replicaId: null, replicaMark: 0 };
 }
 
-/** A transaction that may have written has committed on the primary. Call it before the client is told. */
+/** Records that a transaction that may have written has committed on the primary. Call it before the commit is acknowledged to the client. */
 export function noteCommit(router: RouterCausality, session: SessionCausality): void {
   const mark = markNow(router.probes);
   router.mark = mark;
   session.primaryMark = mark;
 }
 
-/** The session has read on the primary: later reads must not be older, though nobody else's need be so new. Call it after the answer came. */
+/** Records a read on the primary, so that this session's later reads cannot see older data. Other sessions are unaffected. Call it after the response has arrived. */
 export function notePrimaryRead(router: RouterCausality, session: SessionCausality): void {
   session.primaryMark = markNow(router.probes);
 }
 
-/** The session has read on a replica. Call it after the answer came. */
+/** Records a read on a replica, so that this session's later reads cannot see older data. Call it after the response has arrived. */
 export function noteReplicaRead(replica: ReplicaState, session: SessionCausality): void {
   session.replicaId = replica.server.id;
   session.replicaMark = markNow(replica.probes);
 }
 
-/** The session was handed a token. A floor is only ever raised. */
+/** Raises the session's floor to that of a consistency token. The floor is never lowered. */
 export function noteToken(session: SessionCausality, floor: Floor, topology: Topology): void {
   session.floor = mergeFloors(session.floor, floor, topology);
 }
 
-/** The primary answered question `number` with its insert position. */
+/** Records the insert position that the primary returned for probe `probeId`. Results that arrive out of order are ignored. */
 export function noteFloor(router: RouterCausality, number: number, floor: Floor, topology: Topology): void {
   if (number <= router.probes.answered) return;
   probeAnswered(router.probes, number);
   router.floor = mergeFloors(router.floor, floor, topology);
 }
 
-/** Another worker of this router has acknowledged a commit: reads that begin from now on must see it. Call it before such a read. */
+/** Records that another worker of this router acknowledged a commit, which reads that begin from now on must see. Call it before starting such a read. */
 export function noteCommitElsewhere(router: RouterCausality): void {
   router.mark = markNow(router.probes);
 }

@@ -1,3 +1,7 @@
+// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is a function of plain data; the router carries it out and calls again after each wait.
+//
+// A read first gets its freshness requirement. If that depends on a probe of the primary that has not returned yet, the read waits for the probe. Otherwise the load balancer picks among the replicas that have replayed up to the floor. If none has, the read policy decides whether the read waits for replay, falls back to the primary or fails.
+
 import type { MemberId } from '../cluster/member.ts';
 import type { SessionCausality } from './causality.ts';
 import type { Floor } from './floors.ts';
@@ -9,31 +13,32 @@ import { requirement } from './requirement.ts';
 import { type RoutableServer, writesElsewhere } from './topology.ts';
 import type { RouterView } from './view.ts';
 
-/** One statement that needs a server, outside a transaction or at its beginning. */
+/** A statement that needs a server, either outside a transaction or as the first statement of one. */
 export interface RouteRequest {
-  /** `replica`: a read; `primary`: anything else. */
+  /** `replica` for a read, `primary` for anything else. */
   readonly demand: 'replica' | 'primary';
-  /** What the session or a hint asks for: `primary` sends a read there; `replica` never lets it fall back there. */
+  /** The route that the session or a hint requests. `primary` sends a read to the primary; `replica` forbids falling back to the primary. */
   readonly wish: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
-  /** How long this statement has waited for freshness already; 0 on the first call. */
+  /** How long the statement has already waited for a fresh replica; 0 on the first call. */
   readonly waitedMs: number;
-  /** This replica is taken without a draw if it may serve the read: one wake-up of it serves others, too. */
+  /** A replica to use without load balancing, provided it can serve the read. Batching reads to one replica lets a single wake-up of its backend serve them all. */
   readonly joins?: MemberId | null;
 }
 
+/** The result of {@link chooseServer}: a server to use, something to wait for, or an error. */
 export type Choice =
   | { readonly kind: 'primary'; readonly server: RoutableServer; readonly reason: RouteReason }
   | { readonly kind: 'replica'; readonly replica: ReplicaState; readonly reason: RouteReason }
-  /** Until the primary has answered question `mark`, then choose again. Send the question when none is under way. */
+  /** Wait until the primary has answered probe `probeId`, then choose again. The caller sends a probe if none is in flight. */
   | { readonly kind: 'wait-probe'; readonly mark: number; readonly timeoutMs: number; readonly reason: RouteReason }
-  /** Until a replica next reports a position that satisfies the floor (not: has done so already), then choose again with what was waited. */
+  /** Wait until a replica's next position report satisfies the floor (earlier reports do not count), then choose again with `waitedMs` updated. */
   | { readonly kind: 'wait-replay'; readonly floor: Floor; readonly timeoutMs: number; readonly reason: RouteReason }
-  /** There is no server to send it to now: queue it until the topology or the replicas' states change. */
+  /** No server is available. Queue the statement until the topology or a replica's state changes. */
   | { readonly kind: 'hold'; readonly reason: RouteReason }
   | { readonly kind: 'error'; readonly reason: RouteReason };
 
-/** Chooses the server for one statement. `random` gives numbers from 0 up to but not including 1. */
+/** Chooses the server for one statement. `random` must return numbers in the range [0, 1). */
 export function choose(view: RouterView, request: RouteRequest, session: SessionCausality, nowMs: number, random: () => number): Choice {
   if (request.demand === 'primary') return toPrimary(view, 'write');
   if (request.wish === 'primary') return toPrimary(view, 'asked-for-primary');
@@ -66,22 +71,22 @@ function mayFallBack(view: RouterView, request: RouteRequest): boolean {
   return request.wish !== 'replica' && view.policy.readsOnPrimary !== 'never';
 }
 
-/** It is not known yet how fresh the read must be, and only the primary can tell. */
+/** Routes a read whose floor is unknown until the primary answers a probe. */
 function whenPending(view: RouterView, request: RouteRequest, mark: number, nowMs: number): Choice {
   const { kind } = view.topology.primary;
   if (kind === 'absent' || kind === 'unconfirmed') return toPrimary(view, 'floor-unknown');
-  // The primary itself has everything: where it answers anyway, it need not be asked before.
+  // The primary has every commit, so a read that will run there anyway need not wait for the probe.
   if (kind === 'open' && mayFallBack(view, request) && findUsable(view, nowMs) === null) return toPrimary(view, 'no-replica');
   const timeoutMs = patienceMs(view, request);
   if (timeoutMs > 0) return { kind: 'wait-probe', mark, timeoutMs, reason: 'floor-unknown' };
   return stale(view, request, 'floor-unknown');
 }
 
-/** No replica can serve the read as it is. */
+/** Routes a read that no replica can serve right now. */
 function withoutReplica(view: RouterView, request: RouteRequest, floor: Floor, nowMs: number): Choice {
   const timeoutMs = patienceMs(view, request);
   if (findUsable(view, nowMs)) {
-    // A bound in milliseconds is not a position that one could wait for.
+    // A bounded read limits lag in milliseconds, so there is no WAL position to wait for.
     if (timeoutMs > 0 && request.level.kind !== 'bounded') return { kind: 'wait-replay', floor, timeoutMs, reason: 'replicas-stale' };
     return stale(view, request, 'replicas-stale');
   }
@@ -90,7 +95,7 @@ function withoutReplica(view: RouterView, request: RouteRequest, floor: Floor, n
   return ejected ? { kind: 'replica', replica: ejected, reason: 'last-resort' } : { kind: 'hold', reason: 'no-replica' };
 }
 
-/** How long the read may still wait for freshness; 0: no longer. */
+/** Returns how much longer the read may wait for a fresh replica, or 0 if it may not wait. */
 function patienceMs(view: RouterView, request: RouteRequest): number {
   return view.policy.onStale === 'wait' ? Math.max(0, view.policy.freshWaitMs - request.waitedMs) : 0;
 }

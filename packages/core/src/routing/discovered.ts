@@ -1,15 +1,17 @@
+// Infers the topology of an externally managed cluster from the role and timeline that each server reports.
+
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
-/** What a server says of itself. */
+/** A server's role and identity, as reported by the server itself. */
 export interface SelfReport {
   readonly role: 'primary' | 'replica';
-  /** 0 when it will not say. */
+  /** 0 if the server does not report its timeline. */
   readonly timeline: number;
-  /** pg_control's system identifier; null when it will not say. */
+  /** The system identifier from pg_control, or null if the server does not report it. */
   readonly systemIdentifier: string | null;
 }
 
-/** A server that a router was told of, and what it said of itself; null: it cannot be reached. */
+/** A configured server and its latest report. `report` is null if the server is unreachable. */
 export interface FoundServer {
   readonly id: string;
   readonly host: string;
@@ -17,7 +19,7 @@ export interface FoundServer {
   readonly report: SelfReport | null;
 }
 
-/** What is known before any server was asked. */
+/** The topology before any server has been queried. */
 export const NOTHING_FOUND: Topology = {
   term: 0,
   primary: { kind: 'absent', reason: 'no server has answered yet' },
@@ -25,11 +27,7 @@ export const NOTHING_FOUND: Topology = {
   history: [],
 };
 
-/**
- * The topology of a cluster that somebody else runs, from what its servers say of themselves. There is no rule that names the primary, so the one
- * on the newest timeline is believed, and never one on an older timeline than a primary that was seen before: it is an old one that has come back.
- * The term counts the changes of the primary.
- */
+/** Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the newest timeline is chosen. A primary on an older timeline than one seen earlier is never chosen, because it is a former primary that has come back. The term increases with each change of primary. */
 export function discoveredTopology(servers: readonly FoundServer[], before: Topology): Topology {
   const newest = before.primary.kind === 'absent' ? lastTimeline(before) : before.primary.server.timeline;
   const primary = believed(servers, before, newest);
@@ -58,7 +56,7 @@ function believed(servers: readonly FoundServer[], before: Topology, newest: num
   return best;
 }
 
-/** The last primary outlives its absence in the reason's place: an absent primary keeps who it was. */
+/** Returns the current primary or, while there is none, the last known one. Null if there has never been one. */
 function lastPrimary(topology: Topology): RoutableServer | null {
   return topology.primary.kind === 'absent' ? (topology.primary.last ?? null) : topology.primary.server;
 }

@@ -1,8 +1,10 @@
+// Maintains the topology of an externally managed cluster as reports from its servers arrive.
+
 import { type Address, addressName } from './address.ts';
 import { discoveredTopology, NOTHING_FOUND, type SelfReport } from './discovered.ts';
 import type { Topology } from './topology.ts';
 
-/** Servers of a cluster that somebody else runs, and what each has said of itself last. Whoever asks them tells it here. */
+/** Holds the latest report of each server in an externally managed cluster, and the topology inferred from them. The caller polls the servers and passes in the results. */
 export class Discovery {
   readonly #reports: Map<string, SelfReport | null> = new Map();
   #addresses: readonly Address[];
@@ -16,13 +18,13 @@ export class Discovery {
     return this.#topology;
   }
 
-  /** A server said what it is; null: it cannot be reached. True when the topology is another one now. */
+  /** Records a server's report, or null if the server is unreachable. Returns true if the topology changed. */
   report(id: string, report: SelfReport | null): boolean {
     this.#reports.set(id, report);
     return this.#update();
   }
 
-  /** Other servers than before. True when the topology is another one now. */
+  /** Replaces the list of servers. Returns true if the topology changed. */
   setAddresses(addresses: readonly Address[]): boolean {
     this.#addresses = addresses;
     const ids = new Set(addresses.map(addressName));
@@ -42,7 +44,7 @@ export class Discovery {
   }
 }
 
-/** Equal for topologies that mean the same to a router. */
+/** Serializes a topology so that two topologies can be compared for equality. */
 export function topologySignature(topology: Topology): string {
   return JSON.stringify(topology, (_key, value: unknown) => (typeof value === 'bigint' ? String(value) : value));
 }

@@ -1,30 +1,29 @@
+// Compares WAL positions across timelines. A floor is the minimum WAL position that a read must see; these functions decide whether a server has reached it, including after failovers have forked the timeline.
+
 import { type Lsn, maxLsn, minLsn } from '../cluster/lsn.ts';
 import type { Topology } from './topology.ts';
 
-/**
- * A place in the WAL that a read must not be older than. Always after the end of a commit record, never before: it is sampled on the primary
- * once the commit has completed. Timeline 0 means "the timeline of the primary, whichever that is".
- */
+/** The minimum WAL position that a read must see. It is sampled on the primary after the commit has completed, so it is never before the end of the commit record. Timeline 0 stands for the primary's current timeline. */
 export interface Floor {
   readonly timeline: number;
   readonly lsn: Lsn;
 }
 
-/** No floor at all: every server is fresh enough. */
+/** The floor that every server satisfies. */
 export const NO_FLOOR: Floor = { timeline: 0, lsn: 0n };
 
-/** Where a server stands: how far it has replayed (a replica) or written (a primary). */
+/** A server's position in the WAL: replayed on a replica, written on a primary. */
 export interface Position {
   readonly timeline: number;
   readonly lsn: Lsn;
 }
 
-/** The timeline that the primary writes; 0 while it is not known. */
+/** Returns the timeline that the primary writes, or 0 if it is unknown. */
 export function currentTimeline(topology: Topology): number {
   return topology.primary.kind === 'absent' ? newestTimeline(topology) : topology.primary.server.timeline || newestTimeline(topology);
 }
 
-/** Without a primary, positions are told on the newest timeline that any replica follows. */
+/** Returns the newest timeline that any replica follows. Positions refer to it while there is no primary. */
 function newestTimeline(topology: Topology): number {
   let timeline = 0;
   for (const replica of topology.replicas) timeline = Math.max(timeline, replica.timeline);
@@ -32,9 +31,9 @@ function newestTimeline(topology: Topology): number {
 }
 
 /**
- * Tells a floor on the timeline that the primary writes now. What lay past the point where its own timeline was left is lost, so the floor falls
- * back to that point; a timeline that is in no history was never ours, or is too old to be told, and gives the newest fork point to be safe.
- * A floor of a timeline newer than the topology knows stays as it is: only a server on that timeline satisfies it.
+ * Translates a floor to the primary's current timeline.
+ *
+ * WAL past the point where the floor's timeline forked is lost, so the floor is capped at the fork point. A timeline missing from the history either never belonged to this cluster or is too old to be listed; to be safe it maps to the newest fork point. A floor on a timeline newer than the topology's is returned unchanged, so only a server on that timeline satisfies it.
  */
 export function mapFloor(floor: Floor, topology: Topology): Floor {
   const current = currentTimeline(topology);
@@ -47,13 +46,13 @@ export function mapFloor(floor: Floor, topology: Topology): Floor {
   return newest ? { timeline: current, lsn: newest.endLsn } : { timeline: current, lsn: floor.lsn };
 }
 
-/** Where a timeline ended, null when the history does not tell. */
+/** Returns the LSN at which a timeline ended, or null if the history does not list it. */
 function forkPoint(timeline: number, topology: Topology): Lsn | null {
   for (const fork of topology.history) if (fork.timeline === timeline) return fork.endLsn;
   return null;
 }
 
-/** The stricter of two floors of one topology. */
+/** Returns the stricter of two floors. */
 export function mergeFloors(a: Floor, b: Floor, topology: Topology): Floor {
   if (b.lsn === 0n) return a;
   if (a.lsn === 0n) return b;
@@ -63,10 +62,7 @@ export function mergeFloors(a: Floor, b: Floor, topology: Topology): Floor {
   return { timeline: left.timeline, lsn: maxLsn(left.lsn, right.lsn) };
 }
 
-/**
- * Whether a server at `position` has everything up to `floor`. A server that is still on an older timeline has only what that timeline shares
- * with the floor's; past the fork it has gone astray and satisfies nothing.
- */
+/** Returns true if a server at `position` has all WAL up to `floor`. A server still on an older timeline has only the WAL that its timeline shares with the floor's. If it has passed the fork point, it has diverged and satisfies no floor. */
 export function satisfies(position: Position, floor: Floor, topology: Topology): boolean {
   if (floor.lsn === 0n) return true;
   const fork = forkPoint(position.timeline, topology);

@@ -1,9 +1,11 @@
-/** Upper bounds of the buckets, in milliseconds; what took longer than the last is counted behind it. */
+// A fixed-bucket histogram of durations, used for the router's metrics.
+
+/** Upper bounds of the buckets, in milliseconds. Longer durations are counted in an extra overflow bucket. */
 export const BUCKETS_MS: readonly number[] = [0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 5000, 30_000];
 
-/** How long something took, how often. One array is all it needs, so that noting costs nothing worth measuring. */
+/** A distribution of durations. It is a single array so that recording a value is cheap. */
 export interface Histogram {
-  /** Per bucket, not cumulative; one more than there are bounds. */
+  /** The count of each bucket (not cumulative), with the overflow bucket last. */
   readonly counts: number[];
   sumMs: number;
 }
@@ -12,7 +14,7 @@ export function newHistogram(): Histogram {
   return { counts: BUCKETS_MS.map(() => 0).concat(0), sumMs: 0 };
 }
 
-/** Notes that it took so many milliseconds once. */
+/** Records one duration, in milliseconds. */
 export function observe(histogram: Histogram, ms: number): void {
   let bucket = 0;
   while (bucket < BUCKETS_MS.length && ms > (BUCKETS_MS[bucket] as number)) bucket += 1;
@@ -20,11 +22,12 @@ export function observe(histogram: Histogram, ms: number): void {
   histogram.sumMs += ms;
 }
 
-/** How often altogether. */
+/** Returns the total number of recorded durations. */
 export function observed({ counts }: Histogram): number {
   return counts.reduce((sum, count) => sum + count, 0);
 }
 
+/** Returns the bucket-by-bucket sum of two histograms. */
 export function addHistograms(a: Histogram, b: Histogram): Histogram {
   return { counts: a.counts.map((count, i) => count + (b.counts[i] ?? 0)), sumMs: a.sumMs + b.sumMs };
 }

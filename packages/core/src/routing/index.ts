@@ -1,3 +1,5 @@
+// Routing policy: which server may run a statement, given the topology, replica positions and the consistency level. This code performs no I/O; the router package acts on its decisions.
+
 export * from './address.ts';
 export * from './causality.ts';
 export * from './choose.ts';

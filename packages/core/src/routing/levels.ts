@@ -1,9 +1,12 @@
+// The consistency levels that a read can request.
+
 /**
  * How fresh a read must be.
- * - `eventual`: anything that a replica has.
- * - `bounded`: from a replica that is not further behind than `maxLagMs`.
- * - `session`: everything that its own session wrote, read or was handed by a token; time never runs backwards.
- * - `strong`: that, and everything that this router acknowledged to anybody before the read began.
+ *
+ * - `eventual`: any replica may serve it.
+ * - `bounded`: the replica may lag by at most `maxLagMs`.
+ * - `session`: the read sees everything that its session wrote, read or received through a token (read-your-writes and monotonic reads).
+ * - `strong`: like `session`, plus every commit that this router acknowledged to any client before the read began.
  */
 export type ConsistencyLevel =
   | { readonly kind: 'eventual' }

@@ -1,35 +1,39 @@
+// Decides how to find the status of an in-doubt commit: one whose server was lost before it responded.
+//
+// The router knows the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But if the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction since. Each promotion and restart therefore records an XID boundary, the first ID of which the server had no record. An ID at or above the boundary was rolled back; for an ID below it, pg_xact_status() can be trusted. Without a boundary the outcome is reported as unknown.
+
 import type { Restart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 import type { XidBoundaries } from './xid-boundaries.ts';
 
-/** A stretch of time in which a server has forgotten nothing. Times are those of its own clock. */
+/** Identifies one run of a server without a restart or crash, during which no transaction ID is reused. Times are on the server's clock. */
 export interface ServerLife {
-  /** When its postmaster began. */
+  /** When the postmaster started. */
   readonly startedAtMs: number;
-  /** When the statistics of its background writer began. After a crash that the postmaster outlives (restart_after_crash) they begin anew: pgstat_reset_after_failure() in pgstat.c. Somebody who resets them by hand is taken for a crash: then an outcome is unknown, never wrong. */
+  /** When the background writer's statistics were last reset. A crash that the postmaster survives (restart_after_crash) resets them; see pgstat_reset_after_failure() in pgstat.c. A manual reset looks like a crash, which can make an outcome unknown but never wrong. */
   readonly countingSinceMs: number;
 }
 
-/** A commit that has written something, and whose server was lost before it answered. */
+/** The commit of a writing transaction whose server was lost before it responded. */
 export interface UnansweredCommit {
-  /** Of its transaction: xid8, in decimal. */
+  /** The transaction ID (xid8, in decimal). */
   readonly id: string;
-  /** The rule and the history under which it was sent. */
+  /** The term and timeline of the primary to which the commit was sent. */
   readonly term: number;
   readonly timeline: number;
-  /** Of its server; null: not known. */
+  /** The incarnation of the server to which the commit was sent, or null if unknown. */
   readonly life: ServerLife | null;
 }
 
-/** Where the truth about a lost commit is. `why`: for people. */
+/** The status of an in-doubt commit, or the next step to find it. `why` is a human-readable explanation. */
 export type CommitLook =
   | { readonly kind: 'rolled-back' }
   | { readonly kind: 'unknown'; readonly why: string }
-  /** pg_xact_status() of the open primary tells it. */
+  /** Query pg_xact_status() on the current primary. */
   | { readonly kind: 'ask' }
-  /** The open primary is the one that it was sent to: what it says depends on whether it has been started since (see {@link lookInLife}). */
+  /** The current primary is the one that received the commit. Whether its pg_xact_status() can be trusted depends on whether it has restarted; see {@link planCommitStatusCheckOnSamePrimary}. */
   | { readonly kind: 'ask-again' }
-  /** Nobody knows yet. */
+  /** The status cannot be determined yet. Try again when the topology changes. */
   | { readonly kind: 'wait' };
 
 const ROLLED_BACK: CommitLook = { kind: 'rolled-back' };
@@ -37,10 +41,7 @@ const ASK: CommitLook = { kind: 'ask' };
 const ASK_AGAIN: CommitLook = { kind: 'ask-again' };
 const WAIT: CommitLook = { kind: 'wait' };
 
-/**
- * Transactions are known by their IDs at the next primary, but an ID of which it had no record may have been given to another one since: the boundary that was
- * read before its promotion tells them apart.
- */
+/** Returns the status of an in-doubt commit if the XID boundaries already settle it, and otherwise the next step to find it. */
 export function lookFor(commit: UnansweredCommit, topology: Topology, boundaries: XidBoundaries): CommitLook {
   if (topology.primary.kind !== 'open') return WAIT;
   if (isSameHistory(commit, topology)) return ASK_AGAIN;
@@ -58,16 +59,20 @@ export function lookFor(commit: UnansweredCommit, topology: Topology, boundaries
   }
 }
 
-/** A timeline has one primary, which may have been elected again. Where timelines are not known, only the term tells one from another. */
+/** Each timeline has exactly one primary, even if that primary was re-elected in a later term. If timelines are unknown, the terms are compared instead. */
 function isSameHistory(commit: Pick<UnansweredCommit, 'term' | 'timeline'>, { primary, term }: Topology): boolean {
   const timeline = primary.kind === 'open' ? primary.server.timeline : 0;
   return timeline === commit.timeline && (timeline !== 0 || term === commit.term);
 }
 
-/** The primary is the same. `now`: the life of the server that answers; `restart`: what the topology says of its last start. */
+/**
+ * Plans the status check when the commit was sent to the server that is still the primary.
+ * @param current The server's current incarnation.
+ * @param restart The server's last restart according to the topology.
+ */
 export function lookInLife({ id, life }: UnansweredCommit, now: ServerLife | null, restart: Restart | undefined): CommitLook {
   if (life === null) return { kind: 'unknown', why: 'the server had not told in time which of its lives this was' };
-  // What it had not flushed when it ended is gone, and the IDs are given out again.
+  // A crash or restart loses unflushed WAL, and the lost transactions' IDs are assigned again.
   if (now?.startedAtMs === life.startedAtMs)
     return now.countingSinceMs === life.countingSinceMs
       ? ASK

@@ -1,9 +1,11 @@
+// Discovers the servers of a Patroni cluster from a response of its REST API.
+
 import type { Address } from './address.ts';
 
-/** Where Patroni's REST API listens unless it is told otherwise. */
+/** The default port of Patroni's REST API. */
 export const PATRONI_PORT = 8008;
 
-/** Addresses of the members in the answer of Patroni's GET /cluster; empty for anything else. */
+/** Returns the members' addresses from the body of Patroni's `GET /cluster`, or an empty list if the body has another shape. */
 export function patroniMembers(answer: unknown): Address[] {
   const members = (answer as { members?: unknown } | null)?.members;
   if (!Array.isArray(members)) return [];

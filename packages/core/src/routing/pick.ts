@@ -1,40 +1,40 @@
+// Balances reads across replicas using the "power of two choices": draw two eligible replicas at random and use the one with the shorter expected wait. Weights, zones, slow start and ejection adjust the draw.
+
 import type { MemberId } from '../cluster/member.ts';
 import { type Floor, satisfies } from './floors.ts';
 import { type ConsistencyLevel, EVENTUAL } from './levels.ts';
 import { type BalancePolicy, expectedLatencyMs, type ReplicaState } from './replica.ts';
 import type { RouterView } from './view.ts';
 
-/** Two expected waits within this factor are equal: below it lies noise, and always preferring the luckier replica would starve its peers. */
+/** Expected waits within this factor count as equal. Smaller differences are noise, and always preferring the slightly faster replica would starve the others. */
 const INDIFFERENCE = 1.25;
-/** Added to every latency: differences of fractions of a millisecond are noise. */
+/** Added to every latency so that differences of a fraction of a millisecond do not matter. */
 const LATENCY_FLOOR_MS = 0.5;
-/** Share of the reads that a new or returned replica may get at first. */
+/** The share of its normal reads that a new or readmitted replica gets at first. */
 const FIRST_SHARE = 0.1;
-/**
- * What is known of a replica's speed grows old: one that was passed over for so many times its latency, within these bounds, is tried by one read.
- * Without that a single slow answer (a cold cache, a long report) would keep a replica idle for as long as its peers can bear the load.
- */
+/** A replica that has been idle for this many times its latency, clamped to `TRIAL_AFTER_MS`, gets one trial read to refresh the estimate. Otherwise one slow response (a cold cache, a long report) would keep it idle for as long as the others can handle the load. */
 const TRIAL_AFTER_LATENCIES = 50;
 const TRIAL_AFTER_MS = { least: 100, most: 1_000 } as const;
-/** Random draws before all candidates are looked through in turn. */
+/** Number of random draws before falling back to a linear scan of the candidates. */
 const MAX_DRAWS = 6;
 
-/** One read in search of a candidate. */
+/** The inputs for picking a replica for one read. */
 interface Search {
   readonly view: RouterView;
   readonly level: ConsistencyLevel;
   readonly floor: Floor;
   readonly nowMs: number;
   readonly random: () => number;
-  /** Drawn once for the read: a candidate that starts slowly takes part only in so large a share of them. 0: all take part. */
+  /** A random number drawn once per read. A replica in slow start is eligible only if its current share is at least this value, so 0 makes all replicas eligible. */
   readonly slowStartLot: number;
 }
 
 /**
- * The candidate for a read: of two drawn at random among those that may serve it, the one with the shorter expected wait. Null when none may.
- * Weights decide how often a candidate is drawn and how much load it can bear. With zones, both are drawn from the router's own one, and a third
- * from elsewhere, whose wait counts `zonePenalty` times: it takes over what the own zone cannot bear. Nothing is drawn where the read may go with
- * others to `joins`: the first of those was drawn.
+ * Picks the replica for a read, or returns null if none can serve it.
+ *
+ * Weights determine how often a replica is drawn and how much load it can take. With zones, two replicas are drawn from the router's zone and a third from the other zones. The third one's wait is multiplied by `zonePenalty`, so it gets only the load that the local zone cannot handle.
+ * @param onlyReplicaId If set, no other replica is considered.
+ * @param batchReplicaId A replica already drawn for other reads in the same batch. It is used without a draw if it can serve this read.
  */
 export function pickReplica(
   view: RouterView,
@@ -55,13 +55,13 @@ function named(search: Search, id: MemberId | null): ReplicaState | null {
   return replica !== undefined && maySend(search, replica) ? replica : null;
 }
 
-/** Any candidate that would do but for its freshness, and may become fresh enough. */
+/** Returns any replica that is usable apart from its freshness and is able to catch up (not a delayed replica), or null if there is none. */
 export function findUsable(view: RouterView, nowMs: number): ReplicaState | null {
   const mayBecomeFresh = ({ server }: ReplicaState): boolean => server.applyDelayMs === undefined;
   return view.candidates.find(each => mayBecomeFresh(each) && isUsable(each, EVENTUAL, nowMs, view.policy.balance)) ?? null;
 }
 
-/** With all candidates ejected one of them is better than none: whichever returns first. */
+/** Picks a replica when all are ejected: the fresh enough one whose ejection ends first. Returns null if there is none. */
 export function findLastResort(view: RouterView, level: ConsistencyLevel, floor: Floor, nowMs: number): ReplicaState | null {
   let best: ReplicaState | null = null;
   for (const candidate of view.candidates) {
@@ -72,7 +72,7 @@ export function findLastResort(view: RouterView, level: ConsistencyLevel, floor:
   return best;
 }
 
-/** Whether a replica may take reads of this level at all, its freshness apart. */
+/** Returns true if the replica may take reads at this consistency level, without checking its position against a floor. */
 export function isUsable(
   replica: ReplicaState,
   level: ConsistencyLevel,
@@ -81,12 +81,12 @@ export function isUsable(
   ejected: 'never-ejected' | 'even-ejected' = 'never-ejected',
 ): boolean {
   if (replica.replayPaused || replica.lagging || replica.server.weight <= 0) return false;
-  // A session without writes has no floor that would keep it off, and would be surprised all the same.
+  // A session that has not written has no floor to exclude a delayed replica, but would still not expect its old data.
   if (replica.server.applyDelayMs !== undefined && level.kind !== 'eventual') return false;
   if (nowMs < replica.ejectedUntilMs && ejected === 'never-ejected') return false;
   const silentMs = nowMs - replica.observedAtMs;
   if (silentMs > policy.maxSilenceMs) return false;
-  // What was `lagMs` behind when it was last heard of may have stood still since.
+  // Replay may have stalled since the last report, so the report's age is added to the lag.
   return level.kind !== 'bounded' || replica.lagMs + Math.max(0, silentMs) <= level.maxLagMs;
 }
 
@@ -105,7 +105,7 @@ function maySend({ view, level, floor, nowMs, slowStartLot }: Search, replica: R
   return sinceMs >= slowStartMs || slowStartLot <= Math.max(FIRST_SHARE, sinceMs / slowStartMs);
 }
 
-/** One of `candidates[from..to)` that may serve, by weight; null when there is none. */
+/** Draws an eligible replica from `candidates[from..to)` in proportion to its weight. Returns null if none is eligible. */
 function draw(search: Search, from: number, to: number, except: ReplicaState | null): ReplicaState | null {
   const { view, random } = search;
   const { candidates, heaviest } = view;
@@ -115,7 +115,7 @@ function draw(search: Search, from: number, to: number, except: ReplicaState | n
     const candidate = candidates[from + Math.floor(random() * count)] as ReplicaState;
     if (candidate === except || !maySend(search, candidate)) continue;
     const { weight } = candidate.server;
-    // Only who weighs less than the heaviest may be passed over, which spares a random number in the usual case.
+    // Rejection sampling. A replica with the maximum weight is always accepted, which saves a random number in the usual case of equal weights.
     if (weight >= heaviest || random() * heaviest < weight) return candidate;
   }
   const start = Math.floor(random() * count);
@@ -126,11 +126,11 @@ function draw(search: Search, from: number, to: number, except: ReplicaState | n
   return null;
 }
 
-/** Of two candidates the one that has had nothing to do for so long that it is time to try it; null when there is none. */
+/** Returns whichever of the two candidates has been idle long enough to be due for a trial read, or null if neither has. */
 function tried({ nowMs }: Search, first: ReplicaState | null, second: ReplicaState | null): ReplicaState | null {
   if (first === null || second === null) return null;
   const due = isDue(first, nowMs) ? first : isDue(second, nowMs) ? second : null;
-  // Noted at once: the answer may be long in coming, and one read at a time is enough.
+  // Record the trial now: the response may take long, and one trial read at a time is enough.
   if (due) due.triedAtMs = nowMs;
   return due;
 }
@@ -146,7 +146,7 @@ function shorter(search: Search, first: ReplicaState | null, second: ReplicaStat
   return expectedWait(search, second) * INDIFFERENCE < expectedWait(search, first) ? second : first;
 }
 
-/** Milliseconds until a statement sent now would be answered, on a scale that only orders candidates. */
+/** Estimates how long a statement sent now would take, in milliseconds. The estimate is only good for ranking candidates. */
 function expectedWait({ view, nowMs }: Search, replica: ReplicaState): number {
   const { balance, zone } = view.policy;
   const queue = 1 + (replica.inFlight * view.heaviest) / replica.server.weight;

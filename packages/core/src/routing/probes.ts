@@ -1,12 +1,10 @@
-/**
- * Numbered questions to a server ("where are you now?"), of which an answer speaks for everything that had happened before the question was
- * sent. One question under way at a time serves every session: what happens now is covered by the answer to the next question sent, number `sent + 1`.
- * A plain record, changed in place by the functions below.
- */
+// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result covers everything that happened before the probe was sent, so one probe in flight serves all sessions: anything that happens now is covered by the next probe.
+
+/** Counts the probes sent to one server and answered by it. The functions in this file mutate it in place. */
 export interface Probes {
-  /** Number of the last question sent. */
+  /** ID of the last probe sent. */
   sent: number;
-  /** Number of the last question answered. */
+  /** ID of the last probe answered. */
   answered: number;
 }
 
@@ -14,22 +12,23 @@ export function newProbes(): Probes {
   return { sent: 0, answered: 0 };
 }
 
-/** A mark for "now": covered once the question of this number, or a later one, is answered. */
+/** Returns the ID of the next probe. Its result, or that of any later probe, covers everything that has happened so far. */
 export function markNow(probes: Probes): number {
   return probes.sent + 1;
 }
 
+/** Returns true if probe `probeId` or a later one has been answered. */
 export function isCovered(probes: Probes, mark: number): boolean {
   return probes.answered >= mark;
 }
 
-/** Notes that a question is sent and returns its number. A question whose connection broke is simply never answered: send another. */
+/** Records that a probe is being sent and returns its ID. If its connection breaks, the probe is never answered and the caller sends another. */
 export function probeSent(probes: Probes): number {
   probes.sent++;
   return probes.sent;
 }
 
-/** Notes the answer to question `number`. */
+/** Records that probe `probeId` has been answered. */
 export function probeAnswered(probes: Probes, number: number): void {
   if (number > probes.answered) probes.answered = number;
 }

@@ -1,20 +1,22 @@
+// The types that describe one read to the routing code: the commits it must see and how it asks to be routed.
+
 import type { MemberId } from '../cluster/member.ts';
 import type { Floor } from './floors.ts';
 import type { ConsistencyLevel } from './levels.ts';
 
-/** What one read must see, fixed when it begins: commits that are acknowledged while it waits are not its business. */
+/** The commits that one read must see. The barrier is fixed when the read begins, so commits acknowledged while the read waits do not delay it further. */
 export interface ReadNeed {
-  /** The primary's question whose answer covers all commits before the read. */
+  /** ID of the primary's probe whose result covers all commits before the read. */
   readonly mark: number;
-  /** That answer, once it is there. */
+  /** That probe's result, or null until it arrives. */
   floor: Floor | null;
 }
 
-/** What a read wishes. */
+/** The routing options of one read. */
 export interface ReadRequest {
   readonly wish: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
   readonly waitedMs: number;
-  /** A server to which other quick reads are about to be written, in a packet that has room for this one; null: none. */
+  /** A server to which a batch of multiplexed reads is about to be written, in a packet that has space for this read too. Null if there is none. */
   readonly joins: MemberId | null;
 }

@@ -1,4 +1,6 @@
-/** Why a statement went where it went. A closed list, told by SHOW understudy.last_route, metrics and `understudy explain`. */
+// The reasons for a routing decision, and their user-facing descriptions.
+
+/** Why a statement was routed the way it was. Shown by `SHOW understudy.last_route`, in metrics and by `understudy explain`. */
 export type RouteReason =
   | 'write'
   | 'asked-for-primary'
@@ -30,11 +32,12 @@ const SENTENCES: Readonly<Record<RouteReason, string>> = {
   'standby-level': 'a read that must see the newest commits, but this is a standby cluster: they are made in its source',
 };
 
+/** Returns the user-facing description of a reason. */
 export function describeRoute(reason: RouteReason): string {
   return SENTENCES[reason];
 }
 
-/** The same as `asked-for-primary`, in the words of whoever asked. */
+/** An alternative description of `asked-for-primary` that names the setting the client used. */
 export const ROUTE_IS_PRIMARY = 'understudy.route = primary';
 
 const REASONS: ReadonlyMap<string, RouteReason> = new Map<string, RouteReason>([
@@ -42,7 +45,7 @@ const REASONS: ReadonlyMap<string, RouteReason> = new Map<string, RouteReason>([
   [ROUTE_IS_PRIMARY, 'asked-for-primary'],
 ]);
 
-/** The reason that the sentence tells. What a router says of one statement alone (`in a transaction`, what it does) sends it to the primary. */
+/** The inverse of {@link describeRoute}. Any other description, such as `in a transaction` or a statement's classification, explains why a statement needs the primary and maps to `write`. */
 export function routeReason(sentence: string): RouteReason {
   return REASONS.get(sentence) ?? 'write';
 }

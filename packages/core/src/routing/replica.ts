@@ -1,26 +1,28 @@
+// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it; the functions here update it and eject replicas that fail or are unusually slow.
+
 import { lagBytes } from '../cluster/lsn.ts';
 import type { Position } from './floors.ts';
 import { newProbes, type Probes, probeAnswered } from './probes.ts';
 import type { RoutableServer } from './topology.ts';
 
-/** Limits and speeds of the balance. Times in milliseconds. */
+/** Load-balancing limits and tuning. Times are in milliseconds. */
 export interface BalancePolicy {
-  /** A replica further behind takes no reads; null: no limit. It returns at half the limit, so that it does not flap. */
+  /** A replica that lags more than this takes no reads; null means no limit. It is readmitted at half the limit, to avoid flapping. */
   readonly maxLagMs: number | null;
   readonly maxLagBytes: number | null;
-  /** A replica that has not been heard of for so long takes no reads at all. */
+  /** A replica that has not reported its position for this long takes no reads. */
   readonly maxSilenceMs: number;
-  /** How long a new or returned replica takes to get its full share. */
+  /** How long a new or readmitted replica takes to ramp up to its full share of reads. */
   readonly slowStartMs: number;
-  /** So many failures in a row eject a replica… */
+  /** Number of consecutive failures after which a replica is ejected. */
   readonly ejectAfterFailures: number;
-  /** …for so long the first time, doubled each time up to `maxEjectionMs`. */
+  /** Duration of the first ejection. It doubles with each further ejection, up to `maxEjectionMs`. */
   readonly ejectionMs: number;
   readonly maxEjectionMs: number;
-  /** A replica slower than its peers by this factor, and by `outlierFloorMs`, is ejected too; 0: never. */
+  /** A replica is also ejected if it is slower than the median by this factor and by at least `outlierFloorMs`. 0 disables the check. */
   readonly outlierFactor: number;
   readonly outlierFloorMs: number;
-  /** Expected wait on a replica of another zone counts this many times; 1: zones do not matter. */
+  /** Multiplier for the expected wait on a replica in another zone. 1 disables zone preference. */
   readonly zonePenalty: number;
 }
 
@@ -37,54 +39,51 @@ export const DEFAULT_BALANCE: BalancePolicy = {
   zonePenalty: 3,
 };
 
-/**
- * What a router knows of one replica. A plain record that the functions below change in place: it is touched twice a statement, and a copy each
- * time would be the router's largest source of garbage. Times are on the router's own monotonic clock.
- */
+/** The router's state for one replica. It is mutated in place because it is updated twice per statement, and copying it would be the router's largest source of garbage. Times are on the router's monotonic clock. */
 export interface ReplicaState {
   server: RoutableServer;
-  /** How far it has replayed, as last heard. The truth can only be further. */
+  /** The last reported replay position. The actual position can only be further ahead. */
   position: Position;
-  /** Behind the primary, as last heard. */
+  /** The last reported lag behind the primary. */
   lagMs: number;
   lagBytes: number;
-  /** When it was last heard of; -Infinity before the first time. */
+  /** When the last report arrived, or -Infinity before the first. */
   observedAtMs: number;
-  /** Replay paused by an operator, or the server is being cloned: takes no reads. */
+  /** True if an operator paused replay or the server is being cloned. The replica then takes no reads. */
   replayPaused: boolean;
-  /** Too far behind for `maxLagMs` or `maxLagBytes`. */
+  /** True if the lag exceeds `maxLagMs` or `maxLagBytes`. */
   lagging: boolean;
-  /** Questions for its replay position. */
+  /** Counts the probes for this replica's replay position. */
   readonly probes: Probes;
-  /** Statements sent and not answered. */
+  /** Number of statements sent and not yet answered. */
   inFlight: number;
-  /** Moving average of recent answers, of the first {@link FIRST_ANSWERS} the quickest; 0 before the first. */
+  /** Moving average of recent response times. During the first {@link WARMUP_RESPONSES} responses it is their minimum, and before the first it is 0. */
   latencyMs: number;
-  /** How many answers `latencyMs` is made of, up to {@link FIRST_ANSWERS}. */
+  /** Number of responses behind `latencyMs`, capped at {@link WARMUP_RESPONSES}. */
   answers: number;
   lastFinishAtMs: number;
-  /** When it was last chosen only to learn how fast it is now. */
+  /** When the replica last got a trial read to refresh its latency estimate. */
   triedAtMs: number;
   failuresInRow: number;
-  /** Takes no reads before this time. */
+  /** The replica takes no reads before this time. */
   ejectedUntilMs: number;
   ejectionsInRow: number;
-  /** Since when it takes reads; its share grows from here over `slowStartMs`. */
+  /** When the replica began to take reads. Its share ramps up from this time over `slowStartMs`. */
   admittedAtMs: number;
 }
 
-/** What a monitor reports of a replica. */
+/** The result of one probe of a replica. */
 export interface ReplayObservation {
   readonly position: Position;
   /** The primary's insert position at about the same time. */
   readonly primaryLsn: bigint;
   readonly lagMs: number;
   readonly replayPaused: boolean;
-  /** Number of the question that this answers. */
+  /** ID of the probe that produced this result. */
   readonly probe: number;
 }
 
-/** `warm`: part of the cluster when the router started, so it need not start slowly. */
+/** Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started; it skips slow start. */
 export function newReplica(server: RoutableServer, nowMs: number, start: 'warm' | 'slow'): ReplicaState {
   return {
     server,
@@ -107,7 +106,7 @@ export function newReplica(server: RoutableServer, nowMs: number, start: 'warm' 
   };
 }
 
-/** The replica reported where it stands. */
+/** Updates a replica's position and lag from a probe result. A replica that stops being paused or lagging goes through slow start again. */
 export function observeReplay(replica: ReplicaState, seen: ReplayObservation, nowMs: number, policy: BalancePolicy): void {
   const excluded = replica.replayPaused || replica.lagging;
   replica.position = seen.position;
@@ -127,38 +126,32 @@ function isLagging(replica: ReplicaState, policy: BalancePolicy): boolean {
   return byTime || byBytes;
 }
 
-/** A statement was sent to it. */
+/** Records that a statement was sent to the replica. */
 export function recordStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
-/**
- * Weight of the newest answer in the moving average, when answers follow each other closely. A slow server gives no quick answer, but a quick one
- * gives slow answers at times (a long statement, a cold cache): so a quick answer says more.
- */
+/** Weights of the newest response in the moving average when responses arrive close together. Fast responses weigh more: a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache). */
 const SLOWER_GAIN = 0.1;
 const FASTER_GAIN = 0.5;
-/** What is known of a replica's speed is worth half after so long without an answer: what was slow once is tried again, and judged by that. */
+/** The latency estimate halves after this long without a response, so a replica that was slow once is eventually tried and measured again. */
 const LATENCY_HALF_LIFE_MS = 5_000;
 
-/**
- * The first answers come over new connections, from cold caches: until there are so many, nothing is known. Judged by the first alone, a replica would be
- * passed over for as long as its luckier peers can bear the load.
- */
+/** The first responses come over new connections and from cold caches, so the latency counts as unknown until this many have arrived. Rated by its first response alone, a replica would be skipped for as long as the others can handle the load. */
 const FIRST_ANSWERS = 4;
 
-/** The latency to expect of a replica, 0 when nothing is known. */
+/** Returns the replica's expected latency, or 0 if it is not known yet. */
 export function expectedLatencyMs(replica: ReplicaState, nowMs: number): number {
   if (replica.answers < FIRST_ANSWERS) return 0;
   return replica.latencyMs * remembered(nowMs - replica.lastFinishAtMs);
 }
 
-/** How much of what was known is still worth something, 0 to 1. */
+/** Returns the weight, from 0 to 1, that the latency estimate retains after `idleMs` without a response. */
 function remembered(idleMs: number): number {
   return idleMs < 50 ? 1 : 2 ** (-idleMs / LATENCY_HALF_LIFE_MS);
 }
 
-/** A statement was answered, be it with an SQL error: the server works. `latencyMs`: from sending to the end of the answer. */
+/** Records a response. An SQL error counts too, because it shows that the server works. `latencyMs` runs from sending the statement to the end of the response. */
 export function recordFinish(replica: ReplicaState, latencyMs: number, nowMs: number): void {
   if (replica.inFlight > 0) replica.inFlight--;
   if (replica.answers < FIRST_ANSWERS) {
@@ -176,12 +169,12 @@ function learnLatency(replica: ReplicaState, latencyMs: number, nowMs: number): 
   replica.latencyMs += (latencyMs - replica.latencyMs) * gain;
 }
 
-/** A statement was given up without an answer by the client's own doing (a cancel, a lost client): says nothing of the server. */
+/** Records that the client cancelled a statement or disconnected before the response. This does not affect the replica's health or latency. */
 export function recordAbandoned(replica: ReplicaState): void {
   if (replica.inFlight > 0) replica.inFlight--;
 }
 
-/** The connection broke, could not be made, or gave no answer in time. `sent`: a statement had been counted by {@link recordStart}. */
+/** Records that a connection to the replica broke, could not be opened or timed out, and ejects the replica after too many consecutive failures. Pass `started` if the statement was counted by {@link recordRequestStart}. */
 export function recordFailure(replica: ReplicaState, sent: 'started' | 'not-started', nowMs: number, policy: BalancePolicy): void {
   if (sent === 'started' && replica.inFlight > 0) replica.inFlight--;
   replica.failuresInRow++;
@@ -196,22 +189,19 @@ function eject(replica: ReplicaState, nowMs: number, policy: BalancePolicy): voi
   replica.admittedAtMs = nowMs + length;
 }
 
-/**
- * Ejects replicas that are far slower than their peers (more than `outlierFactor` times the median, and `outlierFloorMs`), never more than
- * half of them: with most of them slow, slowness is not the replica's fault. Call it every second or so.
- */
+/** Ejects replicas whose latency exceeds the median by both `outlierFactor` and `outlierFloorMs`. At most half of the replicas are ejected, because if most are slow the cause lies elsewhere. Call it about once a second. */
 export function ejectOutliers(replicas: readonly ReplicaState[], nowMs: number, policy: BalancePolicy): void {
   if (policy.outlierFactor <= 0 || replicas.length < 2) return;
   const active = replicas.filter(replica => nowMs >= replica.ejectedUntilMs && replica.latencyMs > 0);
   const latencies = active.map(replica => replica.latencyMs).sort((a, b) => a - b);
-  // The lower median: of two replicas the slower one may be the outlier.
+  // Use the lower median, so that the slower of two replicas can be an outlier.
   const median = latencies[(latencies.length - 1) >> 1] ?? 0;
   let room = Math.floor(replicas.length / 2) - (replicas.length - active.length);
   for (const replica of active) {
     if (room <= 0) return;
     if (replica.latencyMs <= median * policy.outlierFactor || replica.latencyMs <= median + policy.outlierFloorMs) continue;
     eject(replica, nowMs, policy);
-    // Its past is what it was ejected for: it is judged anew when it returns.
+    // Discard the latency that caused the ejection, so that the replica is measured again when it returns.
     replica.latencyMs = 0;
     replica.answers = 0;
     room--;

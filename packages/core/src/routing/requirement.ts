@@ -1,3 +1,5 @@
+// Computes how fresh a server must be to serve a read, from the consistency level and from what the session and the router have already seen.
+
 import type { MemberId } from '../cluster/member.ts';
 import type { SessionCausality } from './causality.ts';
 import { type Floor, mergeFloors, NO_FLOOR } from './floors.ts';
@@ -6,7 +8,7 @@ import { isCovered, markNow } from './probes.ts';
 import { writesElsewhere } from './topology.ts';
 import type { RouterView } from './view.ts';
 
-/** Brings a session's floor up to date with the answers that have come. */
+/** Raises the session's floor using the probe results that have arrived. */
 function settle(session: SessionCausality, view: RouterView, nowMs: number): void {
   const { causality, topology } = view;
   if (session.replicaId !== null) settleReplica(session, session.replicaId, view, nowMs);
@@ -23,33 +25,34 @@ function settleReplica(session: SessionCausality, id: MemberId, view: RouterView
   } else if (replica && nowMs - replica.observedAtMs <= view.policy.balance.maxSilenceMs) {
     return;
   } else {
-    // It will not say how far it was. The primary is further than any replica ever was.
+    // The replica was removed or is unresponsive, so its position will stay unknown. Use the primary's position, which is at least as far.
     session.primaryMark = markNow(view.causality.probes);
   }
   session.replicaId = null;
 }
 
-/** What a read needs of a server; `pending`: that is not known before the primary has answered question `mark`. */
+/** How fresh a server must be to serve a read. `pending` means that the floor is unknown until the primary answers probe `probeId`. */
 export type Requirement =
   | { readonly kind: 'floor'; readonly floor: Floor; readonly onlyReplica: MemberId | null }
   | { readonly kind: 'pending'; readonly mark: number }
-  /** Commits are made in another cluster, and nobody here knows of the newest: this level cannot be kept. */
+  /** The consistency level cannot be provided: this is a standby cluster, which does not know its source's latest commits. */
   | { readonly kind: 'impossible' };
 
 const ANYTHING: Requirement = { kind: 'floor', floor: NO_FLOOR, onlyReplica: null };
 
 /**
- * What a read at this level needs now; moves what has been answered into the session's floor. `onlyReplica`: until it is known how far the replica
- * of the session's last read was, no other can be trusted not to be older.
+ * Returns the freshness that a read at this consistency level currently requires. As a side effect, it applies new probe results to the session's floor.
+ *
+ * `onlyReplica` is set while the position of the replica that served the session's last read is unknown, because any other replica could be behind it.
  */
 export function requirement(level: ConsistencyLevel, session: SessionCausality, view: RouterView, nowMs: number): Requirement {
   if (level.kind === 'eventual' || level.kind === 'bounded') return ANYTHING;
   if (writesElsewhere(view.topology) !== null) return { kind: 'impossible' };
   settle(session, view, nowMs);
   const router = view.causality;
-  // Others may have written through another primary by now: what this router knows is no bound.
+  // Another primary may have accepted writes by now, so the last known position is not a valid floor.
   if (level.kind === 'strong' && view.topology.isStale) return { kind: 'pending', mark: markNow(router.probes) };
-  // What others commit while the read waits is not its business; what its own session has done and seen always is.
+  // The read need not see what other sessions commit while it waits, but it must always see what its own session has written and read.
   const needed = view.need ?? router;
   const mark = level.kind === 'strong' ? Math.max(needed.mark, session.primaryMark) : session.primaryMark;
   if (!isCovered(router.probes, mark)) return { kind: 'pending', mark };

@@ -1,23 +1,25 @@
-/** One statement that was routed, without its literals. */
+// The types for the samples of recently routed statements that a router publishes.
+
+/** One routed statement, with its literals removed. */
 export interface RoutedStatement {
   readonly text: string;
   readonly kind: 'read' | 'write' | 'other';
   readonly member: string;
-  /** Why there. */
+  /** Why the statement was sent to that member. */
   readonly reason: string;
-  /** Milliseconds until it was sent to a server: for freshness, for a primary, for a connection. */
+  /** Milliseconds spent waiting for a fresh replica, a primary or a connection before the statement was sent. */
   readonly waitMs: number;
-  /** Milliseconds until it was answered whole. */
+  /** Milliseconds until the response was complete. */
   readonly runMs: number;
-  /** When that was; wall clock. */
+  /** When the response was complete (wall clock). */
   readonly endedAtMs: number;
 }
 
-/** What was routed since the last sample. */
+/** The statements routed since the previous sample. */
 export interface StatementSample {
-  /** Wall clock, for people. */
+  /** When the sample was taken (wall clock, for display). */
   readonly atMs: number;
   readonly statements: readonly RoutedStatement[];
-  /** How many there were; more than `statements` has when that is a sample. */
+  /** The total number of statements routed, which may exceed the length of `statements`. */
   readonly seen: number;
 }

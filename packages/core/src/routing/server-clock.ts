@@ -1,4 +1,6 @@
-/** What a server said the time was, and the moments of this process's own clock between which it said so. In milliseconds. */
+// Estimates the offset between a server's clock and this process's clock from query round trips.
+
+/** A time reported by a server, with the local times at which the query was sent and the response arrived. All values are in milliseconds. */
 export interface ClockReading {
   readonly clockMs: number;
   readonly askedAtMs: number;
@@ -7,29 +9,29 @@ export interface ClockReading {
 
 const READINGS = 20;
 
-/** How far a server's clock is ahead of this process's own, as closely as its last answers tell: the quickest ones tell most. */
+/** Bounds how far a server's clock is ahead of the local clock, using recent readings. The fastest round trips give the tightest bounds. */
 export class ServerClock {
   readonly #readings: ClockReading[] = [];
 
   note(reading: ClockReading): void {
     this.#readings.push(reading);
     if (this.#readings.length > READINGS) this.#readings.shift();
-    // The clock was set: what it said before is no longer true.
+    // Contradictory bounds mean that a clock was adjusted, so the earlier readings are no longer valid.
     if (this.leastAheadMs > this.mostAheadMs) this.#readings.splice(0, this.#readings.length - 1);
   }
 
-  /** -∞ while nothing is known. */
+  /** The lower bound of the offset, or -Infinity without readings. */
   get leastAheadMs(): number {
     return Math.max(...this.#readings.map(({ clockMs, answeredAtMs }) => clockMs - answeredAtMs));
   }
 
-  /** ∞ while nothing is known. */
+  /** The upper bound of the offset, or Infinity without readings. */
   get mostAheadMs(): number {
     return Math.min(...this.#readings.map(({ clockMs, askedAtMs }) => clockMs - askedAtMs));
   }
 }
 
-/** How far, at most, a server's clock is behind another's, in milliseconds; 0 where one of them is not known. */
+/** Returns the most by which `clock` can be behind `other`, in milliseconds. Returns 0 if either clock has no readings. */
 export function clockBehindMs(clock: ServerClock, other: ServerClock): number {
   const behindMs = other.mostAheadMs - clock.leastAheadMs;
   return Number.isFinite(behindMs) ? Math.max(0, behindMs) : 0;

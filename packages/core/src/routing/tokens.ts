@@ -1,12 +1,14 @@
+// Consistency tokens carry a session's floor to another session or process, which gives read-your-writes across connections.
+
 import { formatLsn, parseLsn } from '../cluster/lsn.ts';
 import type { Floor } from './floors.ts';
 
-/** Longest token that is read at all. */
+/** Longer tokens are rejected without being parsed. */
 export const MAX_TOKEN_LENGTH = 128;
 
-/** A floor on its way between processes, bound to one cluster: `u1:<system identifier>:<timeline>:<lsn>`. */
+/** A floor together with the cluster it belongs to. The text form is `u1:<system identifier>:<timeline>:<lsn>`. */
 export interface Token {
-  /** pg_control's system identifier, as decimal text; an LSN of another cluster means nothing here. */
+  /** The system identifier from pg_control, as decimal text. It prevents the LSN from being applied to another cluster. */
   readonly systemIdentifier: string;
   readonly floor: Floor;
 }
@@ -18,11 +20,12 @@ export type TokenReading =
 const TOKEN_TEXT = /^u1:(\d{1,20}):(\d{1,10}):([0-9A-F]{1,8}\/[0-9A-F]{1,8})$/;
 const MAX_TIMELINE = 0xffffffff;
 
+/** Returns the text form of a token. */
 export function formatToken(token: Token): string {
   return `u1:${token.systemIdentifier}:${token.floor.timeline}:${formatLsn(token.floor.lsn)}`;
 }
 
-/** Reads a token for the cluster with this system identifier. Never throws: tokens come from outside. */
+/** Parses a token and checks that it belongs to the cluster with this system identifier. Tokens are untrusted input, so problems are returned rather than thrown. */
 export function readToken(text: string, systemIdentifier: string): TokenReading {
   const match = text.length <= MAX_TOKEN_LENGTH ? TOKEN_TEXT.exec(text) : null;
   const timeline = Number(match?.[2]);

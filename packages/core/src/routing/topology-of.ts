@@ -1,3 +1,5 @@
+// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and which replicas may serve reads.
+
 import {
   type ClusterState,
   type Intent,
@@ -10,16 +12,13 @@ import {
 } from '../cluster/index.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
-/** When this router first saw the operator's wish for which it drains, on its own monotonic clock. */
+/** When the router must finish draining for an operator's intent. `untilMs` is on the router's monotonic clock and is set when the router first sees the intent. */
 export interface DrainClock {
   readonly intentId: string;
   readonly untilMs: number;
 }
 
-/**
- * What a router may do, from what the store and the members say. A primary is open only when its rule is established, no
- * newer term is asked for, and it has itself confirmed that its old commits cannot be lost.
- */
+/** Builds the topology from the cluster state and the members' reports. The primary is `open` only if its rule is established, no election for a newer term is in progress, and the primary has confirmed that its earlier commits cannot be lost. */
 export function topologyOf(state: ClusterState, reports: ReadonlyMap<MemberId, MemberReport>, drain: DrainClock | null): Topology {
   const { rule } = state;
   if (state.standby) return standbyTopology(state, state.standby, reports);
@@ -40,7 +39,7 @@ export function topologyOf(state: ClusterState, reports: ReadonlyMap<MemberId, M
   };
 }
 
-/** Nobody takes writes, and all members are replicas; what they show was committed at the source. */
+/** In a standby cluster no member accepts writes. All members are replicas of data committed at the source. */
 function standbyTopology(state: ClusterState, { source }: StandbyOf, reports: ReadonlyMap<MemberId, MemberReport>): Topology {
   const elsewhere = sourceText(source);
   const reason = `this is a standby cluster, and writes are taken by its source (${elsewhere})`;
@@ -52,7 +51,7 @@ function standbyTopology(state: ClusterState, { source }: StandbyOf, reports: Re
   };
 }
 
-/** One that is cut off from the source goes on serving what it has: how far it is behind is told, and whoever sets a bound is not sent there. */
+/** A member that is cut off from the source keeps serving reads. Its lag is reported, so bounded reads avoid it. */
 function standbyReplicaOf(state: ClusterState, id: MemberId, report: MemberReport | undefined): RoutableServer | null {
   const server = report?.server;
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
@@ -60,13 +59,13 @@ function standbyReplicaOf(state: ClusterState, id: MemberId, report: MemberRepor
   return routable(state, id, server.timeline);
 }
 
-/** The wish for which transactions on the primary are to end: it is to go, or to be restarted. */
+/** Returns the operator's intent if it requires draining the primary (a switchover, or a restart of the primary), otherwise null. */
 export function drainingIntent({ intent, rule }: ClusterState): Intent | null {
   if (intent?.kind === 'switchover') return intent;
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
 }
 
-/** While another member with room is about to take over, writes go on in what is left. */
+/** The alarm is not raised while a member with free disk space is about to take over, so writes continue in the remaining space. */
 function isFull(report: MemberReport | undefined): boolean {
   return report?.diskFullForMs !== undefined && report.alarms.includes('primary-disk-full');
 }
@@ -101,16 +100,16 @@ function primaryState(
 }
 
 /**
- * A replica that may serve reads. Under an established rule it must follow the rule's primary, or cascade from one that does. While an election is under way, the
- * isolated members of the old cohort go on serving what they have; the old primary itself may hold writes that nobody
- * acknowledged, so it does not. Until a new rule is established a write that a replica shows could still be lost.
+ * Returns the member as a routable replica, or null if it must not serve reads.
+ *
+ * Under an established rule a replica must follow the rule's primary, directly or by cascading. During an election, members of the old cohort (the synchronous standbys) that have stopped streaming keep serving reads. The old primary does not, because it may hold unacknowledged writes. Until the new rule is established no replica serves reads, because a write visible there could still be lost.
  */
 function replicaOf(state: ClusterState, rule: Rule, id: MemberId, reports: ReadonlyMap<MemberId, MemberReport>): RoutableServer | null {
   const report = reports.get(id);
   const server = report?.server;
   if (id === rule.primary || !rule.established || server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
   if (sortsText(report) === 'otherwise' && sortsText(reports.get(rule.primary)) === 'as-built') return null;
-  // It is about to be shut down: reads that are on their way may end, new ones go elsewhere.
+  // The replica is about to be shut down. Reads in flight may finish, but new ones go elsewhere.
   if (state.intent?.kind === 'restart' && state.intent.member === id) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
   const electing = isElecting(state, rule);
@@ -119,7 +118,7 @@ function replicaOf(state: ClusterState, rule: Rule, id: MemberId, reports: Reado
   return current ? routable(state, id, server.timeline) : null;
 }
 
-/** Its machine may sort text otherwise than the one on which the indexes were built, which then miss rows there. */
+/** Reports whether the member's machine may sort text differently from the one that built the indexes, in which case index scans can miss rows. */
 function sortsText(report: MemberReport | undefined): 'as-built' | 'otherwise' {
   return report?.findings?.some(({ code }) => code === 'collation-changed') ? 'otherwise' : 'as-built';
 }

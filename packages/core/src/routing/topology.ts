@@ -1,32 +1,37 @@
+// The router's view of the cluster: the primary and its state, the replicas, and the timeline history. It is built from the cluster state or, for an externally managed cluster, by discovery.
+
 import type { MemberId } from '../cluster/member.ts';
 import type { Restart } from '../cluster/state.ts';
 
-/** One PostgreSQL server that a router may connect to. */
+/** A PostgreSQL server that the router may connect to. */
 export interface RoutableServer {
   readonly id: MemberId;
   readonly host: string;
   readonly port: number;
-  /** Path of its Unix socket, for a router on its machine. */
+  /** Path of the server's Unix socket, for a router on the same machine. */
   readonly socket?: string;
-  /** Timeline that the server reported last; 0 while unknown. */
+  /** The timeline that the server last reported, or 0 if unknown. */
   readonly timeline: number;
-  /** Relative share of reads, 0 to 1000; 0 takes no reads. */
+  /** The server's relative share of reads, from 0 to 1000. With 0 it takes no reads. */
   readonly weight: number;
   readonly zone: string | null;
-  /** A delayed replica: it shows changes so much later, and serves only reads that promise nothing. Absent: at once. */
+  /** The apply delay of a delayed replica, which serves only `eventual` reads. Absent for other servers. */
   readonly applyDelayMs?: number;
 }
 
-/** Why no statement may be sent to the primary at this moment. */
+/** Whether statements can be sent to the primary now (`open`), and if not, why. */
 export type PrimaryState =
   | { readonly kind: 'open'; readonly server: RoutableServer }
-  /** A primary is named but its rule is not established yet, or it restarted and its old commits are not confirmed: hold work. */
+  /** Work is held because the primary's rule is not established yet, or because the primary restarted and its earlier commits are not yet confirmed. */
   | { readonly kind: 'unconfirmed'; readonly server: RoutableServer }
-  /** A switchover drains: open transactions may end until the deadline, new work is held. `drainUntilMs` is on the router's own monotonic clock. */
+  /** A switchover is draining the primary: open transactions may finish until `drainUntilMs` (on the router's monotonic clock), and new work is held. */
   | { readonly kind: 'draining'; readonly server: RoutableServer; readonly drainUntilMs: number }
   /**
-   * `last`: who was it before, where nobody but the servers themselves can be asked. `next`: the elected replica that is being promoted; it may be
-   * connected to ahead of time, and asked nothing. `elsewhere`: this is a standby cluster, and writes are taken by the one at these addresses.
+   * There is no primary.
+   *
+   * - `last`: the previous primary, in an externally managed cluster.
+   * - `next`: the elected replica that is being promoted. The router may connect to it in advance but must not send queries.
+   * - `elsewhere`: in a standby cluster, the addresses of the source cluster that accepts the writes.
    */
   | {
       readonly kind: 'absent';
@@ -36,32 +41,32 @@ export type PrimaryState =
       readonly elsewhere?: string;
     };
 
-/** Where writes are taken that this cluster cannot take, since it is a standby; null for any other cluster. */
+/** Returns the addresses of the source cluster if this is a standby cluster, otherwise null. */
 export function writesElsewhere({ primary }: Topology): string | null {
   return primary.kind === 'absent' ? (primary.elsewhere ?? null) : null;
 }
 
-/** What a router knows of the cluster. A new value replaces the old one whole; nothing in it is ever changed in place. */
+/** The router's view of the cluster. It is immutable; every change produces a new value. */
 export interface Topology {
-  /** Term of the rule in force. A connection made under an older term may carry nothing more to a primary. */
+  /** The current term. A primary connection opened in an older term must not be used again. */
   readonly term: number;
   readonly primary: PrimaryState;
-  /** Replicas that follow the primary of this term and may serve reads if they are fresh enough. */
+  /** The replicas that follow this term's primary and may serve reads if they are fresh enough. */
   readonly replicas: readonly RoutableServer[];
-  /** For too long nobody has confirmed that this is how things are: another primary may take writes elsewhere, so no read here is `strong`. */
+  /** Set if the topology has gone unconfirmed for too long. Another primary may be accepting writes, so `strong` reads are not served. */
   readonly isStale?: true;
-  /** The disk of the primary is full, and nobody can take over: it takes no statement that would need room. */
+  /** Set if the primary's disk is full and no member can take over. Statements that need disk space are rejected. */
   readonly isFull?: true;
-  /** The primary before this one was lost with its agent: nobody is there who would end its connections. */
+  /** Set if the previous primary was lost together with its agent, so no process is left to close its connections. */
   readonly isFormerLost?: true;
-  /** How transactions of the primary before are told from others; see MemberReport. Absent: not known. */
+  /** The XID boundary recorded at the last promotion; see `MemberReport`. Absent if unknown. */
   readonly xidBoundary?: string;
-  /** The primary was started again in this term; see MemberReport. */
+  /** Set if the primary restarted during this term; see `MemberReport`. */
   readonly restart?: Restart;
-  /** When this life of the primary's postmaster began; see MemberReport. It tells of a restart, too, whose boundary nobody knows. */
+  /** When the primary's postmaster started; see `MemberReport`. A change also reveals a restart for which no XID boundary was recorded. */
   readonly startedAtMs?: number;
-  /** The primary of this timeline is being started again. It may give out transaction IDs before it is heard of next. */
+  /** The timeline whose primary is restarting. That primary may assign transaction IDs before its next report arrives. */
   readonly restartsOn?: number;
-  /** Fork points of the primary's timeline: where each older timeline ended. Newest last. */
+  /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];
 }

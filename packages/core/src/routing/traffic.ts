@@ -1,43 +1,45 @@
+// A router's traffic metrics, and the functions that sum them over workers and routers.
+
 import { addHistograms, type Histogram } from './histogram.ts';
 
-/** How often, by name. Names come from closed lists or are members, so that there are never many. */
+/** Counters keyed by name. The names are members or come from fixed lists, which keeps the cardinality low. */
 export type Counts = Readonly<Record<string, number>>;
 
-/** Connections to one member in one role, those of all users and databases together. */
+/** The connections to one member in one role, summed over all users and databases. */
 export interface PoolUse {
   readonly member: string;
   readonly role: 'primary' | 'replica';
   readonly connections: number;
   readonly idle: number;
-  /** Clients that wait for one. */
+  /** Number of clients waiting for a connection. */
   readonly waiting: number;
 }
 
-/** What a router counts beyond the reads and writes that everybody looks at. Counters are since its start; all of it adds up over workers and routers. */
+/** A router's detailed metrics, beyond the basic read and write counts. Counters run from the router's start, and all values can be summed over workers and routers. */
 export interface RouterTraffic {
-  /** Of the reads, those on connections that several clients share at a time, and how many such connections there are now. */
+  /** Number of reads sent on lanes (multiplexed connections), and the current number of lanes. */
   readonly laneReads: number;
   readonly lanes: number;
-  /** Units of work that were run a second time, by SQLSTATE, `lost`, or why a lane could not carry them. */
+  /** Number of retried requests by cause: an SQLSTATE, `lost`, or the reason why they could not run on a lane. */
   readonly retries: Counts;
   readonly refusedLogins: number;
   readonly cancels: number;
-  /** Clients by what they do now; `pinned` of them hold a connection of their own. */
+  /** Number of clients in each state. `pinned` counts those that hold a dedicated connection. */
   readonly sessions: { readonly active: number; readonly idle: number; readonly inTransaction: number; readonly pinned: number };
   readonly pools: readonly PoolUse[];
-  /** Parse messages: sent to a server, or answered without it since the server had the statement already. */
+  /** Number of Parse messages sent to a backend, and of those answered by the router because the backend had already prepared the statement. */
   readonly prepared: { readonly sent: number; readonly reused: number };
-  /** How long members took to answer units of work. */
+  /** Response times by member. */
   readonly answers: Readonly<Record<string, Histogram>>;
-  /** How long reads waited for a floor or for a replica, by what they waited for. */
+  /** How long reads waited for a floor or for a replica, by kind of wait. */
   readonly waits: Readonly<Record<string, Histogram>>;
-  /** How long statements were held for a primary. */
+  /** How long statements were held while no primary was available. */
   readonly holds: Histogram;
-  /** Statements that were held in vain, by why they failed. */
+  /** Number of held statements that failed, by cause. */
   readonly holdFailures: Counts;
 }
 
-/** Two routers as one. */
+/** Sums the metrics of two routers. */
 export function addTraffic(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
   return {
     laneReads: a.laneReads + b.laneReads,
@@ -60,11 +62,12 @@ export function addTraffic(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
   };
 }
 
+/** Sums two sets of counters by name. */
 export function addCounts(a: Counts, b: Counts): Counts {
   return addEach(a, b, (one, other) => one + other);
 }
 
-/** One entry for each member and role. */
+/** Sums pool usage into one entry per member and role. */
 export function addPools(pools: readonly PoolUse[]): readonly PoolUse[] {
   const found = new Map<string, PoolUse>();
   for (const pool of pools) {
@@ -85,7 +88,7 @@ export function addPools(pools: readonly PoolUse[]): readonly PoolUse[] {
   return [...found.values()];
 }
 
-/** What a router that has ended leaves: its counters, without what it had open. */
+/** Returns the metrics to keep for a router that has exited: its counters, with the gauges for lanes, pools and sessions cleared. */
 export function endedTraffic(traffic: RouterTraffic): RouterTraffic {
   return { ...traffic, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
 }

@@ -1,3 +1,5 @@
+// The inputs of a routing decision that all statements share: topology, replica states and read policy. They are precomputed so that routing one read takes constant time.
+
 import type { MemberId } from '../cluster/member.ts';
 import type { RouterCausality } from './causality.ts';
 import { currentTimeline } from './floors.ts';
@@ -5,15 +7,15 @@ import type { ReadNeed } from './read-need.ts';
 import { type BalancePolicy, DEFAULT_BALANCE, newReplica, type ReplicaState } from './replica.ts';
 import type { RoutableServer, Topology } from './topology.ts';
 
-/** What the operator decided about reads. */
+/** The operator's configuration for routing reads. */
 export interface ReadPolicy {
   readonly balance: BalancePolicy;
-  /** `never`: not even when no replica can serve; `fallback`: then; `share`: as one among the replicas. */
+  /** When the primary serves reads: `never`, as a `fallback` when no replica can, or always as one of the load-balanced servers (`share`). */
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';
-  /** When no replica is fresh enough: wait up to `freshWaitMs` and then take the primary; the primary at once; or an error. */
+  /** The action when no replica is fresh enough: `wait` up to `freshWaitMs` and then use the primary, use the `primary` at once, or return an `error`. */
   readonly onStale: 'wait' | 'primary' | 'error';
   readonly freshWaitMs: number;
-  /** The router's own zone; null: zones do not matter. */
+  /** The router's zone, or null to ignore zones. */
   readonly zone: string | null;
 }
 
@@ -25,36 +27,36 @@ export const DEFAULT_READ_POLICY: ReadPolicy = {
   zone: null,
 };
 
-/** All that a choice depends on besides the statement and the session. Made anew when the topology or the policy changes. */
+/** Everything a routing decision depends on besides the statement and the session. It is rebuilt when the topology or the policy changes. */
 export interface RouterView {
   readonly topology: Topology;
-  /** Who may be drawn for a read: those of the router's own zone first; the primary among them when it shares the reads. */
+  /** The servers that can be picked for a read, those in the router's zone first. Includes the primary if it shares the reads. */
   readonly candidates: readonly ReplicaState[];
-  /** The same by their names: sessions remember who served them, and a fleet is too large to be looked through for each read. */
+  /** The candidates by member ID, so that finding a session's last replica does not scan a large fleet on every read. */
   readonly byId: ReadonlyMap<MemberId, ReplicaState>;
-  /** So many candidates at the front are in the router's own zone; all of them when zones do not matter. */
+  /** Number of leading candidates that are in the router's zone. Without zones, all of them. */
   readonly localCount: number;
-  /** Greatest weight of a candidate. */
+  /** The largest weight of any candidate. */
   readonly heaviest: number;
-  /** The primary as a candidate; null when it does not share the reads. */
+  /** The primary's entry among the candidates, or null if it does not share the reads. */
   readonly primary: ReplicaState | null;
   readonly causality: RouterCausality;
-  /** What the read at hand must see; null: all that is known now. */
+  /** The barrier of the read being routed. If null, the read must see every commit acknowledged so far. */
   readonly need: ReadNeed | null;
   readonly policy: ReadPolicy;
 }
 
 export interface RouterViewInput {
   readonly topology: Topology;
-  /** States of the topology's replicas, kept from view to view. */
+  /** The states of the topology's replicas, which carry over from one view to the next. */
   readonly replicas: readonly ReplicaState[];
-  /** The primary's load, from {@link primaryAsCandidate}; only needed for `readsOnPrimary: share`. */
+  /** The primary's load state, from {@link primaryAsCandidate}. Needed only for `readsOnPrimary: share`. */
   readonly primary: ReplicaState | null;
   readonly causality: RouterCausality;
   readonly policy: ReadPolicy;
 }
 
-/** Prepares what {@link choose} needs, so that a choice does not depend on the number of replicas. */
+/** Precomputes what {@link chooseServer} needs, so that the cost of a decision does not depend on the number of replicas. */
 export function routerView(input: RouterViewInput): RouterView {
   const { topology, causality, policy } = input;
   const shares = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open';
@@ -68,7 +70,7 @@ export function routerView(input: RouterViewInput): RouterView {
   return { topology, candidates, byId, localCount: local.length, heaviest, primary, causality, need: null, policy };
 }
 
-/** The view of one read. Field by field: it is made for every read, and a spread would give it another shape. */
+/** Returns a copy of the view for one read. It runs for every read, so the fields are copied one by one: a spread would give the object a different hidden class. */
 export function withNeed(view: RouterView, need: NonNullable<RouterView['need']>): RouterView {
   const { topology, candidates, byId, localCount, heaviest, primary, causality, policy } = view;
   return { topology, candidates, byId, localCount, heaviest, primary, causality, need, policy };
@@ -76,7 +78,7 @@ export function withNeed(view: RouterView, need: NonNullable<RouterView['need']>
 
 const LAST_LSN = 0xffff_ffff_ffff_ffffn;
 
-/** The primary as one who may be drawn for reads: always there, never stale. Keep it from view to view for its load. */
+/** Creates a state that lets the primary be picked like a replica that is always available and never stale. Reuse it across views, because it tracks the primary's load. */
 export function primaryAsCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
   const state = newReplica(server, nowMs, 'warm');
   state.position = { timeline: currentTimeline(topology), lsn: LAST_LSN };
@@ -84,10 +86,7 @@ export function primaryAsCandidate(server: RoutableServer, topology: Topology, n
   return state;
 }
 
-/**
- * Carries the states of replicas over to a new topology: those that stay keep theirs, new ones start slowly, and those that are gone are left out.
- * `start` is `warm` for the first topology that a router meets.
- */
+/** Returns the replica states for a new topology. Remaining replicas keep their state, new ones get a new state, and removed ones are dropped. Pass `warm` for the router's first topology and `slow` (slow start) afterwards. */
 export function replicasOf(topology: Topology, before: readonly ReplicaState[], nowMs: number, start: 'warm' | 'slow'): ReplicaState[] {
   return topology.replicas.map(server => {
     const kept = before.find(

@@ -1,12 +1,14 @@
-/** Somebody who waits for a position to be reached. */
+// A bounded, ordered queue of reads that wait for a replay position or a probe result.
+
+/** An entry that waits until `key` is reached. */
 export interface Waiter<K, T> {
   readonly key: K;
-  /** On the router's monotonic clock. */
+  /** When the wait times out, on the router's monotonic clock. */
   readonly deadlineMs: number;
   readonly value: T;
 }
 
-/** Those who wait for something that only grows (an LSN that is replayed, a question that is answered), the least demanding first. Bounded. */
+/** A bounded queue of waiters for a value that only increases, such as a replayed LSN or a probe ID, ordered by ascending key. */
 export class WaitingList<K extends bigint | number, T> {
   readonly #capacity: number;
   #waiters: Waiter<K, T>[] = [];
@@ -19,15 +21,15 @@ export class WaitingList<K extends bigint | number, T> {
     return this.#waiters.length;
   }
 
-  /** The least demanding key; null when nobody waits. */
+  /** The smallest key, or null if the queue is empty. */
   get first(): K | null {
     return this.#waiters[0]?.key ?? null;
   }
 
-  /** False when the list is full: the caller must not wait. */
+  /** Adds a waiter. Returns false if the queue is full, in which case the caller must not wait. */
   add(waiter: Waiter<K, T>): boolean {
     if (this.#waiters.length >= this.#capacity) return false;
-    // Behind its equals, so that who came first is served first.
+    // Insert after equal keys, so that they are served in arrival order.
     let low = 0;
     let high = this.#waiters.length;
     while (low < high) {
@@ -39,35 +41,35 @@ export class WaitingList<K extends bigint | number, T> {
     return true;
   }
 
-  /** Takes out all whose key has been reached. */
+  /** Removes and returns all waiters whose key is at most `reached`. */
   advance(reached: K): readonly Waiter<K, T>[] {
     let count = 0;
     while (count < this.#waiters.length && (this.#waiters[count] as Waiter<K, T>).key <= reached) count++;
     return count === 0 ? [] : this.#waiters.splice(0, count);
   }
 
-  /** Takes out all whose deadline has come. */
+  /** Removes and returns all waiters that have timed out. */
   expire(nowMs: number): readonly Waiter<K, T>[] {
     const expired = this.#waiters.filter(waiter => waiter.deadlineMs <= nowMs);
     if (expired.length > 0) this.#waiters = this.#waiters.filter(waiter => waiter.deadlineMs > nowMs);
     return expired;
   }
 
-  /** The earliest deadline; null when nobody waits. */
+  /** Returns the earliest deadline, or null if the queue is empty. */
   nextDeadlineMs(): number | null {
     let earliest: number | null = null;
     for (const { deadlineMs } of this.#waiters) if (earliest === null || deadlineMs < earliest) earliest = deadlineMs;
     return earliest;
   }
 
-  /** Takes out one, because its client is gone. */
+  /** Removes one waiter, for example because its client disconnected. Returns false if it was not in the queue. */
   remove(value: T): boolean {
     const at = this.#waiters.findIndex(waiter => waiter.value === value);
     if (at >= 0) this.#waiters.splice(at, 1);
     return at >= 0;
   }
 
-  /** Takes out everybody: the topology has changed, and what they waited for with it. */
+  /** Removes and returns all waiters. Used when a topology change invalidates what they wait for. */
   drain(): readonly Waiter<K, T>[] {
     const all = this.#waiters;
     this.#waiters = [];

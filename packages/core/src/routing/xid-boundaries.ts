@@ -1,26 +1,25 @@
+// Remembers the XID boundaries of recent promotions and restarts. A boundary is the first transaction ID of which the server had no record; IDs from there on may have been reused, so pg_xact_status() cannot be trusted for them.
+
 import type { Restart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 
-/** Failovers, and restarts, that are remembered: a commit is asked for soon after it was lost, or never. */
+/** Number of failovers, and of restarts, to remember. The status of an in-doubt commit is checked soon after the loss or never. */
 const MAX_TIMELINES = 100;
 
-/** Later than any that a commit was sent to. */
+/** A start time later than that of any server to which a commit was sent. */
 const UNKNOWN_LIFE = Number.POSITIVE_INFINITY;
 
-/** `gone`: it is rolled back, whatever has the ID now; `ask`: pg_xact_status() of the present primary tells the truth. */
+/** What a transaction ID reveals about its commit. `gone`: it was rolled back, and the ID may now belong to another transaction. `ask`: pg_xact_status() on the current primary is accurate. `unknown`: the boundary is not known. */
 export type XidVerdict = 'gone' | 'ask' | 'unknown';
 
-/**
- * The transaction IDs that each primary had seen when its timeline began (see MemberReport), by that timeline. Several failovers may lie between a commit and the
- * question what has become of it: what counts is the first after it.
- */
+/** The XID boundary at which each timeline began (see `MemberReport`). If several failovers happen between a commit and its status check, the boundary of the first one applies. */
 export class XidBoundaries {
   readonly #byTimeline = new Map<number, string>();
-  /** When the last life began that each timeline's primary was seen in. */
+  /** The latest postmaster start time seen for each timeline's primary. */
   readonly #lastLifeMs = new Map<number, number>();
   readonly #restarts: (Restart & { readonly timeline: number })[] = [];
 
-  /** Takes in what a topology says of its own primary. */
+  /** Records the boundary, restart and start time that a topology reports for its primary. */
   note({ primary, xidBoundary, restart, startedAtMs, restartsOn }: Topology): void {
     if (restartsOn !== undefined) remember(this.#lastLifeMs, restartsOn, UNKNOWN_LIFE);
     if (primary.kind === 'absent') return;
@@ -32,23 +31,26 @@ export class XidBoundaries {
     if (xidBoundary !== undefined) remember(this.#byTimeline, primary.server.timeline, xidBoundary);
   }
 
-  /** What has become of a transaction of an earlier primary, as far as its ID (xid8, in decimal) says it. */
+  /** Classifies the ID (xid8, in decimal) of a transaction that ran on an earlier primary's timeline. */
   judge(id: string, timeline: number, topology: Topology): XidVerdict {
     const boundary = this.#after(timeline, topology);
     if (boundary === null) return 'unknown';
     return BigInt(id) >= BigInt(boundary) ? 'gone' : 'ask';
   }
 
-  /** The same by the restarts of its own primary, which gave IDs out again before the next one saw them. `lifeMs`: when the life began that it was sent to; null: not known. */
+  /**
+   * Classifies the ID against the restarts of the transaction's own primary, which may have reused IDs before the next primary saw them.
+   * @param serverStartedAtMs The postmaster start time when the commit was sent, or null if unknown.
+   */
   judgeByRestarts(id: string, timeline: number, lifeMs: number | null): XidVerdict {
     const first = this.#restarts.find(each => each.timeline === timeline && (lifeMs === null || each.before >= lifeMs));
-    // An agent that was lost together with its server tells of no restart.
+    // An agent that was lost together with its server reports no restart, so compare start times instead.
     if (first === undefined) return lifeMs === null || (this.#lastLifeMs.get(timeline) ?? lifeMs) === lifeMs ? 'ask' : 'unknown';
     if (first.before !== lifeMs) return 'unknown';
     return BigInt(id) >= BigInt(first.xidBoundary) ? 'gone' : 'ask';
   }
 
-  /** The boundary where the present history left this timeline; null: it is not known. */
+  /** Returns the boundary at which the current history forked from this timeline, or null if it is unknown. */
   #after(timeline: number, { primary, history }: Topology): string | null {
     if (primary.kind === 'absent') return null;
     const timelines = [...history.map(fork => fork.timeline), primary.server.timeline];

@@ -1,6 +1,4 @@
-/**
- * What checks plain data that comes from outside. Apart from the types it checks, since the library behind it takes longer to load than all the
- * rest of core, and most processes and every client do without.
- */
+// Validation of external data. The schemas are separate from the types that they validate, because zod takes longer to load than the rest of core, and most processes and all clients do not need it.
+
 export * from '../cluster/settings-schema.ts';
 export { parseClusterState } from '../cluster/state-schema.ts';

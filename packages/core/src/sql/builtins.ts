@@ -1,23 +1,25 @@
-/** What a function of PostgreSQL itself means for routing. */
+// Classifies PostgreSQL's built-in functions and system views by whether a replica can evaluate them.
+
+/** How a built-in function affects routing. */
 export type BuiltinRole =
-  /** Immutable or stable: its answer depends on its arguments, the data and the settings. */
+  /** Immutable or stable: the result depends only on the arguments, the data and the settings. */
   | 'plain'
-  /** Volatile by name only, or tells of the server that answers: right on any server, but not to be shared between clients. */
+  /** Volatile without side effects, or describes the server that runs it. It can run on any server, but not on a connection shared between clients. */
   | 'harmless'
   | 'writes'
-  /** Reads or changes what its backend holds for the session. */
+  /** Reads or changes session state in the backend. */
   | 'session'
-  /** Acts on, or tells of, the running server. */
+  /** Acts on or reports on the running server. */
   | 'server'
-  /** Fails in recovery, or only the primary's answer is right. */
+  /** Fails during recovery, or gives the correct result only on the primary. */
   | 'primary'
-  /** Runs SQL given as text, or is volatile for a reason that cannot be judged from here. */
+  /** Runs SQL passed as text, or is volatile for a reason that cannot be analyzed here. */
   | 'volatile';
 
 /**
- * Functions of pg_catalog in PostgreSQL 18 by role. `plain` is made from pg_proc (provolatile i or s for every function of the name, without
- * operators' functions, type input and output, and other internal ones); the rest is judged one by one from the documentation, chapter 9.
- * pg_is_in_recovery() and inet_server_addr() are harmless on purpose: who asks them in a read wants to know who answers reads.
+ * The pg_catalog functions of PostgreSQL 18 by category.
+ *
+ * `plain` is generated from pg_proc: names whose overloads all have provolatile `i` or `s`, without operator implementations, type input and output functions and other internals. The rest are classified by hand from chapter 9 of the manual. pg_is_in_recovery() and inet_server_addr() are deliberately `harmless`: a client that calls them in a read wants to know which server handles its reads.
  */
 const FUNCTIONS_BY_ROLE: Readonly<Record<BuiltinRole, string>> = {
   plain: `
@@ -136,16 +138,16 @@ function byName(): ReadonlyMap<string, BuiltinRole> {
 
 const BUILTINS: ReadonlyMap<string, BuiltinRole> = byName();
 
-/** PostgreSQL's own functions that a replica must not run. */
+/** The built-in functions that must not run on a replica. */
 export const NOT_FOR_REPLICAS: readonly string[] = [...BUILTINS]
   .filter(([, role]) => role !== 'plain' && role !== 'harmless')
   .map(([name]) => name);
 
-/** The role of a function of pg_catalog; null when there is none of that name worth knowing. */
+/** Returns the category of a pg_catalog function, or null if the name is not in the table. */
 export function builtinRole(name: string): BuiltinRole | null {
   const role = BUILTINS.get(name);
   if (role) return role;
-  // Statistics and files of the running server come in families that every release extends.
+  // Statistics and file-listing functions are matched by prefix, because every release adds more.
   return name.startsWith('pg_stat_') || name.startsWith('pg_ls_') ? 'server' : null;
 }
 
@@ -157,10 +159,10 @@ const SERVER_RELATIONS: ReadonlySet<string> = new Set(
 );
 const SESSION_RELATIONS: ReadonlySet<string> = new Set(['pg_cursors', 'pg_prepared_statements', 'pg_settings']);
 
-/** System columns that WAL does not carry: on a replica every row is of the first command of its transaction. */
+/** Returns true for the system columns that WAL does not preserve. On a replica every row appears to come from the first command of its transaction. */
 export const isCommandNumber = (column: string): boolean => column === 'cmin' || column === 'cmax';
 
-/** Whether a system view tells of the running server or of the session, rather than of the data that all servers share. */
+/** Returns `server` for a system view that describes the running server, `session` for a session-local view or a temporary table, and null for data that is the same on all servers. */
 export function relationOwner(schema: string | null, name: string): 'server' | 'session' | null {
   if (schema !== null && /^pg_temp(_\d+)?$/.test(schema)) return 'session';
   if (schema !== null && schema !== 'pg_catalog') return null;

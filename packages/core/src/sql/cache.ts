@@ -1,35 +1,34 @@
+// Caches the classification of statements by fingerprint, so that each distinct statement is parsed only once.
+
 import type { Unit } from './statement.ts';
 
-/** What a router learns of a statement by running it. Written by the router, kept as long as the entry. */
+/** What the router observes by running a statement. The router updates it, and it lives as long as the cache entry. */
 export interface Learned {
-  /** A replica refused it with 25006 (read_only_sql_transaction): it writes through something that the grammar does not show. */
+  /** True if a replica rejected the statement with 25006 (read_only_sql_transaction), which means it writes in a way that the parse tree does not show. */
   refusedReadOnly: boolean;
-  /** Moving averages over past runs; 0 before the first. */
+  /** Moving averages over past runs; 0 before the first run. */
   meanMs: number;
   meanBytes: number;
   runs: number;
 }
 
-/** One fingerprint and what is known of it. */
+/** A statement's fingerprint with its classification and run statistics. */
 export interface CachedStatement {
   readonly fingerprint: Uint8Array;
   readonly hash: number;
-  /** What the statement does, with what was learned taken into account. */
+  /** The classification, adjusted for `runStats.refusedReadOnly`. */
   unit: Unit;
-  /** Generation of the function facts that `unit` was made with. */
+  /** The generation of the database facts that `parsed` was computed from. */
   factsGeneration: number;
   readonly learned: Learned;
 }
 
-/** Entries of one hash are compared one by one, so their number has a limit as well: a client can choose its texts, and so their hashes. */
+/** Entries with the same hash are compared one by one. Their number is limited because a client could craft colliding statements. */
 const MAX_SAME_HASH = 8;
-/** Bytes of all fingerprints together: a few programs send thousands of long texts, none of them twice. */
+/** Limit on the total size of all fingerprints. Some applications send thousands of long statements that never repeat. */
 const MAX_BYTES = 32 * 1024 * 1024;
 
-/**
- * Bounded cache from fingerprint to statement. Eviction is by clock: an entry that was used since the hand last passed gets another round.
- * Compares whole fingerprints, never hashes alone: a collision would route one statement by the class of another.
- */
+/** A bounded cache from fingerprint to statement, with clock (second-chance) eviction. Lookups compare the whole fingerprint, because a hash collision would route one statement by the classification of another. */
 export class StatementCache {
   readonly #capacity: number;
   readonly #byHash: Map<number, Slot[]> = new Map();
@@ -39,7 +38,7 @@ export class StatementCache {
   hits = 0;
   misses = 0;
 
-  /** `capacity`: entries, at least 1. */
+  /** @param capacity The maximum number of entries, at least 1. */
   constructor(capacity: number) {
     if (!Number.isInteger(capacity) || capacity < 1) throw new RangeError(`capacity of the statement cache: ${capacity}`);
     this.#capacity = capacity;
@@ -49,7 +48,7 @@ export class StatementCache {
     return this.#ring.length;
   }
 
-  /** The entry whose fingerprint is `bytes[0..length)`, or null. */
+  /** Returns the entry whose fingerprint is `bytes[0..length)`, or null. */
   find(bytes: Uint8Array, length: number, hash: number): CachedStatement | null {
     const slots = this.#byHash.get(hash);
     if (slots) {
@@ -64,7 +63,7 @@ export class StatementCache {
     return null;
   }
 
-  /** Adds an entry that {@link find} did not find, in place of a little used one when the cache is full. */
+  /** Adds an entry that {@link find} did not find. If the cache is full, entries that were not used recently are evicted. */
   add(entry: CachedStatement): void {
     const slot: Slot = { entry, used: false };
     this.#bytes += entry.fingerprint.length;

@@ -1,4 +1,5 @@
-/** Classes of bytes as PostgreSQL's scanner tells them apart (src/backend/parser/scan.l). */
+// Lookup tables that classify bytes the way PostgreSQL's scanner does (src/backend/parser/scan.l).
+
 export const SPACE = 1;
 export const WORD = 2;
 export const DIGIT = 3;
@@ -26,21 +27,21 @@ function buildClasses(): Uint8Array {
   put(':', COLON);
   put('.', DOT);
   put(';', SEMICOLON);
-  // Every byte above 127 belongs to an identifier, whatever character it is part of.
+  // Every byte above 127 counts as part of an identifier, whatever character it encodes.
   return classes.fill(WORD, 128);
 }
 
 export const BYTE_CLASS: Uint8Array = buildClasses();
 
-/** The class of a byte; 0 past the end. */
+/** Returns the class of a byte, or 0 for `undefined` (past the end of the input). */
 export function classOf(byte: number | undefined): number {
   return byte === undefined ? 0 : (BYTE_CLASS[byte] as number);
 }
 
-/** 1 for what may follow the first byte of an unquoted identifier: letters, digits, `_`, `$` and all above 127. */
+/** 1 for each byte that may continue an unquoted identifier: letters, digits, `_`, `$` and all bytes above 127. */
 export const WORD_PART: Uint8Array = BYTE_CLASS.map(kind => (kind === WORD || kind === DIGIT || kind === DOLLAR ? 1 : 0));
 
-/** ASCII lower case; other bytes as they are. */
+/** Converts an ASCII letter to lower case and returns other bytes unchanged. */
 export function lower(byte: number): number {
   return byte >= 65 && byte <= 90 ? byte + 32 : byte;
 }

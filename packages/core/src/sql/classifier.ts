@@ -1,3 +1,5 @@
+// The entry point of SQL classification. It fingerprints a query, looks the fingerprint up in the cache, and parses and classifies it only on a miss.
+
 import { type CachedStatement, StatementCache } from './cache.ts';
 import type { Knowledge } from './classify.ts';
 import { Fingerprinter } from './fingerprint.ts';
@@ -13,19 +15,19 @@ import { decodeUtf8, encodeUtf8, utf8Bound } from './utf8.ts';
 
 export interface SqlClassifierOptions {
   readonly parser: SqlParser;
-  /** What the database defines; one classifier serves one database. */
+  /** Facts from the database's catalog. Each classifier serves one database. */
   readonly facts?: DatabaseFacts;
   readonly overrides?: FunctionOverrides;
-  /** Fingerprints kept; default 10,000. */
+  /** Maximum number of cached fingerprints. Defaults to 10,000. */
   readonly maxEntries?: number;
 }
 
 const DEFAULT_MAX_ENTRIES = 10_000;
 
-/** Of these no fingerprint is kept. */
+/** Statements classified with these reasons have no fingerprint and cannot be reclassified. */
 const UNREAD: ReadonlySet<ReasonCode> = new Set<ReasonCode>(['too-long', 'read-otherwise']);
 
-/** What each statement of one database does: fingerprint, cache, and on a miss the parser. Never throws. */
+/** Classifies the queries of one database, with a cache keyed by fingerprint. Classification never throws. */
 export class SqlClassifier {
   readonly #parser: SqlParser;
   readonly #knowledge: Knowledge;
@@ -39,17 +41,18 @@ export class SqlClassifier {
     this.#cache = new StatementCache(options.maxEntries ?? DEFAULT_MAX_ENTRIES);
   }
 
-  /** Classifies the SQL text in `bytes[start..end)`, as it stands in a Query or Parse message, without its closing zero byte. */
+  /** Classifies the SQL text in `bytes[start..end)`, as it appears in a Query or Parse message without the terminating zero byte. */
   classifyBytes(bytes: Uint8Array, start: number = 0, end: number = bytes.length): CachedStatement {
     this.#fingerprinter.scan(bytes, start, end);
     return this.#fingerprinter.tooLong ? this.#unread('too-long', bytes, start, end) : this.#lookUp();
   }
 
-  /** A text whose strings cannot be told from the rest: see {@link isScannable}. */
+  /** Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). It goes to the primary. */
   unreadable(bytes: Uint8Array, start: number, end: number): CachedStatement {
     return this.#unread('read-otherwise', bytes, start, end);
   }
 
+  /** Classifies SQL given as a string. */
   classifyText(sql: string): CachedStatement {
     this.#fingerprinter.scanText(sql);
     if (!this.#fingerprinter.tooLong) return this.#lookUp();
@@ -62,18 +65,18 @@ export class SqlClassifier {
     return newEntry(new Uint8Array(0), 0, unit, this.#factsGeneration);
   }
 
-  /** A replica refused it with 25006: from now on it goes to the primary. */
+  /** Records that a replica rejected the statement with 25006, so that it goes to the primary from now on. */
   learnRefusedReadOnly(statement: CachedStatement): void {
     statement.learned.refusedReadOnly = true;
     statement.unit = corrected(statement.unit);
   }
 
-  /** The facts or the database's definition have changed: every statement is judged anew when it is next met, and what was learned by refusal is forgotten. */
+  /** Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use, and recorded 25006 refusals are cleared. */
   functionsChanged(): void {
     this.#factsGeneration++;
   }
 
-  /** Changes when statements are judged anew: what was kept of an older generation must be asked for again. */
+  /** Increases with each {@link invalidate}. A classification from an older generation must be refreshed before use. */
   get generation(): number {
     return this.#factsGeneration;
   }
@@ -94,7 +97,7 @@ export class SqlClassifier {
     return entry;
   }
 
-  /** Judges a statement that was kept by what is known now. */
+  /** Reclassifies a statement that the caller has kept, if the catalog has changed since it was classified. */
   bringUpToDate(statement: CachedStatement): void {
     if (statement.factsGeneration === this.#factsGeneration || UNREAD.has(statement.unit.reason.code)) return;
     this.#renew(statement, decodeUtf8(statement.fingerprint, 0, statement.fingerprint.length));
@@ -106,15 +109,15 @@ export class SqlClassifier {
     statement.learned.refusedReadOnly = false;
   }
 
-  /** Parses and judges a fingerprint. */
+  /** Parses and classifies a fingerprint. */
   #classify(sql: string): Unit {
     const hints = leadingHints(sql);
-    // The parser takes an empty text for an error, the server does not.
+    // The parser rejects an empty text, but the server accepts it.
     if (sql === '') return unitOf({ stmts: [] }, hints, this.#knowledge);
     try {
       return unitOf(this.#parser.parse(quoteReservedRoute(sql)), hints, this.#knowledge);
     } catch {
-      // Whatever the parser throws, the server will say better what is wrong with the text.
+      // The statement goes to the primary, which reports the syntax error better than the router could.
       return unknownUnit('unparsable', hints);
     }
   }

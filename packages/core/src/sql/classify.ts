@@ -1,3 +1,5 @@
+// Classifies the parse tree of one statement: whether it reads or writes, why it needs the primary, and what it does to the session. Function calls and relations are resolved against the database's catalog facts.
+
 import { builtinRole } from './builtins.ts';
 import { type Leftover, worse } from './leftover.ts';
 import { readSource } from './evidence/source-code.ts';
@@ -14,22 +16,22 @@ import type { FunctionCall, SessionEffect, Statement, TransactionControl } from 
 import { tellsTime } from './time.ts';
 import { constantText, isRecord, listField, recordField, stringNode, tagged, textField } from './tree.ts';
 
-/** One statement and what goes with it. */
+/** One statement with everything that classification found out about it. */
 export interface Classified {
   readonly statement: Statement;
   readonly effects: readonly SessionEffect[];
   readonly functions: readonly FunctionCall[];
   readonly unknownFunctions: readonly FunctionCall[];
   readonly unknownRelations: readonly string[];
-  /** What it may leave in the session by code that its text does not show. */
+  /** The session side effects it may have through code that its text does not show, such as functions and triggers. */
   readonly leaves: Leftover;
-  /** The answer depends on the time, for all that is known of a read. */
+  /** True if the result of a read is known to depend on the current time. */
   readonly asksTime?: boolean;
-  /** True when nothing but plain functions are called and nothing is locked or changed. */
+  /** True if the statement calls only `plain` functions and neither locks nor changes anything. */
   readonly plain: boolean;
 }
 
-/** What names mean in the database at hand. */
+/** The catalog facts and configured overrides that give meaning to the names in a statement. */
 export interface Knowledge {
   readonly facts: DatabaseFacts;
   readonly overrides: FunctionOverrides;
@@ -37,7 +39,7 @@ export interface Knowledge {
 
 const reason = (code: ReasonCode, detail: string = ''): Reason => ({ code, detail });
 
-/** Classifies one statement's tree (what stands under `stmt`). */
+/** Classifies one statement, given the `stmt` node of its parse tree. */
 export function classifyStatement(node: unknown, knowledge: Knowledge): Classified {
   const top = tagged(node);
   if (!top) return { ...simple({ kind: 'unknown', reason: reason('unparsable') }), leaves: 'unknown' };
@@ -70,12 +72,12 @@ export function classifyStatement(node: unknown, knowledge: Knowledge): Classifi
   }
 }
 
-/** Utility commands. What runs code of the database without naming it may leave all that the database's code leaves. */
+/** Classifies a utility statement. One that can run user-defined code without naming it is assumed to have the worst side effect of any code in the database. */
 function classifyOther(type: string, fields: ParseNode, knowledge: Knowledge): Classified {
   const { facts } = knowledge;
   const one = simple(classifyCommand(type, fields));
   if (type === 'PrepareStmt') return { ...one, effects: [...one.effects, ...doneWhenExecuted(fields, knowledge)] };
-  // Both work out what they are given, at once: a default for the rows that are there, arguments.
+  // Both evaluate expressions immediately: ALTER TABLE a default for the existing rows, EXECUTE its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
     const { effects, functions, leaves } = judgeCalls(inspect(fields).calls, knowledge);
     return { ...one, effects: [...one.effects, ...effects], functions, leaves: worse(leaves, facts.worstLeftover) };
@@ -83,7 +85,7 @@ function classifyOther(type: string, fields: ParseNode, knowledge: Knowledge): C
   switch (one.statement.reason.code) {
     case 'do-block': {
       const source = blockSource(fields);
-      // The database's definitions do not name what a block sets.
+      // A DO block is not in the catalog, so the settings it changes must be read from its source.
       const { settings, resets } = readSource(source, 'plpgsql');
       const effects = [...settings].map(
         (name): SessionEffect => ({ kind: 'set-config', name, scope: 'session', ...(resets.has(name) && { resets: true }) }),
@@ -99,7 +101,7 @@ function classifyOther(type: string, fields: ParseNode, knowledge: Knowledge): C
   }
 }
 
-/** EXECUTE does not tell what it runs: what is prepared counts as done from then on, and of what it sets nobody can know the value. */
+/** Returns the effects to attribute to a PREPARE. EXECUTE does not show what it runs, so the prepared statement's effects count from the PREPARE on, and any setting it changes is treated as unknown. */
 function doneWhenExecuted(fields: ParseNode, knowledge: Knowledge): readonly SessionEffect[] {
   const { effects } = classifyStatement(fields['query'], knowledge);
   const sets = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
@@ -107,7 +109,7 @@ function doneWhenExecuted(fields: ParseNode, knowledge: Knowledge): readonly Ses
   return sets ? [...others, { kind: 'set-config', name: null, scope: 'session' }] : others;
 }
 
-/** The code of DO, or what cannot be read where it is in another language than PL/pgSQL. */
+/** Returns the body of a PL/pgSQL DO block. For other languages it returns `DO`, which the source analysis treats as unknown code. */
 function blockSource(fields: ParseNode): string {
   const options = listField(fields, 'args').map(option => (isRecord(option) ? recordField(option, 'DefElem') : null));
   const valueOf = (name: string): string | null => {
@@ -122,7 +124,7 @@ function simple(statement: Statement): Classified {
   return { statement, effects, functions: [], unknownFunctions: [], unknownRelations: [], leaves: 'nothing', plain: false };
 }
 
-/** A SELECT, VALUES or TABLE. */
+/** Classifies a SELECT, VALUES or TABLE statement. */
 function classifyQuery(fields: ParseNode, knowledge: Knowledge): Classified {
   const findings = inspect(fields);
   const judged = judgeCalls(findings.calls, knowledge);
@@ -147,7 +149,7 @@ function queryStatement(findings: Findings, functions: Reason | null, reached: R
 
 const REPLICA_READS: ReadonlySet<ReasonCode> = new Set<ReasonCode>(['read', 'read-catalog', 'explain-read', 'copy-out']);
 
-/** True when nothing is said against a replica. */
+/** Returns true if the reason describes a read that a replica can serve. */
 export function isReplicaRead(because: Reason): boolean {
   return REPLICA_READS.has(because.code);
 }
@@ -158,7 +160,7 @@ function isCatalogRead(findings: Findings): boolean {
   return findings.relations.length > 0 && findings.relations.every(isOfCatalog);
 }
 
-/** A statement that writes whatever it calls; its calls are told all the same. */
+/** Classifies a statement that writes regardless of the functions it calls. The calls are still collected for their session effects. */
 function classifyChange(code: ReasonCode, fields: ParseNode, knowledge: Knowledge, temporary: boolean = false): Classified {
   const findings = inspect(fields);
   const judged = judgeCalls(findings.calls, knowledge);
@@ -179,7 +181,7 @@ interface JudgedCalls {
   readonly plain: boolean;
 }
 
-/** What is known counts before what is not: the reason given is the one that no look-up will change. */
+/** Classifies a statement's function calls. A definite reason takes precedence over an unknown function, because reloading the catalog cannot change it. */
 function judgeCalls(calls: readonly FoundCall[], knowledge: Knowledge): JudgedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();
@@ -202,7 +204,7 @@ function judgeCalls(calls: readonly FoundCall[], knowledge: Knowledge): JudgedCa
     if (judgement.kind === 'unknown') unknown.push(named);
     const own = knowledge.facts.function(named);
     asksTime ||= tellsTime(call.name) || own?.asksTime === true;
-    // What PostgreSQL's own functions leave is among the effects, unless they run a text.
+    // The side effects of built-in functions are already in `effects`, except for those that run SQL passed as text.
     leaves = worse(leaves, judgement.kind === 'unknown' ? 'state' : (own?.leaves ?? 'nothing'));
     if (builtinRole(call.name) === 'volatile' && !call.name.startsWith('pg_input_')) leaves = worse(leaves, 'unknown');
   }
@@ -223,7 +225,7 @@ function classifyExplain(fields: ParseNode, knowledge: Knowledge): Classified {
   return { ...inner, statement: { kind: 'utility', reason: because }, effects: [], plain: false };
 }
 
-/** EXPLAIN ANALYZE runs its statement; of an option given twice the last counts. */
+/** Returns true for EXPLAIN ANALYZE, which executes its statement. If the option is repeated, the last value wins. */
 function explainRuns(fields: ParseNode): boolean {
   let runs = false;
   for (const option of listField(fields, 'options')) {
@@ -297,7 +299,7 @@ function transactionControl(kind: string, name: string, chain: boolean, options:
   }
 }
 
-/** Utility commands that are no queries. What is not named here changes the definition of the database, or is treated as if it did. */
+/** Classifies a utility statement by its node type. Types not listed here are treated as DDL. */
 function classifyCommand(type: string, fields: ParseNode): Statement {
   switch (type) {
     case 'VariableSetStmt':
@@ -347,7 +349,7 @@ function classifyShow(name: string): Statement {
   return { kind: 'router', reason: reason('router-command', name), command: routerShow(name.slice(ROUTER_PREFIX.length)) };
 }
 
-/** Statements about what one backend holds for the session. */
+/** Returns the effect of a statement that uses or changes session state in the backend, or null for other statements. */
 function backendEffect(type: string, fields: ParseNode): SessionEffect | null {
   const name = (field: string): string | null => textField(fields, field) || null;
   switch (type) {
@@ -374,7 +376,7 @@ function backendEffect(type: string, fields: ParseNode): SessionEffect | null {
   }
 }
 
-/** A cursor is a matter of the session; what its query calls is told all the same. */
+/** Classifies DECLARE CURSOR as a session statement, keeping the calls and effects of its query. */
 function classifyCursor(fields: ParseNode, knowledge: Knowledge): Classified {
   const query = classifyStatement(fields['query'], knowledge);
   const source = isReplicaRead(query.statement.reason) ? 'replica' : 'primary';
@@ -383,7 +385,7 @@ function classifyCursor(fields: ParseNode, knowledge: Knowledge): Classified {
   return { ...query, statement, effects: [...query.effects, effect], plain: false };
 }
 
-/** CURSOR_OPT_HOLD (src/include/nodes/parsenodes.h). */
+/** From src/include/nodes/parsenodes.h. */
 const CURSOR_HOLD = 0x20;
 
 function isHeld(options: unknown): boolean {
@@ -421,7 +423,7 @@ function effectReason(effect: SessionEffect): ReasonCode {
   }
 }
 
-/** CREATE TEMP TABLE, VIEW or SEQUENCE, CREATE TABLE AS into one, or anything made in pg_temp. */
+/** Returns true for CREATE TEMP TABLE, VIEW or SEQUENCE, for CREATE TEMP TABLE AS, and for any relation created in pg_temp. */
 function isTemporaryTarget(fields: ParseNode): boolean {
   const into = recordField(fields, 'into');
   const targets = [

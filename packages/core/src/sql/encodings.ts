@@ -1,4 +1,6 @@
-/** Client-only encodings whose characters may hold bytes that look like ASCII (src/include/mb/pg_wchar.h). */
+// Decides whether a session's SQL can be scanned byte by byte, given its client encoding and string syntax.
+
+/** Client-only encodings whose multibyte characters can contain ASCII bytes (src/include/mb/pg_wchar.h). */
 const AMBIGUOUS_ENCODINGS: ReadonlySet<string> = new Set([
   'sjis',
   'shiftjis',
@@ -19,10 +21,7 @@ const AMBIGUOUS_ENCODINGS: ReadonlySet<string> = new Set([
   'johab',
 ]);
 
-/**
- * Whether texts of a session can be read byte by byte: not in the encodings above, and not with standard_conforming_strings off, where a backslash
- * escapes in plain strings. Everything that such a session says belongs on the primary.
- */
+/** Returns false for the encodings above, and if standard_conforming_strings is off, which makes backslash an escape character in plain strings. All statements of such a session go to the primary. */
 export function isScannable(clientEncoding: string, standardConformingStrings: string): boolean {
   const name = clientEncoding.toLowerCase().replaceAll(/[^a-z0-9]/g, '');
   return !AMBIGUOUS_ENCODINGS.has(name) && standardConformingStrings !== 'off';

@@ -1,6 +1,8 @@
+// Collapses lists of constants while a fingerprint is written, so that statements that differ only in list length share a fingerprint.
+
 import { FingerprintOutput } from './fingerprint-output.ts';
 
-// Where the text is in a list of constants: `1`, `1 ,`, `1 , 2`.
+// States of a constant list: outside one, after `1`, after `1 ,` and after `1 , 2`.
 const NO_LIST = 0;
 const ONE_CONSTANT = 1;
 const CONSTANT_COMMA = 2;
@@ -10,16 +12,16 @@ const OPEN = 40;
 const CLOSE = 41;
 const COMMA = 44;
 
-/** Cuts lists of constants to one while they are written: the elements of `IN (1, 2, 3)`, and the rows of VALUES that hold nothing else. */
+/** A fingerprint buffer that reduces `IN (1, 2, 3)` to one element, and VALUES rows that hold only constants to one row. */
 export class FingerprintLists extends FingerprintOutput {
   #list = NO_LIST;
   #listEnd = 0;
-  /** Length of the output before `(` when nothing but constants has followed it, else -1. */
+  /** The output length before the last `(` if only constants have followed it, otherwise -1. */
   #rowStart = -1;
-  /** Length of the output after a row of constants; then after `row ,`: the comma is at this place. Else -1. */
+  /** The output length after a row of constants, which is where a following comma is written. Otherwise -1. */
   #rowEnd = -1;
 
-  /** Writes `(`. `mayBeRow`: what stands in it may be cut. */
+  /** Writes `(`. `mayBeRow` is true if the parenthesized list may be collapsed as a row. */
   protected openList(mayBeRow: boolean): void {
     const continuesRows = this.#rowEnd >= 0 && this.length === this.#rowEnd + 1 && this.bytes[this.#rowEnd] === COMMA;
     this.#rowStart = mayBeRow ? this.length : -1;
@@ -28,7 +30,7 @@ export class FingerprintLists extends FingerprintOutput {
     this.#list = NO_LIST;
   }
 
-  /** A constant stands in the output from this place on. `mayFold`: it may be cut. */
+  /** Records that a constant was written at offset `from`. `mayFold` is true if it may be collapsed. */
   protected addConstant(from: number, mayFold: boolean): void {
     if (this.#rowStart < 0) this.#rowEnd = -1;
     if (!mayFold) return;
@@ -54,14 +56,14 @@ export class FingerprintLists extends FingerprintOutput {
     if (this.length !== this.#rowEnd + 1) this.#rowEnd = -1;
   }
 
-  /** `1 , 2` with nothing more in the element: back to `1`. */
+  /** Truncates `1 , 2` back to `1` once the second element is known to be just a constant. */
   protected foldList(): void {
     if (this.#list !== TWO_CONSTANTS) return;
     this.length = this.#listEnd;
     this.#list = ONE_CONSTANT;
   }
 
-  /** Writes `)`, or takes a row of constants back that follows another one. */
+  /** Writes `)`, or removes the row just written if both it and the previous row hold only constants. */
   protected closeList(): void {
     this.foldList();
     const isRow = this.#rowStart >= 0 && this.#list === ONE_CONSTANT;
@@ -75,7 +77,7 @@ export class FingerprintLists extends FingerprintOutput {
     this.#list = NO_LIST;
   }
 
-  /** Something is written that is no constant, comma or bracket. */
+  /** Resets the list state after a token other than a constant, comma or parenthesis. */
   protected endLists(): void {
     this.#list = NO_LIST;
     this.#rowStart = -1;

@@ -1,19 +1,21 @@
+// The reusable output buffer into which a fingerprint is written.
+
 import { decodeUtf8 } from './utf8.ts';
 
-/** Longest fingerprint, in bytes; also the longest text that the parser ever sees. */
+/** The maximum fingerprint size in bytes, and therefore the longest text that the parser receives. */
 export const MAX_FINGERPRINT_BYTES = 65_536;
 
-/** The bytes of a fingerprint as it is made: a buffer that is kept for the next one, and grows up to a limit. */
+/** Holds the bytes of the current fingerprint. The buffer is reused and grows up to {@link MAX_FINGERPRINT_BYTES}. */
 export class FingerprintOutput {
   /** The fingerprint is `bytes[0..length)`. */
   bytes: Uint8Array = new Uint8Array(1024);
   length = 0;
-  /** 32-bit hash of the fingerprint, unsigned. */
+  /** The unsigned 32-bit hash of the fingerprint. */
   hash = 0;
-  /** True when the text or its fingerprint is over the limits; `length` is then 0. */
+  /** True if the text or its fingerprint exceeds the size limit. `length` is then 0. */
   tooLong = false;
 
-  /** The fingerprint as text. */
+  /** Returns the fingerprint as a string. */
   text(): string {
     return decodeUtf8(this.bytes, 0, this.length);
   }
@@ -24,13 +26,13 @@ export class FingerprintOutput {
     this.tooLong = false;
   }
 
-  /** Ends the fingerprint: one that is too long is none. */
+  /** Computes the hash. A fingerprint that is too long is discarded. */
   protected seal(): void {
     if (this.tooLong) this.length = 0;
     this.hash = hashOf(this.bytes, this.length);
   }
 
-  /** Whether the word that begins at `from` in the output is one of these. */
+  /** Returns true if the output from offset `from` to its end equals one of `words`. */
   protected isOneOf(words: readonly string[], from: number): boolean {
     for (let i = 0; i < words.length; i++) if (this.isWord(words[i] as string, from)) return true;
     return false;
@@ -42,7 +44,7 @@ export class FingerprintOutput {
     return true;
   }
 
-  /** Appends `source[from..end)` as it is. */
+  /** Appends `source[from..end)` unchanged. */
   protected copy(source: Uint8Array, from: number, end: number): void {
     if (!this.reserve(end - from)) return;
     const bytes = this.bytes;
@@ -51,7 +53,7 @@ export class FingerprintOutput {
     this.length = length;
   }
 
-  /** Makes room for so many bytes more; false when that is over the limit. */
+  /** Ensures capacity for `count` more bytes. Returns false if that would exceed the limit. */
   protected reserve(count: number): boolean {
     while (this.bytes.length - this.length < count) if (!this.#grow()) return false;
     return true;
@@ -74,7 +76,7 @@ export class FingerprintOutput {
   }
 }
 
-/** FNV-1a over 32 bits. */
+/** The 32-bit FNV-1a hash. */
 function hashOf(bytes: Uint8Array, length: number): number {
   let hash = 0x811c9dc5;
   for (let i = 0; i < length; i++) hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);

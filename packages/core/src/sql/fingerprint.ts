@@ -1,3 +1,5 @@
+// Normalizes SQL into a fingerprint, the key of the statement cache. This runs for every query, so it is a single pass over the bytes that reuses its buffers.
+
 import {
   BYTE_CLASS,
   COLON,
@@ -18,18 +20,18 @@ import { FingerprintLists } from './fingerprint-lists.ts';
 import { literalEnd, numberEnd, quotedEnd, skipBlockComment, skipLineComment, tagEnd } from './lexer.ts';
 import { encodeUtf8, utf8Bound } from './utf8.ts';
 
-/** Longest text that is scanned at all, in bytes: past it a scan would hold up the event loop for longer than a primary read costs. */
+/** The longest text that is scanned, in bytes. Scanning more would block the event loop for longer than it takes to run the read on the primary. */
 export const MAX_SCAN_BYTES = 262_144;
 
-// What the last token was, for spacing and folding.
+// The kind of the previous token, which determines spacing and list folding.
 const AFTER_PUNCTUATION = 0;
 const AFTER_TOKEN = 1;
 
-// What becomes of literals in the statement being scanned.
+// How literals are treated in the current statement.
 const UNDECIDED = 0;
 const STRIP = 1;
 const KEEP = 2;
-/** EXPLAIN: its options count, the literals of the statement that it explains do not. */
+/** For EXPLAIN: keep the option values, but strip the literals of the explained statement. */
 const KEEP_UNTIL_QUERY = 3;
 
 const HYPHEN = 45;
@@ -43,22 +45,18 @@ const COMMA = 44;
 const CLOSE_BRACKET = 93;
 const HINT_MARK = 'understudy:';
 
-/** Statements whose literals never decide where they may run. All others (SET, BEGIN, COPY, DDL…) keep theirs. */
+/** Commands whose literals never affect routing. All others (SET, BEGIN, COPY, DDL and so on) keep their literals. */
 const STRIPPED = ['select', 'insert', 'update', 'delete', 'with', 'values', 'merge', 'table', 'execute', 'call', 'notify', 'fetch', 'move'];
 const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
 
 /**
- * Turns a text into its fingerprint: the same SQL with comments gone, unquoted words in lower case, one way of spacing, every literal
- * replaced by an empty one of its kind, and lists of constants (`IN (1, 2, 3)`, the rows of VALUES) cut to one. The fingerprint is itself SQL,
- * and it is what the parser is given: texts that share it share their class because there is only one parse.
+ * Converts SQL to its fingerprint: comments are removed, unquoted words are lowercased, spacing is normalized, each literal is replaced by a placeholder of its kind, and constant lists (`IN (1, 2, 3)`, VALUES rows) are collapsed to one element. The fingerprint is valid SQL and is what the parser receives, so texts with the same fingerprint always get the same classification.
  *
- * Kept, since classes depend on it: all literals outside queries and DML (SET, EXPLAIN options, COPY options, transaction modes), the name
- * and the scope of set_config(), the name in current_setting(), and comments in front that begin with `understudy:`.
+ * Anything that affects classification is kept: literals outside queries and DML (SET, EXPLAIN options, COPY options, transaction modes), the name and scope arguments of set_config(), the name argument of current_setting(), and leading comments that start with `understudy:`.
  *
- * Total and linear: any bytes give some fingerprint. The text must be in an encoding whose multi-byte characters hold no ASCII bytes (UTF-8, EUC, LATIN:
- * all that a server can use; not the client-only SJIS, BIG5, GBK, UHC, GB18030, JOHAB), and standard_conforming_strings must be on.
+ * The scan accepts any bytes and takes linear time. It requires standard_conforming_strings to be on, and an encoding whose multibyte characters contain no ASCII bytes. That holds for all server encodings (UTF-8, EUC, LATIN) but not for the client-only SJIS, BIG5, GBK, UHC, GB18030 and JOHAB.
  *
- * One instance is reused for all texts: {@link scan} leaves its result in `bytes`, `length` and `hash` until the next call.
+ * One instance is reused for all texts: the result of {@link scan} stays in `bytes`, `length` and `hash` until the next call.
  */
 export class Fingerprinter extends FingerprintLists {
   #source: Uint8Array = new Uint8Array(0);
@@ -67,7 +65,7 @@ export class Fingerprinter extends FingerprintLists {
   #end = 0;
   #after = AFTER_PUNCTUATION;
   #mode = UNDECIDED;
-  /** Set by a U&"…" identifier: it may spell one of these functions, and unescaping it is the parser's business. */
+  /** Keeps all literals after a U&"…" identifier, which could spell set_config or current_setting. Only the parser unescapes it. */
   #keepAll = false;
   #leading = true;
   #depth = 0;
@@ -85,7 +83,7 @@ export class Fingerprinter extends FingerprintLists {
     this.seal();
   }
 
-  /** Scans a string by its UTF-8 form. */
+  /** Scans the UTF-8 encoding of a string. */
   scanText(sql: string): void {
     if (sql.length > MAX_SCAN_BYTES) {
       this.#reset(this.#encoded, 0, 0);
@@ -150,7 +148,7 @@ export class Fingerprinter extends FingerprintLists {
     }
   }
 
-  /** Some programs send thousands of them. */
+  /** A dedicated loop, because some applications send thousands of whitespace characters. */
   #blanks(): void {
     const source = this.#source;
     const end = this.#end;
@@ -163,7 +161,7 @@ export class Fingerprinter extends FingerprintLists {
     return this.#at + offset < this.#end ? this.#source[this.#at + offset] : undefined;
   }
 
-  /** An unquoted word, or a literal or identifier with a prefix: E'', B'', X'', N'', U&'', U&"". */
+  /** Scans an unquoted word, or a prefixed literal or identifier: E'', B'', X'', N'', U&'' or U&"". */
   #word(first: number): void {
     const next = this.#byteAt(1);
     if (next === 39 && isStringPrefix(first)) return this.#prefixedString(lower(first));
@@ -182,7 +180,7 @@ export class Fingerprinter extends FingerprintLists {
     this.#afterWord(from);
   }
 
-  /** Most of a statement is words, so this loop is kept free of calls. */
+  /** Most of a statement consists of words, so these loops avoid function calls. */
   #copyWord(): void {
     const source = this.#source;
     const end = this.#end;
@@ -214,7 +212,7 @@ export class Fingerprinter extends FingerprintLists {
     this.endLists();
   }
 
-  /** The character of `UESCAPE '!'` belongs to the spelling of the identifier or string before it. */
+  /** Keeps the literal in `UESCAPE '!'`, which determines how the preceding identifier or string is decoded. */
   #copyUescape(): void {
     let at = this.#at;
     while (at < this.#end && classOf(this.#source[at]) === SPACE) at++;
@@ -226,7 +224,7 @@ export class Fingerprinter extends FingerprintLists {
   }
 
   #enterConfig(): void {
-    // One call inside another: keep everything rather than follow both.
+    // For nested calls, keep all literals instead of tracking both argument lists.
     if (this.#configDepth > 0) this.#mode = KEEP;
     this.#configNext = true;
   }
@@ -250,7 +248,7 @@ export class Fingerprinter extends FingerprintLists {
     if (this.isWord('"set_config"', from) || this.isWord('"current_setting"', from)) this.#enterConfig();
   }
 
-  /** A literal that ends before `end` (beyond the text's end: unterminated, told by a lone quote that no parser accepts). */
+  /** Writes the literal that ends at `end`, or its placeholder. An `end` past the text means that the literal is unterminated; a lone quote is then written so that the parser rejects the fingerprint. */
   #constant(end: number, replacement: Uint8Array): void {
     this.#leading = false;
     this.#space();
@@ -344,7 +342,7 @@ export class Fingerprinter extends FingerprintLists {
     this.#other(AFTER_TOKEN);
   }
 
-  /** The sign of a number in a list of constants is part of the constant. */
+  /** Returns true for the sign of a number in a list, which is treated as part of the constant. */
   #isSign(byte: number, next: number | undefined): boolean {
     if ((byte !== HYPHEN && byte !== 43) || classOf(next) !== DIGIT || this.#mode !== STRIP || this.length === 0) return false;
     const last = this.bytes[this.length - 1];
@@ -359,7 +357,7 @@ export class Fingerprinter extends FingerprintLists {
 
   #comment(end: number): void {
     if (end > this.#end) {
-      // Unterminated: the server will refuse it, and so must the parser.
+      // The server rejects an unterminated comment, so the parser must reject the fingerprint too.
       this.#space();
       this.push(SLASH);
       this.push(STAR);
@@ -393,7 +391,7 @@ export class Fingerprinter extends FingerprintLists {
     this.#constant(literalEnd(this.#source, this.#at, this.#end, false), STRING);
   }
 
-  /** Bookkeeping after a token that is no constant, comma or bracket. */
+  /** Updates the state after a token other than a constant, comma or parenthesis. */
   #other(after: number): void {
     this.#leading = false;
     this.#after = after;
@@ -401,7 +399,7 @@ export class Fingerprinter extends FingerprintLists {
     this.#configNext = false;
   }
 
-  /** Words, literals and operators stand apart; nothing stands apart from punctuation. */
+  /** Writes a space between words, literals and operators, but not after punctuation. */
   #space(): void {
     if (this.#after === AFTER_TOKEN) this.push(BLANK);
   }
@@ -415,13 +413,13 @@ const HEX = ascii("x''");
 const UNICODE_STRING = ascii("u&''");
 const PARAMETER = ascii('$1');
 
-/** e, b, x or n in either case. */
+/** Returns true for e, b, x or n in either case. */
 function isStringPrefix(byte: number): boolean {
   const letter = lower(byte);
   return letter === 101 || letter === 98 || letter === 120 || letter === 110;
 }
 
-/** The fingerprint of one text as text; for tools and tests, not for the hot path. `null` when it is too long. */
+/** Returns the fingerprint of one text as a string, or null if the text is too long. It allocates a new scanner, so it suits tools and tests but not the hot path. */
 export function fingerprint(sql: string | Uint8Array): string | null {
   const fingerprinter = new Fingerprinter();
   if (typeof sql === 'string') fingerprinter.scanText(sql);

@@ -1,9 +1,11 @@
+// Maps calls of built-in functions, such as set_config() and the advisory lock functions, to their effects on the session.
+
 import { builtinRole } from './builtins.ts';
 import type { FoundCall } from './inspect.ts';
 import { booleanSetting, settingName } from './settings.ts';
 import type { SessionEffect, SettingScope } from './statement.ts';
 
-/** What calling one of PostgreSQL's own functions leaves in the session; null for nothing. */
+/** Returns the session effect of a call to a built-in function, or null if it has none. */
 export function functionEffect(call: FoundCall): SessionEffect | null {
   if (call.schema !== null && call.schema !== 'pg_catalog') return null;
   switch (call.name) {
@@ -41,14 +43,14 @@ export function functionEffect(call: FoundCall): SessionEffect | null {
     case 'pg_export_snapshot':
       return { kind: 'export-snapshot' };
     default:
-      // It runs a text, which may ask for them.
+      // A `volatile` built-in runs SQL passed as text, which may call currval() or lastval().
       return builtinRole(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
   }
 }
 
 function configEffect(call: FoundCall): SessionEffect {
   const [name = null] = call.constants;
-  // No setting that could be set again, and it outlasts its transaction.
+  // The seed is not a setting that could be restored on another connection, and it outlasts the transaction.
   if (name !== null && settingName(name) === 'seed') return { kind: 'random-seed' };
   const effect = { kind: 'set-config', name: name === null ? null : settingName(name), scope: configScope(call) } as const;
   return call.nulls?.[1] === true ? { ...effect, resets: true } : effect;

@@ -1,3 +1,5 @@
+// The interface through which the classifier looks up a database's objects, and the classification of a single function call.
+
 import { builtinRole } from './builtins.ts';
 import { HARMLESS, type Outcome } from './evidence/closure.ts';
 import { HARMLESS_EXTENSIONS } from './evidence/extensions.ts';
@@ -5,48 +7,44 @@ import type { Leftover } from './leftover.ts';
 import type { ReasonCode } from './reasons.ts';
 import type { FunctionCall } from './statement.ts';
 
-/**
- * What is known of a database. Names are looked up in every schema unless they are qualified, and the worst that is found counts. Must not throw and must be
- * quick: it is asked once for each new statement.
- */
+/** Facts from a database's catalog. An unqualified name is looked up in every schema, and the worst match wins. Lookups run for every new statement, so they must be fast and must not throw. */
 export interface DatabaseFacts {
-  /** A function of a user's; null: there is none of that name, as far as is known. */
+  /** Returns the effects of a user-defined function, or null if no function of that name is known. */
   function(call: FunctionCall): Outcome | null;
-  /** Null: not known. */
+  /** Returns the facts of a relation, or null if it is unknown. */
   relation(schema: string | null, name: string): RelationFacts | null;
   operator(name: string): Outcome;
-  /** Making a value one of the type. */
+  /** Returns the effects of casting a value to the type. */
   type(name: string): Outcome;
-  /** `row.name`, which may call a function. */
+  /** Returns the effects of `row.name`, which may call a function. */
   field(name: string): Outcome;
-  /** What a block of code leads to. */
+  /** Returns the effects of a PL/pgSQL block. */
   source(source: string): Outcome;
-  /** What any statement may lead to, by casts that nobody writes. */
+  /** The effects that any statement may have through implicit casts. */
   readonly everywhere: Outcome;
-  /** The worst that anything of the database's may leave in a session: for commands that may run all of it. */
+  /** The worst session side effect of any object in the database. It applies to commands that may run arbitrary user-defined code. */
   readonly worstLeftover: Leftover;
-  /** What any change of a definition may leave in a session, by event triggers. */
+  /** The session side effects that any DDL may have through event triggers. */
   readonly leftByDefining: Leftover;
 }
 
+/** The effects of reading a relation, and the side effects of writing to it. */
 export interface RelationFacts extends Outcome {
-  /** It is a relation that only the primary has as it is, by itself: a sequence, an unlogged or a foreign table. */
+  /** True if the relation needs the primary only because of its kind, such as a sequence, an unlogged table or a foreign table. */
   readonly ofPrimary: boolean;
-  /** What writing to it may leave in the session, by triggers, defaults and checks. */
+  /** The session side effects that a write may have through triggers, defaults and check constraints. */
   readonly leavesWhenWritten: Leftover;
 }
 
-/**
- * The operator's last word, by `name` or `schema.name`, lower case unless the name was quoted when it was created.
- * `allow`: harmless on a replica whatever its volatility; `deny`: always on the primary. Deny wins.
- */
+/** Configured overrides of function classification. Entries are `name` or `schema.name`, in lower case unless the name was quoted when it was created. Functions in `allow` may run on a replica whatever their volatility; functions in `deny` always run on the primary. `deny` takes precedence. */
 export interface FunctionOverrides {
   readonly allow: ReadonlySet<string>;
   readonly deny: ReadonlySet<string>;
 }
 
+/** The facts of an ordinary table. */
 export const PLAIN_RELATION: RelationFacts = { ...HARMLESS, ofPrimary: false, leavesWhenWritten: 'nothing' };
-/** Nothing is known but what a text says. */
+/** Facts for classifying statements by their text alone, without a catalog. */
 export const NO_FACTS: DatabaseFacts = {
   function: () => null,
   relation: () => PLAIN_RELATION,
@@ -60,7 +58,7 @@ export const NO_FACTS: DatabaseFacts = {
 };
 export const NO_OVERRIDES: FunctionOverrides = { allow: new Set(), deny: new Set() };
 
-/** What calling a function means for the statement: `plain` reads may share a backend, `harmless` ones may only go to a replica. */
+/** How a function call restricts its statement. A `plain` read can be multiplexed with other clients' reads; a `harmless` one can run on a replica but needs the backend to itself. */
 export type FunctionJudgement =
   | { readonly kind: 'plain' }
   | { readonly kind: 'harmless' }
@@ -72,17 +70,17 @@ const ANYWHERE: FunctionJudgement = { kind: 'harmless' };
 const UNKNOWN: FunctionJudgement = { kind: 'unknown' };
 const primary = (code: ReasonCode): FunctionJudgement => ({ kind: 'primary', code });
 
-/** Judges one function: the operator's lists first, then PostgreSQL's own functions, then the facts. */
+/** Classifies a function by the configured overrides first, then the table of built-ins, then the catalog facts. */
 export function judgeFunction(call: FunctionCall, facts: DatabaseFacts, overrides: FunctionOverrides): FunctionJudgement {
   const full = call.schema === null ? call.name : `${call.schema}.${call.name}`;
   if (overrides.deny.has(full) || overrides.deny.has(call.name)) return primary('function-denied');
   if (overrides.allow.has(full) || overrides.allow.has(call.name)) return ANYWHERE;
-  // Programs ask so, with the full name, and go by the answer: for a replica pg_dump leaves out the rows of unlogged tables.
+  // Tools call the qualified name and act on the result. For example, pg_dump omits the rows of unlogged tables if it is on a replica.
   if (full === 'pg_catalog.pg_is_in_recovery') return primary('function-of-server');
   const own = facts.function(call);
   if (call.schema === null || call.schema === 'pg_catalog') {
     const builtin = judgeBuiltin(call.name);
-    // A user's function of the same name with other arguments may be the one that is meant.
+    // The call may resolve to a user-defined overload with different argument types.
     if (builtin !== null && (builtin.kind === 'primary' || own === null || own.harm === null)) return builtin;
   }
   if (call.schema !== null && /^pg_temp(_\d+)?$/.test(call.schema)) return primary('function-of-session');

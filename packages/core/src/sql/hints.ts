@@ -1,6 +1,8 @@
+// Parses the routing hints that an application can put in comments before a statement.
+
 import { type ConsistencyWish, consistencyWish, type RouteWish, routeWish } from './router-commands.ts';
 
-/** What comments in front of a statement ask for, such as `understudy:primary` or `understudy:consistency=eventual`. */
+/** The routing requested by a statement's leading comments, such as `understudy:primary` or `understudy:consistency=eventual`. */
 export interface Hints {
   readonly route: RouteWish | null;
   readonly consistency: ConsistencyWish | null;
@@ -8,10 +10,7 @@ export interface Hints {
 
 export const NO_HINTS: Hints = { route: null, consistency: null };
 
-/**
- * Reads the hints of the comments in front of a text: directives parted by spaces, each `understudy:primary`, `understudy:replica`,
- * `understudy:auto` or `understudy:consistency=LEVEL`. What is not understood is left alone: it is a comment. The last one of a kind counts.
- */
+/** Parses the hints in the comments before the first token. Directives are separated by whitespace and are `understudy:primary`, `understudy:replica`, `understudy:auto` or `understudy:consistency=LEVEL`. Other words are ignored, and the last directive of each kind wins. */
 export function leadingHints(sql: string): Hints {
   let hints = NO_HINTS;
   for (const word of leadingComments(sql).split(/\s+/)) {
@@ -27,7 +26,7 @@ export function leadingHints(sql: string): Hints {
 
 const HINT_PREFIX = 'understudy:';
 
-/** The insides of the comments before the first token. */
+/** Returns the contents of the comments before the first token, joined by spaces. */
 function leadingComments(sql: string): string {
   const insides: string[] = [];
   for (let at = 0; ; ) {

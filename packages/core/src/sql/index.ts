@@ -1,3 +1,7 @@
+// SQL classification: whether a statement reads or writes, where it can run, and how it affects its session and transaction.
+//
+// The subfolders, from the lowest layer up: `syntax` and `builtins`, then `fingerprint`, `rewrite` and `statement`, then `transaction`, `catalog` and `classify`. Start reading at `SqlClassifier`.
+
 export * from './cache.ts';
 export * from './classifier.ts';
 export * from './encodings.ts';

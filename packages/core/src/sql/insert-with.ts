@@ -1,17 +1,16 @@
+// Rewrites an INSERT to supply explicit values for generated columns, so that a replayed transaction keeps the sequence values that its client has already seen.
+
 import { encodeUtf8, utf8Bound } from './utf8.ts';
 import { type PlacedToken, placedTokensOf } from './evidence/tokens.ts';
 
-/** A column that the server fills by itself, with what each new row is to have there. */
+/** A column that the server normally fills in, with the values that the new rows must get. */
 export interface GivenColumn {
   readonly name: string;
-  /** For each row of VALUES, in order; digits only. */
+  /** One value for each VALUES row, in order, consisting only of digits. */
   readonly values: readonly string[];
 }
 
-/**
- * An INSERT … VALUES or … DEFAULT VALUES in UTF-8 that gives the new rows these values instead of the defaults. A column for which the text has a value already keeps it. Null:
- * it is of another form.
- */
+/** Rewrites `INSERT … VALUES` or `INSERT … DEFAULT VALUES` (in UTF-8) to use the given values instead of the column defaults. Values already in the statement are kept. Returns null if the statement has any other form. */
 export function insertWith(sql: Uint8Array, columns: readonly GivenColumn[]): Uint8Array | null {
   const tokens = placedTokensOf(sql);
   const is = (at: number, text: string): boolean => {
@@ -65,7 +64,7 @@ interface Edit {
 const before = (token: PlacedToken | undefined, text: string): Edit => ({ start: token?.start ?? 0, end: token?.start ?? 0, text });
 const behind = (token: PlacedToken | undefined, text: string): Edit => ({ start: token?.end ?? 0, end: token?.end ?? 0, text });
 
-/** What stands between an opening bracket at this place and its closing one, parted by commas. Null: there is none. */
+/** Returns the comma-separated items of the parenthesized list that opens at this token, and the index of its closing parenthesis. Returns null if there is no such list. */
 function bracket(
   tokens: readonly PlacedToken[],
   at: number,

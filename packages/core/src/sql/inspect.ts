@@ -1,40 +1,42 @@
+// Walks a statement's parse tree and collects the functions, relations, operators, types and locking clauses that affect routing.
+
 import { builtinRole, isCommandNumber, relationOwner } from './builtins.ts';
 import type { ParseNode } from './parser.ts';
 import type { Reason, ReasonCode } from './reasons.ts';
 import type { FunctionCall } from './statement.ts';
 import { constantText, isNull, isRecord, listField, recordField, stringNode, textField } from './tree.ts';
 
-/** A call as found, with what its routing may depend on. */
+/** A function call with the arguments that may affect its routing. */
 export interface FoundCall extends FunctionCall {
-  /** Constant arguments as text, in order; null where an argument is no constant or is named. */
+  /** The constant arguments as text, in order. An entry is null if the argument is not a constant or is passed by name. */
   readonly constants: readonly (string | null)[];
-  /** Which of them are NULL. */
+  /** For each argument, whether it is the constant NULL. */
   readonly nulls?: readonly boolean[];
 }
 
-/** What is found anywhere below a statement, subqueries and WITH queries included. */
+/** Everything that a statement refers to, including in its subqueries and WITH queries. */
 export interface Findings {
-  /** The strongest construct that needs the primary whatever the functions do; null when there is none. */
+  /** The highest-priority construct that needs the primary regardless of the functions called, or null if there is none. */
   strong: Reason | null;
-  /** A relation that tells of the server or the session. */
+  /** Set if the statement reads a relation or system column that is specific to the server or the session. */
   owned: Reason | null;
   readonly calls: FoundCall[];
   makesTemporary: boolean;
-  /** Names in the place of a relation, of WITH queries too. */
+  /** All names used as relations, including references to WITH queries. */
   readonly relations: RelationName[];
-  /** Relations that are written to. */
+  /** The relations that the statement writes to. */
   readonly written: RelationName[];
-  /** Names of WITH queries. */
+  /** The names of the WITH queries. */
   readonly withQueries: Set<string>;
   readonly operators: Set<string>;
   readonly types: Set<string>;
-  /** `row.name`: a column, or a function that is called like one. */
+  /** The names used as `row.name`: a column, or a function called with field notation. */
   readonly fields: Set<string>;
-  /** `(value).name`: a part of it, or a function of a value of any type. */
+  /** The names used as `(value).name`: a field, or a function applied to a value of any type. */
   readonly parts: Set<string>;
-  /** What functions in FROM are called there: their rows may be values of any type. */
+  /** The aliases of functions in FROM, which can stand for values of any type. */
   readonly valueRanges: Set<string>;
-  /** `range.name`, both. */
+  /** Both parts of each `range.name` reference. */
   readonly qualified: (readonly [range: string, name: string])[];
 }
 
@@ -43,13 +45,10 @@ export interface RelationName {
   readonly name: string;
 }
 
-/** The stronger a construct, the earlier: what is told to the user when there are several. */
+/** If a statement has several of these constructs, the earliest in this list is reported as the reason. */
 const STRENGTH: readonly ReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
 
-/**
- * Finds what matters for routing in a tree. Goes by its own stack, since the depth of a tree is the client's choice, and by the tags of
- * nodes wherever they stand, so that a construct new to us cannot hide one that we know.
- */
+/** Collects the references in a parse tree. It uses an explicit stack because the client controls the depth of the tree. Nodes are matched by tag at any position, so an unfamiliar construct cannot hide a known one. */
 export function inspect(root: unknown): Findings {
   const findings: Findings = {
     strong: null,
@@ -59,7 +58,7 @@ export function inspect(root: unknown): Findings {
     relations: [],
     written: [],
     withQueries: new Set(),
-    // JOIN … USING, IN and CASE compare without a word of it.
+    // JOIN … USING, IN and CASE use `=` without naming it.
     operators: new Set(['=']),
     types: new Set(),
     fields: new Set(),
@@ -83,7 +82,7 @@ export function inspect(root: unknown): Findings {
       for (let i = below.length - 1; i >= 0; i--) pending.push(below[i]);
     }
   }
-  // Without an alias, a function in FROM goes by its own name.
+  // A function in FROM without an alias is referenced by its own name.
   if (findings.valueRanges.has('')) for (const { name } of findings.calls) findings.valueRanges.add(name);
   for (const [range, name] of findings.qualified) if (findings.valueRanges.has(range)) notePart(findings, name);
   return findings;
@@ -140,7 +139,7 @@ function note(findings: Findings, tag: string, node: ParseNode): void {
   }
 }
 
-/** CURRENT_TIMESTAMP and the like are functions without brackets (SQLValueFunctionOp in primnodes.h). */
+/** Maps CURRENT_TIMESTAMP and the other functions without parentheses (SQLValueFunctionOp in primnodes.h) to a function that routes the same way. */
 function valueFunction(op: string): string {
   if (/(?:DATE|TIME|TIMESTAMP)(?:_N)?$/.test(op)) return 'now';
   return /_(CATALOG|SCHEMA)$/.test(op) ? 'current_schema' : 'current_user';
@@ -155,7 +154,7 @@ const relationName = (relation: ParseNode): RelationName => ({
   name: textField(relation, 'relname'),
 });
 
-/** The last part of a qualified name. */
+/** Returns the last part of a qualified name. */
 const lastName = (node: ParseNode, field: string): string => stringNode(listField(node, field).at(-1));
 
 function noteOperator(findings: Findings, name: string): void {
@@ -177,7 +176,7 @@ function notePart(findings: Findings, name: string): void {
   if ((builtinRole(name) ?? 'plain') !== 'plain') findings.calls.push({ schema: null, name, constants: [] });
 }
 
-/** TABLESAMPLE names a function. */
+/** A TABLESAMPLE method is a function. */
 function noteSampling(findings: Findings, method: string): void {
   if (method !== 'system' && method !== 'bernoulli') findings.calls.push({ schema: null, name: method, constants: [] });
 }
@@ -190,7 +189,7 @@ function noteRelation(findings: Findings, relation: ParseNode): void {
   if (owner) findings.owned ??= { code: owner === 'server' ? 'relation-of-server' : 'relation-of-session', detail: name };
 }
 
-/** Whether the relation to be made is written with TEMP, or lies in the schema of temporary objects. */
+/** Returns true if a relation is being created with TEMP or in the pg_temp schema. */
 export function isTemporary(relation: ParseNode | null): boolean {
   return relation !== null && (relation['relpersistence'] === 't' || textField(relation, 'schemaname') === 'pg_temp');
 }

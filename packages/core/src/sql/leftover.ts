@@ -1,10 +1,16 @@
+// The severity of the session state that running a statement may leave on its connection.
+
 /**
- * What running something may leave in the session: `nothing`; `transaction`: what is gone with the transaction, such as a local setting; `state`, which an audit of the backend finds;
- * `unknown`: besides that, what cannot be asked for, such as settings of an application's own whose names nobody can know.
+ * The session state that running some code may leave behind, from least to most severe.
+ *
+ * - `nothing`: none.
+ * - `transaction`: state that ends with the transaction, such as a SET LOCAL.
+ * - `state`: state that an audit of the backend can detect.
+ * - `unknown`: also state that cannot be queried, such as custom settings whose names are not known.
  */
 export type Leftover = 'nothing' | 'transaction' | 'state' | 'unknown';
 
 const SEVERITY: Readonly<Record<Leftover, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
 
-/** The worse of two. */
+/** Returns the more severe of two side effects. */
 export const worse = (a: Leftover, b: Leftover): Leftover => (SEVERITY[a] >= SEVERITY[b] ? a : b);

@@ -1,6 +1,7 @@
+// Finds where SQL tokens end, following PostgreSQL's scanner (scan.l). The functions return the offset after the token, or `end + 1` if the token is unterminated.
+
 import { classOf, DIGIT, lower, SPACE, WORD, WORD_PART } from './chars.ts';
 
-// Where lexical elements end. Each returns the position after the element, or `end + 1` when the text ends inside it.
 
 const BACKSLASH = 92;
 const DOLLAR_SIGN = 36;
@@ -9,13 +10,13 @@ const NEWLINE = 10;
 const QUOTE = 39;
 const RETURN = 13;
 
-/** After a `--` comment: at its newline, which separates. */
+/** Skips a `--` comment and returns the offset of the newline that ends it. */
 export function skipLineComment(source: Uint8Array, at: number, end: number): number {
   while (at < end && source[at] !== NEWLINE && source[at] !== RETURN) at++;
   return at;
 }
 
-/** After a block comment, which may hold others. */
+/** Skips a block comment, including nested ones. */
 export function skipBlockComment(source: Uint8Array, at: number, end: number): number {
   let depth = 0;
   while (at < end) {
@@ -35,7 +36,7 @@ export function skipBlockComment(source: Uint8Array, at: number, end: number): n
   return end + 1;
 }
 
-/** After a "quoted identifier", where "" stands for one quote. `at` is at the opening quote. */
+/** Returns the end of a quoted identifier, in which `""` is an escaped quote. `at` points to the opening quote. */
 export function quotedEnd(source: Uint8Array, at: number, end: number): number {
   for (at++; at < end; at++) {
     if (source[at] !== 34) continue;
@@ -46,8 +47,8 @@ export function quotedEnd(source: Uint8Array, at: number, end: number): number {
 }
 
 /**
- * After a string: `at` is at its opening quote or at the `$` of a dollar quote. Strings parted by white space with a newline in it are one
- * (scan.l, "quotecontinue"). `escapes`: a backslash takes the next byte with it (E'').
+ * Returns the end of a string literal. `at` points to the opening quote or to the `$` of a dollar quote. Strings separated by whitespace that includes a newline form one literal ("quotecontinue" in scan.l).
+ * @param escapes True for E'' strings, in which a backslash escapes the next byte.
  */
 export function literalEnd(source: Uint8Array, at: number, end: number, escapes: boolean): number {
   if (source[at] === DOLLAR_SIGN) return dollarQuoteEnd(source, at, end);
@@ -72,7 +73,7 @@ function segmentEnd(source: Uint8Array, at: number, end: number, escapes: boolea
   return end + 1;
 }
 
-/** Where the string goes on after white space with a newline, or -1. */
+/** Returns the offset of the quote at which a string continues after whitespace with a newline, or -1. */
 function continuation(source: Uint8Array, at: number, end: number): number {
   let newline = false;
   while (at < end) {
@@ -82,14 +83,14 @@ function continuation(source: Uint8Array, at: number, end: number): number {
       newline = true;
       at++;
     } else if (classOf(byte) === SPACE) at++;
-    // A comment may stand between, but only behind the newline does it count as white space of the continuation.
+    // A comment counts as whitespace between the segments only after the newline.
     else if (newline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN) at = skipLineComment(source, at, end);
     else return -1;
   }
   return -1;
 }
 
-/** The position after `$tag$`, or -1 when it is none. */
+/** Returns the offset after `$tag$`, or -1 if no dollar-quote tag starts here. */
 export function tagEnd(source: Uint8Array, at: number, end: number): number {
   const first = at + 1 < end ? source[at + 1] : undefined;
   if (first === DOLLAR_SIGN) return at + 2;
@@ -109,16 +110,13 @@ function dollarQuoteEnd(source: Uint8Array, at: number, end: number): number {
     let same = 1;
     while (same < tagLength && source[i + same] === source[at + same]) same++;
     if (same === tagLength) return i + tagLength;
-    // A tag holds no dollar sign, so none of the bytes that matched can begin it: the search stays linear.
+    // A tag contains no inner dollar sign, so it cannot start within the matched bytes. Skipping them keeps the search linear.
     i += same - 1;
   }
   return end + 1;
 }
 
-/**
- * After a number: decimal with fraction and exponent, or hexadecimal, octal, binary; `_` between digits. Letters that follow are not part
- * of it: before PostgreSQL 15 `select 1into t` was `select 1 into t`.
- */
+/** Returns the end of a number: decimal with optional fraction and exponent, hexadecimal, octal or binary, with `_` allowed between digits. Trailing letters are not included, because before PostgreSQL 15 `select 1into t` meant `select 1 into t`. */
 export function numberEnd(source: Uint8Array, at: number, end: number): number {
   const radix = source[at] === 48 && at + 2 < end ? radixOf(source[at + 1] as number) : 0;
   if (radix > 0 && isDigitOf(radix, source[at + 2] as number)) {
@@ -127,7 +125,7 @@ export function numberEnd(source: Uint8Array, at: number, end: number): number {
     return at;
   }
   at = digitsEnd(source, at, end);
-  // `1..10` is a range (in PL/pgSQL), not two numbers with a point each.
+  // In PL/pgSQL, `1..10` is a range rather than the numbers `1.` and `.10`.
   if (at < end && source[at] === 46 && source[at + 1] !== 46) at = digitsEnd(source, at + 1, end);
   return exponentEnd(source, at, end);
 }

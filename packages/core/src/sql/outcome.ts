@@ -1,15 +1,17 @@
+// Predicts what a group of statements does to the transaction: whether it writes, whether it may commit, and which state follows. The router uses this to decide what to do when a connection is lost.
+
 import type { Demand, Statement } from './statement.ts';
 
-/** Transaction status as ReadyForQuery tells it: idle, in a transaction, in a failed one. */
+/** The transaction status of a ReadyForQuery message: idle, in a transaction, or in a failed transaction. */
 export type TransactionState = 'I' | 'T' | 'E';
 
-/** Statements that run together, and where they may run. */
+/** Statements that run together, with their combined routing demand. */
 export interface StatementGroup {
   readonly statements: readonly Statement[];
   readonly demand: Demand;
 }
 
-/** True when one of them may have changed data: everything but proven reads, session commands and transaction control. */
+/** Returns true if any statement may change data, which is anything but a proven read, a session command or transaction control. */
 export function groupWrites({ statements, demand }: StatementGroup): boolean {
   return demand !== 'replica' && statements.some(statementWrites);
 }
@@ -32,7 +34,7 @@ function statementWrites(statement: Statement): boolean {
         reason.code === 'refused-read-only'
       );
     case 'session':
-      // The query of a cursor WITH HOLD is run to its end at the commit.
+      // The query of a WITH HOLD cursor runs to completion at commit.
       if (statement.effect.kind === 'declare-cursor') return statement.effect.hold && statement.effect.source === 'primary';
       return statement.effect.kind === 'execute';
     case 'transaction':
@@ -44,7 +46,7 @@ function statementWrites(statement: Statement): boolean {
   }
 }
 
-/** True when the group, once a server has it, may commit something: then its loss leaves the outcome unknown. */
+/** Returns true if the group may commit a write once a server has received it. Losing the connection then leaves the outcome unknown. */
 export function groupMayCommit(group: StatementGroup, before: TransactionState, wroteBefore: boolean): boolean {
   let open = before !== 'I';
   let wrote = wroteBefore;
@@ -64,7 +66,7 @@ export function groupMayCommit(group: StatementGroup, before: TransactionState, 
   return !open && wrote;
 }
 
-/** Transaction status after the statements, if none of them fails. */
+/** Returns the transaction status after the statements, assuming that none fails. */
 export function stateAfter(statements: readonly Statement[], before: TransactionState): TransactionState {
   let status = before;
   for (const s of statements) {
@@ -76,7 +78,7 @@ export function stateAfter(statements: readonly Statement[], before: Transaction
   return status;
 }
 
-/** How the statements end a transaction that is already lost: COMMIT and ROLLBACK both end it, anything else does not. */
+/** Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. Either one ends a transaction whose server was lost. */
 export function endOfTransaction(statements: readonly Statement[]): 'commit' | 'rollback' | null {
   const only = statements.length === 1 ? statements[0] : undefined;
   if (only?.kind !== 'transaction') return null;

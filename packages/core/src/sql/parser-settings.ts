@@ -1,7 +1,6 @@
-/**
- * Settings under which PostgreSQL reads the text of a statement: constants are turned into values when it is parsed, so a prepared statement
- * may only be shared by sessions that agree on these.
- */
+// The settings that affect how PostgreSQL parses and plans a statement, and so limit which sessions can share a prepared statement.
+
+/** The settings that affect parsing. Constants are converted to values at parse time, so sessions can share a prepared statement only if they agree on these. */
 export const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
   'array_nulls',
   'backslash_quote',
@@ -22,12 +21,12 @@ export const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
   'xmloption',
 ]);
 
-/** Whether a change of this setting changes how texts are parsed. */
+/** Returns true if the setting affects how statements are parsed. */
 export function isSeenByParser(name: string): boolean {
   return SEEN_BY_PARSER.has(name);
 }
 
-/** Whether this setting says as whom statements run. A plan may hold what depends on that. */
+/** Returns true if the setting selects the role that runs statements. A cached plan can depend on the role. */
 export function isIdentity(name: string): boolean {
   return name === 'role' || name === 'session_authorization';
 }

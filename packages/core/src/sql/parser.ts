@@ -1,18 +1,14 @@
-/**
- * A node of the raw parse tree in libpg_query's JSON form: an object with one key, the node's type, or a plain record of fields.
- * Fields with their zero value (false, 0, '', empty list) are absent.
- */
+// The interface to PostgreSQL's parser. The implementation is injected, so that core does not depend on WebAssembly.
+
+/** A node of the raw parse tree in libpg_query's JSON format: either an object whose only key is the node type, or a plain record of fields. Fields with a zero value (false, 0, '', an empty list) are omitted. */
 export type ParseNode = { readonly [field: string]: unknown };
 
-/** The result of the parser: one entry a statement, in order. */
+/** The parser's result, with one entry per statement in order. */
 export interface ParseTree {
   readonly stmts?: readonly { readonly stmt?: ParseNode }[];
 }
 
-/**
- * PostgreSQL's own grammar, handed in by whoever runs the router (libpg-query's `parseSync`), so that core depends on no WASM.
- * May throw anything at all for a text that it does not accept.
- */
+/** PostgreSQL's parser, in practice libpg-query's `parseSync`. It may throw any value for a text that it rejects. */
 export interface SqlParser {
   parse(sql: string): ParseTree;
 }

@@ -1,3 +1,5 @@
+// Resolves the relations, operators and types that a statement refers to against the catalog facts, to find indirect reasons for the primary and indirect session side effects.
+
 import { relationOwner } from './builtins.ts';
 import { HARMLESS, type Outcome } from './evidence/closure.ts';
 import { type Leftover, worse } from './leftover.ts';
@@ -5,17 +7,17 @@ import type { DatabaseFacts } from './functions.ts';
 import type { Findings, RelationName } from './inspect.ts';
 import type { Reason, ReasonCode } from './reasons.ts';
 
-/** What the relations, operators and types of a statement lead to, beside the functions that it calls. */
+/** The combined effects of a statement's relations, operators and types, without those of its explicit function calls. */
 export interface Reached {
-  /** Why no replica may answer; null: nothing that is named is in the way. */
+  /** Why the statement needs the primary, or null if none of these objects requires it. */
   readonly reason: Reason | null;
   readonly unknownRelations: readonly string[];
   readonly leaves: Leftover;
-  /** The answer depends on the time. */
+  /** True if the result depends on the current time. */
   readonly asksTime: boolean;
 }
 
-/** Follows what a statement names, but for its functions, through the definitions of the database. */
+/** Looks up everything that a statement refers to, except its explicit function calls, in the catalog facts. */
 export function reach(findings: Findings, facts: DatabaseFacts): Reached {
   const unknownRelations: string[] = [];
   let because: Reason | null = null;
@@ -26,7 +28,7 @@ export function reach(findings: Findings, facts: DatabaseFacts): Reached {
     asksTime ||= outcome.asksTime === true;
     leaves = worse(leaves, outcome.leaves);
     if (outcome.harm === null) return;
-    // The reason also tells whether the statement may write: what only needs the primary comes last.
+    // Callers also infer from the reason whether the statement may write, so a reason that only requires the primary has the lowest priority.
     if (code === 'relation-of-primary') ofPrimary ??= { code, detail: outcome.harm };
     else because ??= { code, detail: outcome.harm };
   };
@@ -48,11 +50,11 @@ export function reach(findings: Findings, facts: DatabaseFacts): Reached {
   return { reason: because ?? ofPrimary, unknownRelations, leaves, asksTime };
 }
 
-/** What triggers, defaults and checks of the relations may leave in the session. */
+/** Returns the session side effects that writing to these relations may have through triggers, defaults and check constraints. */
 export function leftByWriting(relations: readonly RelationName[], facts: DatabaseFacts): Leftover {
   let leaves: Leftover = 'nothing';
   for (const { schema, name } of relations) {
-    // A rule of PostgreSQL's own makes a SET of an UPDATE of it.
+    // A built-in rule turns an UPDATE of pg_settings into a SET.
     const known = name === 'pg_settings' ? null : facts.relation(schema, name);
     leaves = worse(leaves, known?.leavesWhenWritten ?? 'state');
   }

@@ -1,4 +1,6 @@
-/** Why a statement was put where it is. A closed list: each has one sentence in {@link describeReason}. */
+// The reasons for a statement's classification, and their user-facing descriptions.
+
+/** Why a statement was classified the way it was. {@link describeReason} has a description for each code. */
 export type ReasonCode =
   | 'read'
   | 'read-catalog'
@@ -55,7 +57,7 @@ export type ReasonCode =
   | 'hint-primary'
   | 'hint-replica';
 
-/** `detail` names the function, relation or setting where there is one, else it is empty. */
+/** A reason code with its detail: the function, relation or setting concerned, or an empty string. */
 export interface Reason {
   readonly code: ReasonCode;
   readonly detail: string;
@@ -118,7 +120,7 @@ const SENTENCES: Readonly<Record<ReasonCode, string>> = {
   'hint-replica': 'has a comment that asks for a replica',
 };
 
-/** One sentence for people: `SELECT … calls a function that writes: nextval`. */
+/** Returns the user-facing description of a reason, such as `calls a function that writes: nextval`. */
 export function describeReason(reason: Reason): string {
   const sentence = SENTENCES[reason.code];
   return reason.detail === '' ? sentence : `${sentence}: ${reason.detail}`;

@@ -1,32 +1,28 @@
+// Decides whether a statement can be replayed on a new primary after its transaction was lost. That is safe only if everything the statement did was rolled back with the transaction.
+
 import { builtinRole } from './builtins.ts';
 import type { Statement, Unit } from './statement.ts';
 import { tellsTime } from './time.ts';
 
-/** Functions that write, and whose work goes with the transaction that called them, or counts on as it does after any rollback. */
+/** Built-in functions that write, but whose work is rolled back with the transaction or, for sequences, leaves only the gap that any rollback leaves. */
 const UNDONE: ReadonlySet<string> = new Set(
   `lo_close lo_creat lo_create lo_from_bytea lo_get lo_lseek lo_lseek64 lo_open lo_put lo_tell lo_tell64 lo_truncate lo_truncate64 lo_unlink loread lowrite
    nextval pg_current_xact_id pg_notify setval txid_current`.split(/\s+/),
 );
 
-/**
- * Whether a text can be run once more after its transaction was rolled back, as if it had never run: nothing that it does, by itself or by the database's own
- * code, reaches beyond that transaction.
- */
+/** Returns true if the query can run again after its transaction was rolled back, as if it had never run. None of its effects, including those of the database's code, may reach beyond the transaction. */
 export function isRepeatable({ statements, functions, leaves }: Unit): boolean {
   return (
     (leaves === 'nothing' || leaves === 'transaction') && statements.every(staysWithin) && functions.every(({ name }) => isUndone(name))
   );
 }
 
-/** They tell the time of the transaction, which is another one when it is done again. */
+/** These return the transaction's start time, which differs when the transaction is replayed. */
 const CLOCK: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
 
-/**
- * Whether a text only shows rows that others have committed. At READ COMMITTED, where each statement sees the newest ones, a transaction that has written nothing yet may have been shown
- * others than it would be shown now. Code may have set something for the rest of the transaction meanwhile.
- */
+/** Returns true if the query only reads rows that other transactions committed. At READ COMMITTED each statement takes a new snapshot, so a transaction that has not written yet stays valid even if such a read would now return different rows. A query whose code may set transaction-local state does not qualify. */
 export function showsRowsOnly({ demand, reason, leaves, statements, functions, asksTime }: Unit): boolean {
-  // Which time a view or a function asks for is not known.
+  // If a view or function reads the time, it is unknown whether that is the transaction's start time.
   const hidesClock = asksTime && !functions.some(({ name }) => tellsTime(name));
   return (
     !hidesClock &&
@@ -63,11 +59,11 @@ function isUndone(name: string): boolean {
   return role === null || role === 'plain' || role === 'harmless' || role === 'session' || role === 'primary' || UNDONE.has(name);
 }
 
-/** Of the functions about the running server, those that do something to it. */
+/** Matches the `server` functions that act on the server rather than only report on it. */
 const ACTING =
   /^pg_(?:(?:cancel|terminate)_backend|backup_st(?:art|op)|log_backend_memory_contexts|promote|reload_conf|rotate_logfile|wal_replay_(?:pause|resume)|stat_\w*reset\w*)$/;
 
-/** Whether a function of PostgreSQL's own may do what no rollback takes back. */
+/** Returns true if a built-in function may do something that a rollback does not undo. */
 export function actsOutside(name: string): boolean {
   return builtinRole(name) === 'writes' ? !UNDONE.has(name) : ACTING.test(name);
 }

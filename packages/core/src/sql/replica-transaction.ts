@@ -1,20 +1,22 @@
+// Works with transaction modes (isolation level, read only, deferrable) and decides whether a transaction and its statements can run on a replica. The router defers BEGIN until the first statement, so it also rebuilds the BEGIN from the collected modes.
+
 import { isOfServer } from './server-settings.ts';
 import { NO_MODES } from './settings.ts';
 import type { SessionEffect, Statement, TransactionControl, TransactionModes, Unit } from './statement.ts';
 
-/** What a text does to the transaction, when it does nothing else; null for any other text. */
+/** Returns the transaction control command if it is the query's only statement, otherwise null. */
 export function loneControl({ statements }: Pick<Unit, 'statements'>): TransactionControl | null {
   const only = statements.length === 1 ? statements[0] : undefined;
   return only?.kind === 'transaction' ? only.control : null;
 }
 
-/** The modes that a lone SET TRANSACTION names; null for any other text. */
+/** Returns the modes of a SET TRANSACTION that is the query's only statement, otherwise null. */
 export function loneTransactionModes({ statements }: Pick<Unit, 'statements'>): TransactionModes | null {
   const only = statements.length === 1 ? statements[0] : undefined;
   return only?.kind === 'session' && only.effect.kind === 'set-transaction' ? only.effect.modes : null;
 }
 
-/** Modes named later count; what they leave open stays. */
+/** Combines two sets of modes. Those specified in `later` take precedence. */
 export function mergeModes(before: TransactionModes, later: TransactionModes): TransactionModes {
   return {
     isolation: later.isolation ?? before.isolation,
@@ -24,8 +26,8 @@ export function mergeModes(before: TransactionModes, later: TransactionModes): T
 }
 
 /**
- * The statements that begin a transaction with these modes. `inherited`: those that it has from the one before it by AND CHAIN. They outlast a failure, when what BEGIN and SET TRANSACTION
- * have said is taken back, so it must come by them in the same way.
+ * Returns the statements that begin a transaction with these modes.
+ * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails, PostgreSQL reverts the modes from BEGIN and SET TRANSACTION but keeps inherited ones, so they are reproduced with a real AND CHAIN.
  */
 export function beginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
   const chained = listOf(inherited);
@@ -35,8 +37,9 @@ export function beginStatements(modes: TransactionModes, inherited: TransactionM
 }
 
 /**
- * A statement that says what the first of these says of its transaction, after which that can say it again though there is a snapshot. '': none of them minds a
- * snapshot. Null: what they say is refused after one, even as a repetition (check_transaction_deferrable in variable.c), or it is not the first that says it.
+ * Returns a SET TRANSACTION with the modes of the first statement, to be sent before a snapshot is taken. The first statement then only repeats the current modes, which PostgreSQL allows after a snapshot.
+ *
+ * Returns an empty string if no statement has to precede the snapshot. Returns null if this cannot work: PostgreSQL rejects the statement after a snapshot even as a repetition (check_transaction_deferrable in variable.c), or it is not the first statement.
  */
 export function modesAhead([first, ...rest]: readonly Statement[]): string | null {
   if (rest.some(mindsSnapshot)) return null;
@@ -66,14 +69,14 @@ function listOf({ isolation, readOnly, deferrable }: TransactionModes): string {
 }
 
 /**
- * Whether a transaction may run on a replica: declared read only and not SERIALIZABLE, which recovery does not allow (predicate.c).
- * `defaults`: the session's default_transaction_* settings, for what its modes leave open.
+ * Returns true if the transaction is read only and not SERIALIZABLE, which a hot standby does not allow (predicate.c).
+ * @param defaults The session's default_transaction_* settings, used for unspecified modes.
  */
 export function mayRunOnReplica(modes: TransactionModes, defaults: TransactionModes = NO_MODES): boolean {
   return (modes.readOnly ?? defaults.readOnly) === true && (modes.isolation ?? defaults.isolation) !== 'serializable';
 }
 
-/** The defaults for transactions that a session's settings hold, by name. */
+/** Returns the default transaction modes from a session's settings. */
 export function transactionDefaults(settings: ReadonlyMap<string, string>): TransactionModes {
   const readOnly = settings.get('default_transaction_read_only');
   return {
@@ -83,7 +86,7 @@ export function transactionDefaults(settings: ReadonlyMap<string, string>): Tran
   };
 }
 
-/** Whether a text within a read-only transaction has the same answer, and leaves the same behind, on a replica as on the primary. */
+/** Returns true if the query, inside a read-only transaction, has the same result and session effects on a replica as on the primary. */
 export function fitsReplicaTransaction({ demand, statements, effects }: Unit): boolean {
   return effects.every(isOfTransaction) && (demand === 'replica' || statements.every(fits));
 }
@@ -111,28 +114,28 @@ function fits(statement: Statement): boolean {
 
 const isPossibleInRecovery = ({ readOnly, isolation }: TransactionModes): boolean => readOnly !== false && isolation !== 'serializable';
 
-/** Whether the statement looks at data as of its own beginning, or of its transaction's. A cursor's rows are chosen when it is declared. */
+/** Returns true if the statement reads data through a snapshot, either its own or the transaction's. A cursor takes its snapshot when it is declared. */
 export function takesSnapshot(statement: Statement): boolean {
   return (
     statement.kind === 'read' || statement.kind === 'copy' || (statement.kind === 'session' && statement.effect.kind === 'declare-cursor')
   );
 }
 
-/** COMMIT or ROLLBACK, with or without a chain. */
+/** Returns true for COMMIT or ROLLBACK, with or without AND CHAIN. */
 export function isEndOfTransaction(statement: Statement): boolean {
   return statement.kind === 'transaction' && (statement.control.kind === 'commit' || statement.control.kind === 'rollback');
 }
 
-/** Whether any of these runs in a transaction that has failed: one does behind a statement that ends the failure. */
+/** Returns true if the first statement leaves the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and more statements follow, which the server will then run. */
 export function goOnAfterFailure(statements: readonly Statement[]): boolean {
   const [first, second] = statements;
   return first?.kind === 'transaction' && second !== undefined && (isEndOfTransaction(first) || first.control.kind === 'rollback-to');
 }
 
-/** In a read-only transaction all servers say the same of that. */
+/** Inside a read-only transaction, transaction_read_only is on for every server. */
 const showsTheSame = (setting: string): boolean => setting === 'transaction_read_only' || !isOfServer(setting);
 
-/** What is gone with the transaction, or is asked for at its end: plain settings. */
+/** Returns true for effects that end with the transaction, and for ordinary settings, which the router reads back when it ends. */
 function isOfTransaction(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':

@@ -1,16 +1,15 @@
-/** How a session or statement wants to be routed. */
+// Parses `SET`, `RESET` and `SHOW` of the `understudy.*` settings, which the router answers without contacting a server.
+
+/** Where a session or statement asks to be routed. */
 export type RouteWish = 'auto' | 'primary' | 'replica';
 
-/** How fresh a read must be; see routing/levels.ts for what each means. */
+/** The name of a consistency level; see `ConsistencyLevel` for their meanings. */
 export type ConsistencyWish = 'eventual' | 'bounded' | 'session' | 'strong';
 
-/**
- * What becomes of a transaction whose primary is lost. `on`: it goes on at the next one; `commits`: only the outcome of a commit that was on its way is found
- * out; `off`: neither.
- */
+/** What happens to a transaction whose primary is lost. `on`: it is replayed on the new primary. `commits`: only the status of an in-doubt commit is resolved. `off`: neither. */
 export type ContinuityWish = 'on' | 'commits' | 'off';
 
-/** A setting of the router itself, changed by `SET understudy.… = …`. `null` resets to the session's default. */
+/** A router setting with its new value, from `SET understudy.… = …`. A null value resets it to the session's default. */
 export type RouterSetting =
   | { readonly name: 'route'; readonly value: RouteWish | null }
   | { readonly name: 'consistency'; readonly value: ConsistencyWish | null }
@@ -18,10 +17,12 @@ export type RouterSetting =
   | { readonly name: 'max_lag_ms'; readonly value: number | null }
   | { readonly name: 'token'; readonly value: string | null };
 
+/** The single values that `SHOW understudy.…` returns. */
 export type RouterVariable = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
+/** The tables that `SHOW understudy.…` returns. */
 export type RouterTable = 'pools' | 'clients' | 'servers' | 'stats';
 
-/** A statement that the router answers by itself. `invalid` is answered with SQLSTATE 22023 (bad value) or 42704 (no such name). */
+/** A statement that the router answers itself. `invalid` produces SQLSTATE 22023 (invalid value) or 42704 (unknown name). */
 export type RouterCommand =
   | { readonly kind: 'set'; readonly setting: RouterSetting; readonly scope: 'session' | 'transaction' }
   | { readonly kind: 'show'; readonly variable: RouterVariable }
@@ -34,26 +35,29 @@ const CONTINUITIES: readonly string[] = ['on', 'commits', 'off'] satisfies Conti
 const VARIABLES: readonly string[] = ['route', 'consistency', 'continuity', 'max_lag_ms', 'token', 'last_route'] satisfies RouterVariable[];
 const TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats'] satisfies RouterTable[];
 
-/** Longest bound that may be asked for: a day. */
+/** The largest allowed `max_lag_ms`: one day. */
 const MAX_LAG_LIMIT_MS = 86_400_000;
 const MAX_TOKEN_LENGTH = 256;
 
+/** Parses a value of `understudy.route`, ignoring case. Returns null if it is invalid. */
 export function routeWish(text: string): RouteWish | null {
   const folded = text.toLowerCase();
   return ROUTES.includes(folded) ? (folded as RouteWish) : null;
 }
 
+/** Parses a value of `understudy.consistency`, ignoring case. Returns null if it is invalid. */
 export function consistencyWish(text: string): ConsistencyWish | null {
   const folded = text.toLowerCase();
   return CONSISTENCIES.includes(folded) ? (folded as ConsistencyWish) : null;
 }
 
+/** Parses a value of `understudy.continuity`, ignoring case. Returns null if it is invalid. */
 export function continuityWish(text: string): ContinuityWish | null {
   const folded = text.toLowerCase();
   return CONTINUITIES.includes(folded) ? (folded as ContinuityWish) : null;
 }
 
-/** `SET understudy.<name> = <words>`. */
+/** Returns the command for `SET understudy.<name> = <words>`. */
 export function routerSet(name: string, words: readonly string[], scope: 'session' | 'transaction'): RouterCommand {
   const value = words.length === 1 ? (words[0] as string).trim() : '';
   if (name === 'last_route') return invalid('22023', 'understudy.last_route can only be shown');
@@ -63,25 +67,25 @@ export function routerSet(name: string, words: readonly string[], scope: 'sessio
   return { kind: 'set', setting, scope };
 }
 
-/** PRIMARY is a reserved word, so that the grammar wants it quoted; nobody writes it so. Takes a fingerprint, whose spacing is known. */
+/** Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires them, but users rarely write them. `sql` must be a fingerprint, whose spacing is normalized. */
 export function quoteReservedRoute(sql: string): string {
   return sql.replace(/^(set (?:local |session )?understudy\.route (?:=|to) )primary$/, "$1'primary'");
 }
 
-/** `RESET understudy.<name>` and `SET understudy.<name> TO DEFAULT`. */
+/** Returns the command for `RESET understudy.<name>` or `SET understudy.<name> TO DEFAULT`. */
 export function routerReset(name: string, scope: 'session' | 'transaction'): RouterCommand {
   const setting = routerSetting(name, '');
   return setting === null ? unknownName(name) : { kind: 'set', setting: { ...setting, value: null }, scope };
 }
 
-/** `SHOW understudy.<name>`. */
+/** Returns the command for `SHOW understudy.<name>`. */
 export function routerShow(name: string): RouterCommand {
   if (VARIABLES.includes(name)) return { kind: 'show', variable: name as RouterVariable };
   if (TABLES.includes(name)) return { kind: 'show-table', table: name as RouterTable };
   return unknownName(name);
 }
 
-/** The setting with its value, a null value when that is not valid; null when there is no such setting. */
+/** Returns the setting with its parsed value, which is null if invalid. Returns null if there is no such setting. */
 function routerSetting(name: string, value: string): RouterSetting | null {
   switch (name) {
     case 'route':

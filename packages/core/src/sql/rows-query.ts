@@ -1,9 +1,12 @@
+// Rewrites a query or COPY TO as a query that reads the same data and accepts a trailing OFFSET clause.
+
 import { type PlacedToken, placedTokensOf } from './evidence/tokens.ts';
 import { encodeUtf8, utf8Bound } from './utf8.ts';
 
 /**
- * A query that reads what this one valid statement reads, a query or a COPY TO, and may be followed by an OFFSET. In parts, since its bytes are in the
- * client's encoding. Where it can, it begins as the statement does, by which people look for it.
+ * Returns a query that reads the same data as `sql` and to which an OFFSET can be appended. `sql` must be a single valid query or COPY TO.
+ *
+ * The result is a list of byte chunks, because the text is in the client's encoding. Where possible it starts like the original statement, so that an operator searching for that statement still finds it.
  */
 export function rowsQuery(sql: Uint8Array): readonly Uint8Array[] {
   const tokens = placedTokensOf(sql).filter(token => !is(token, ';'));
@@ -20,7 +23,7 @@ export function rowsQuery(sql: Uint8Array): readonly Uint8Array[] {
 const is = (token: PlacedToken | undefined, text: string): boolean =>
   (token?.kind === 'word' || token?.kind === 'mark') && token.text === text;
 
-/** Where the bracket ends that opens here. */
+/** Returns the index of the parenthesis that closes the one at `open`. */
 function closing(tokens: readonly PlacedToken[], open: number): number {
   let depth = 0;
   for (let at = open; at < tokens.length; at++) {

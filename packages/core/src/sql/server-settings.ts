@@ -1,7 +1,6 @@
-/**
- * Settings that tell of the server that answers rather than of the session: what recovery decides, and what each server has for itself. Only the primary's
- * answer is right.
- */
+// The settings whose values differ between the primary and its replicas.
+
+/** Settings that describe the server rather than the session: its recovery state and its per-server configuration. A client must see the primary's values. */
 export const OF_SERVER: ReadonlySet<string> = new Set([
   'all',
   'cluster_name',
@@ -21,5 +20,5 @@ export const OF_SERVER: ReadonlySet<string> = new Set([
   'unix_socket_directories',
 ]);
 
-/** Whether a replica may have another value of the setting; null: its name is made at run time. */
+/** Returns true if a replica may have a different value for the setting. Pass null for a name that is computed at run time. */
 export const isOfServer = (name: string | null): boolean => name === null || OF_SERVER.has(name.toLowerCase());

@@ -1,3 +1,5 @@
+// Classifies SET and RESET statements, and parses setting names, booleans and transaction modes the way PostgreSQL does.
+
 import type { ParseNode } from './parser.ts';
 import { routerReset, routerSet } from './router-commands.ts';
 import type { IsolationLevel, SessionEffect, SettingScope, Statement, TransactionModes } from './statement.ts';
@@ -12,10 +14,10 @@ const ISOLATION_LEVELS: readonly string[] = [
   'serializable',
 ] satisfies IsolationLevel[];
 
-/** Prefix of the router's own settings. */
+/** The prefix of the router's settings. */
 export const ROUTER_PREFIX = 'understudy.';
 
-/** The modes of BEGIN, SET TRANSACTION and the like. A list may name a mode twice: the last one counts, as in PostgreSQL. */
+/** Parses the mode list of BEGIN, SET TRANSACTION and similar statements. If a mode is repeated, the last value wins, as in PostgreSQL. */
 export function transactionModes(options: readonly unknown[]): TransactionModes {
   let modes = NO_MODES;
   for (const option of options) {
@@ -43,7 +45,7 @@ function isolationLevel(value: string): IsolationLevel | null {
   return ISOLATION_LEVELS.includes(folded) ? (folded as IsolationLevel) : null;
 }
 
-/** A boolean as PostgreSQL reads one (bool.c): any unambiguous prefix of true, false, yes, no, on, off, 1 and 0. Null when it is none. */
+/** Parses a boolean like PostgreSQL (bool.c): any unambiguous prefix of true, false, yes, no, on or off, or 1 or 0. Returns null for anything else. */
 export function booleanSetting(value: string): boolean | null {
   const folded = value.trim().toLowerCase();
   if (folded === '') return null;
@@ -52,19 +54,19 @@ export function booleanSetting(value: string): boolean | null {
   return null;
 }
 
-/** As map_old_guc_names in guc.c. */
+/** Mirrors map_old_guc_names in guc.c. */
 const OLD_NAMES: ReadonlyMap<string, string> = new Map([
   ['sort_mem', 'work_mem'],
   ['vacuum_mem', 'maintenance_work_mem'],
 ]);
 
-/** One name for all ways to spell a setting. A server folds only the letters of ASCII (guc_name_compare). */
+/** Returns the canonical name of a setting. Like guc_name_compare, it lowercases only ASCII letters. */
 export function settingName(written: string): string {
   const name = written.replaceAll(/[A-Z]+/g, letters => letters.toLowerCase());
   return OLD_NAMES.get(name) ?? name;
 }
 
-/** SET and RESET in all their forms. */
+/** Classifies any form of SET or RESET. */
 export function classifySet(statement: ParseNode): Statement {
   const name = settingName(textField(statement, 'name'));
   const scope = statement['is_local'] === true ? 'transaction' : 'session';
@@ -90,7 +92,7 @@ function setEffect(kind: string, name: string, scope: SettingScope, statement: P
     case 'VAR_SET_DEFAULT':
       return { kind: 'set', name, value: null, scope };
     default: {
-      // No setting that could be set again, and it outlasts its transaction.
+      // The seed is not a setting that could be restored on another connection, and it outlasts the transaction.
       if (name === 'seed') return { kind: 'random-seed' };
       const modes = withMode(NO_MODES, name, settingWords(statement).join(' '));
       if (modes !== NO_MODES) return { kind: 'set-transaction', modes };
@@ -105,7 +107,7 @@ function setMulti(name: string, args: readonly unknown[]): SessionEffect {
   return name === 'transaction' ? { kind: 'set-transaction', modes } : { kind: 'set-characteristics', modes };
 }
 
-/** The values of a SET as written; `SET TIME ZONE INTERVAL '…'` gives the text form that the setting timezone takes. */
+/** Returns the values of a SET as written. `SET TIME ZONE INTERVAL '…'` gives the text form that the timezone setting accepts. */
 function settingWords(statement: ParseNode): string[] {
   return listField(statement, 'args').map(argument => {
     const node = tagged(argument);

@@ -1,10 +1,12 @@
+// Finds the boundaries between the statements of a multi-statement query.
+
 import { placedTokensOf } from './evidence/tokens.ts';
 
-/** Where each statement of a valid text ends, in bytes: right behind its last token. Empty statements do not count, as in the parser. */
+/** Returns the byte offset just after the last token of each statement in a valid query. Empty statements are skipped, as in the parser. */
 export function statementEnds(sql: Uint8Array): readonly number[] {
   const ends: number[] = [];
   let end: number | null = null;
-  // Semicolons also part the actions of a rule, in brackets, and the statements of BEGIN ATOMIC … END.
+  // Semicolons also separate the parenthesized actions of a rule and the statements in BEGIN ATOMIC … END, so track nesting.
   let depth = 0;
   let before = '';
   for (const token of placedTokensOf(sql)) {

@@ -1,20 +1,23 @@
+// The result of SQL classification: the statements in a query, where they can run, and their effects on the session.
+
 import type { Leftover } from './leftover.ts';
 import type { Hints } from './hints.ts';
 import type { Reason } from './reasons.ts';
 import type { RouterCommand } from './router-commands.ts';
 
 /**
- * Where the grammar alone lets a statement run, outside a transaction. Inside one, everything follows the transaction.
- * - `replica`: a read; any server that is fresh enough.
- * - `primary`: it writes, or cannot be proved not to, or its answer depends on the server or on the session's backend.
- * - `session`: it only changes or reads the session's own state (SET, transaction control, FETCH…): the server that the session is on.
- * - `router`: the router answers by itself (`SHOW understudy.token`).
+ * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's server.
+ *
+ * - `replica`: a read, on any server that is fresh enough.
+ * - `primary`: it writes, cannot be proven not to, or its result depends on the server or on the session's backend.
+ * - `session`: it only reads or changes session state (SET, transaction control, FETCH), on whichever server the session is using.
+ * - `router`: the router answers it itself (`SHOW understudy.token`).
  */
 export type Demand = 'replica' | 'primary' | 'session' | 'router';
 
 export type IsolationLevel = 'read uncommitted' | 'read committed' | 'repeatable read' | 'serializable';
 
-/** Transaction modes as written; null means not mentioned, so the session's default applies. */
+/** Transaction modes as written. Null means unspecified, so the session's default applies. */
 export interface TransactionModes {
   readonly isolation: IsolationLevel | null;
   readonly readOnly: boolean | null;
@@ -22,68 +25,65 @@ export interface TransactionModes {
 }
 
 export type TransactionControl =
-  /** `tag`: of its CommandComplete. */
+  /** `tag` is the command tag for CommandComplete. */
   | { readonly kind: 'begin'; readonly modes: TransactionModes; readonly tag: 'BEGIN' | 'START TRANSACTION' }
   | { readonly kind: 'commit'; readonly chain: boolean }
   | { readonly kind: 'rollback'; readonly chain: boolean }
   | { readonly kind: 'savepoint'; readonly name: string }
   | { readonly kind: 'release'; readonly name: string }
   | { readonly kind: 'rollback-to'; readonly name: string }
-  /** `name`: the transaction's, by which any session can end it. */
+  /** `name` is the global transaction identifier, with which any session can finish the transaction. */
   | { readonly kind: 'prepare-transaction'; readonly name: string }
   | { readonly kind: 'commit-prepared'; readonly name: string }
   | { readonly kind: 'rollback-prepared' };
 
-/** `transaction` ends with the transaction; `unknown`: decided at run time by an argument that is not a constant. */
+/** How long a changed setting lasts. `unknown` means that a non-constant argument decides at run time. */
 export type SettingScope = 'session' | 'transaction' | 'unknown';
 
-/** What a statement does to the session beyond the data: what a pool must remember, replay or pin a backend for. */
+/** A statement's effect on the session: something the pool must remember, restore on another connection, or pin a backend for. */
 export type SessionEffect =
-  /** SET; `value` is the list as text, elements quoted as PostgreSQL would need them; null: SET … TO DEFAULT. */
+  /** SET. `value` is the comma-separated list of quoted values, or null for SET … TO DEFAULT. */
   | { readonly kind: 'set'; readonly name: string; readonly value: string | null; readonly scope: SettingScope }
   | { readonly kind: 'reset'; readonly name: string }
   | { readonly kind: 'reset-all' }
-  /** set_config(): the name when it is a constant; the value is never told, since the fingerprint folds it. `resets`: it goes, or may go, back to the default. */
+  /** set_config(). `name` is null unless it is a constant. The value is unavailable because the fingerprint strips it. `resets` is set if the call may restore the default. */
   | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope; readonly resets?: true }
-  /** SET TRANSACTION, or SET transaction_read_only and the like: for the current transaction only. */
+  /** SET TRANSACTION, SET transaction_read_only and similar, which affect only the current transaction. */
   | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
   | { readonly kind: 'import-snapshot' }
   | { readonly kind: 'export-snapshot' }
-  /** SET SESSION CHARACTERISTICS: defaults for the transactions to come. */
+  /** SET SESSION CHARACTERISTICS, which sets the defaults for later transactions. */
   | { readonly kind: 'set-characteristics'; readonly modes: TransactionModes }
   | { readonly kind: 'listen'; readonly channel: string }
-  /** `channel` null: UNLISTEN *. */
+  /** `channel` is null for `UNLISTEN *`. */
   | { readonly kind: 'unlisten'; readonly channel: string | null }
   | { readonly kind: 'temporary-object' }
   | { readonly kind: 'advisory-lock'; readonly scope: 'session' | 'transaction' }
   | { readonly kind: 'advisory-unlock'; readonly all: boolean }
   | { readonly kind: 'prepare'; readonly name: string }
   | { readonly kind: 'execute'; readonly name: string }
-  /** `name` null: DEALLOCATE ALL. */
+  /** `name` is null for DEALLOCATE ALL. */
   | { readonly kind: 'deallocate'; readonly name: string | null }
-  /** `source`: which server may run its query. */
+  /** `source` is the kind of server that can run the cursor's query. */
   | { readonly kind: 'declare-cursor'; readonly name: string; readonly hold: boolean; readonly source: 'replica' | 'primary' }
   | { readonly kind: 'fetch-cursor'; readonly name: string }
-  /** `name` null: CLOSE ALL. */
+  /** `name` is null for CLOSE ALL. */
   | { readonly kind: 'close-cursor'; readonly name: string | null }
   | { readonly kind: 'discard'; readonly target: 'all' | 'plans' | 'sequences' | 'temp' }
   | { readonly kind: 'load'; readonly library: string }
-  /** currval() and lastval() answer only on the backend that ran nextval(). */
+  /** currval() and lastval() work only on the backend that ran nextval(). */
   | { readonly kind: 'read-sequence-state' }
   | { readonly kind: 'random-seed' }
-  /** Something that only the end of the backend ends: a replication origin, a backup, a temporary slot. */
+  /** Binds the session to its backend with state that lasts until the backend exits: a replication origin, a backup or a temporary slot. */
   | { readonly kind: 'bind' };
 
-/** A function that the statement calls, as written; `schema` is null when it is not qualified. Names are folded as PostgreSQL folds them. */
+/** A function that a statement calls. `schema` is null if the name is unqualified. Names are case-folded as in PostgreSQL. */
 export interface FunctionCall {
   readonly schema: string | null;
   readonly name: string;
 }
 
-/**
- * One statement of the text. `reason` says why it is in its class. A `write` surely changes or locks something; a `read` only reads as far as the
- * grammar shows, and its reason tells when a function or a relation keeps it on the primary all the same.
- */
+/** One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A `read` only reads as far as its syntax shows; its reason indicates whether a function or relation requires the primary anyway. */
 export type Statement =
   | { readonly kind: 'read'; readonly reason: Reason }
   | { readonly kind: 'write'; readonly reason: Reason }
@@ -94,34 +94,28 @@ export type Statement =
   | { readonly kind: 'router'; readonly reason: Reason; readonly command: RouterCommand }
   | { readonly kind: 'unknown'; readonly reason: Reason };
 
-/**
- * What one text (a simple Query or a Parse) does. Several statements in one text are one unit: one implicit transaction, one
- * server, the strongest demand. An empty text has no statements and demands `session`: whichever backend is at hand says EmptyQueryResponse.
- */
+/** The classification of the text of one Query or Parse message. Several statements in one text form one implicit transaction, so they run on one server and the strictest demand applies. An empty text has no statements and the demand `session`, because any backend can return EmptyQueryResponse. */
 export interface Unit {
   readonly demand: Demand;
-  /** Why `demand` is what it is. */
+  /** The reason for `demand`. */
   readonly reason: Reason;
   readonly statements: readonly Statement[];
-  /** Every effect on the session, in the order of the text, those of functions in reads included. */
+  /** All session effects in the order of the text, including those of functions called in reads. */
   readonly effects: readonly SessionEffect[];
-  /** The same by statement. */
+  /** The session effects grouped by statement. */
   readonly effectsOf: readonly (readonly SessionEffect[])[];
-  /** Functions called anywhere in the text, each once. */
+  /** The distinct functions called anywhere in the text. */
   readonly functions: readonly FunctionCall[];
-  /** Those that neither the built-in table nor the facts know: look them up, then call `functionsChanged()`. */
+  /** The functions found neither among the built-ins nor in the catalog facts. The caller should reload the catalog and call `SqlClassifier.invalidate()`. */
   readonly unknownFunctions: readonly FunctionCall[];
-  /** Relations that the facts do not know: as with functions. */
+  /** The relations missing from the catalog facts, to be handled like `unknownFunctions`. */
   readonly unknownRelations: readonly string[];
-  /** What it may leave in the session by code of the database's that it leads to; what its text shows is among the effects. */
+  /** The session side effects that the query may have through the database's functions and triggers. Those visible in the text are in `effects`. */
   readonly leaves: Leftover;
-  /** The answer depends on the time, be it by a view or a function. */
+  /** True if the result depends on the current time, directly or through a view or function. */
   readonly asksTime: boolean;
-  /** What a leading comment asks for; already applied to `demand` where it may be. */
+  /** The hints from leading comments. Where permitted, they are already applied to `demand`. */
   readonly hints: Hints;
-  /**
-   * True for one plain SELECT or VALUES without locks, effects, or any function that is volatile or unknown: its answer depends on
-   * the data and the settings alone, so it may share a backend with other clients' reads.
-   */
+  /** True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. Its result depends only on the data and the settings, so it can be multiplexed with other clients' reads. */
   readonly plainRead: boolean;
 }

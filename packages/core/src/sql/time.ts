@@ -1,4 +1,6 @@
-/** Functions, and words without brackets, whose answer depends on the time. */
+// The built-in functions whose results depend on the current time.
+
+/** The functions and keywords that return the current date or time. */
 export const TELLING_TIME: readonly string[] = [
   'now',
   'transaction_timestamp',
@@ -11,7 +13,7 @@ export const TELLING_TIME: readonly string[] = [
   'localtime',
   'localtimestamp',
 ];
-/** With one argument it counts from today. */
+/** age() is included because with one argument it measures from the current date. */
 const NAMES: ReadonlySet<string> = new Set([...TELLING_TIME, 'age']);
 
 export const tellsTime = (name: string): boolean => NAMES.has(name);

@@ -1,8 +1,9 @@
+// Accessors for libpg_query's JSON parse tree. The format omits fields with a zero value, so each accessor has a default.
+
 import type { ParseNode } from './parser.ts';
 
-// Small readers for libpg_query's JSON: a field with its zero value is absent, so each has a default.
 
-/** The node's type and its fields; null when it is not a tagged node. */
+/** Returns a node's type and fields, or null if the value is not a node wrapped in its type name. */
 export function tagged(node: unknown): { readonly type: string; readonly fields: ParseNode } | null {
   if (!isRecord(node)) return null;
   for (const type in node) return isRecord(node[type]) ? { type, fields: node[type] } : null;
@@ -28,13 +29,13 @@ export function recordField(node: ParseNode, field: string): ParseNode | null {
   return isRecord(value) ? value : null;
 }
 
-/** The text of a String node. */
+/** Returns the value of a String node, or an empty string for any other node. */
 export function stringNode(node: unknown): string {
   const string = isRecord(node) ? recordField(node, 'String') : null;
   return string ? textField(string, 'sval') : '';
 }
 
-/** A constant as text: what is between the quotes of a string, a number as written, `true` or `false`. Null for anything else. */
+/** Returns a constant as text: the content of a string, a number as written, `true` or `false`. Returns null for any other node. */
 export function constantText(node: unknown): string | null {
   const constant = isRecord(node) ? recordField(node, 'A_Const') : null;
   if (!constant) return null;
@@ -48,7 +49,7 @@ export function constantText(node: unknown): string | null {
   return integer ? String(integer['ival'] ?? 0) : null;
 }
 
-/** Whether the node is the constant NULL, of whatever type. */
+/** Returns true if the node is the constant NULL, with or without a cast. */
 export function isNull(node: unknown): boolean {
   if (!isRecord(node)) return false;
   return recordField(node, 'A_Const')?.['isnull'] === true || isNull(recordField(node, 'TypeCast')?.['arg']);

@@ -1,3 +1,5 @@
+// Combines the classified statements of one query into a `ParsedQuery` and applies its routing hints.
+
 import { type Classified, classifyStatement, type Knowledge, isReplicaRead } from './classify.ts';
 import { type Leftover, worse } from './leftover.ts';
 import { type Hints, NO_HINTS } from './hints.ts';
@@ -5,7 +7,7 @@ import type { ParseTree } from './parser.ts';
 import type { Reason, ReasonCode } from './reasons.ts';
 import type { Demand, FunctionCall, Statement, Unit } from './statement.ts';
 
-/** Puts the statements of one text together: they share one server, so the strongest demand wins. */
+/** Classifies all statements of one query. They run on the same server, so the strictest demand wins. */
 export function unitOf(tree: ParseTree, hints: Hints, knowledge: Knowledge): Unit {
   const classified: Classified[] = [];
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, knowledge));
@@ -27,7 +29,7 @@ export function unitOf(tree: ParseTree, hints: Hints, knowledge: Knowledge): Uni
   };
 }
 
-/** A unit of which nothing is known but that it must go to the primary. */
+/** Returns the classification of a query that could not be parsed: it goes to the primary and may leave session state. */
 export function unknownUnit(code: ReasonCode, hints: Hints = NO_HINTS): Unit {
   const reason: Reason = { code, detail: '' };
   return {
@@ -76,7 +78,7 @@ function statementDemand(statement: Statement): Demand {
   }
 }
 
-/** Reasons that are guesses about a read, which the application may know better. A statement that surely writes stays on the primary. */
+/** The reasons that are only cautious guesses about a read, which an `understudy:replica` hint may override. A statement that definitely writes stays on the primary. */
 const OVERRULED: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
   'function-unknown',
   'function-volatile',

@@ -1,10 +1,9 @@
+// Estimates the session side effects of a query that cannot be parsed because it is too long or uses an ambiguous encoding.
+
 import { classOf, SEMICOLON, SPACE, WORD_PART } from './chars.ts';
 import type { Leftover } from './leftover.ts';
 
-/**
- * What a text may leave in the session that nobody reads as SQL, since it is too long or its characters cannot be told apart: by the letters alone, and over-cautiously. An audit finds all but
- * settings of an application's own, whose names only the text tells.
- */
+/** Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side. Returns `unknown` if any may be present, because an audit cannot find custom settings without their names. Otherwise returns `state`, which an audit can detect. */
 export function leftByUnread(bytes: Uint8Array, start: number, end: number): Leftover {
   for (let at = start; at + 3 < end; at++) {
     if (!isAt(bytes, at, SET)) continue;
@@ -23,7 +22,7 @@ const SLASH = 47;
 const isAt = (bytes: Uint8Array, at: number, letters: readonly number[]): boolean =>
   letters.every((letter, i) => ((bytes[at + i] ?? 0) | 32) === letter);
 
-/** Whether a statement may begin there: at the beginning, or behind a semicolon or a comment. */
+/** Returns true if a statement can start at this offset: at the start of the text, or after a semicolon or a comment. */
 function mayBegin(bytes: Uint8Array, start: number, at: number): boolean {
   let before = at - 1;
   for (; before >= start && classOf(bytes[before]) === SPACE; before--)

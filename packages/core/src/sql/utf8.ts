@@ -1,11 +1,13 @@
+// UTF-8 encoding and decoding in plain JavaScript, since core uses no platform APIs.
+
 const REPLACEMENT = 0xfffd;
 
-/** Bytes that `text` may need at most. */
+/** Returns the maximum number of bytes that `text` can take in UTF-8. */
 export function utf8Bound(text: string): number {
   return text.length * 3;
 }
 
-/** Writes `text` as UTF-8 and returns its length in bytes; `into` must have room for {@link utf8Bound}. Lone surrogates become U+FFFD. */
+/** Writes `text` as UTF-8 and returns the number of bytes written. `target` must hold at least {@link maxUtf8Length} bytes. Lone surrogates become U+FFFD. */
 export function encodeUtf8(text: string, into: Uint8Array): number {
   let at = 0;
   for (let i = 0; i < text.length; i++) {
@@ -36,7 +38,7 @@ function surrogatePair(text: string, at: number): number {
   return point > 0xffff ? point : REPLACEMENT;
 }
 
-/** Reads UTF-8; a byte that is not part of a valid sequence becomes U+FFFD, so that nothing makes it throw. */
+/** Decodes UTF-8. It never throws: a byte that is not part of a valid sequence becomes U+FFFD. */
 export function decodeUtf8(bytes: Uint8Array, start: number, end: number): string {
   const parts: string[] = [];
   let points: number[] = [];
@@ -56,7 +58,7 @@ export function decodeUtf8(bytes: Uint8Array, start: number, end: number): strin
   return parts.join('');
 }
 
-/** The code point of a sequence of `length` bytes, -1 if it is cut short or malformed. */
+/** Returns the code point of a sequence of `length` bytes, or -1 if it is truncated or malformed. */
 function decodePoint(bytes: Uint8Array, at: number, length: number, end: number): number {
   const lead = bytes[at] as number;
   if (length === 1) return lead;

@@ -59,7 +59,7 @@ function found(change: Partial<FoundServer> = {}, settings: Readonly<Record<stri
   };
 }
 
-/** A replica whose WAL ends on timeline 3 at this position. */
+/** A replica whose WAL ends at `lsn`, on timeline 3 by default. */
 const replica = (lsn: bigint | null, timeline = 3): Partial<FoundServer> => ({
   standing: { kind: 'replica', timeline, walEnd: lsn === null ? null : { timeline, lsn, history: HISTORY }, isStreaming: true },
 });
@@ -76,8 +76,8 @@ const judge = (change: Partial<AdoptionInputs> = {}): readonly string[] =>
 
 const stops = (change: Partial<AdoptionInputs>): readonly string[] => judge(change).filter(line => line.startsWith('stop'));
 
-describe('a running server that is to be adopted', () => {
-  it('has nothing in its way when it is well', () => {
+describe('checkAdoption', () => {
+  it('finds no blocker on a healthy server', () => {
     expect(judge()).toEqual([
       'ok: It is a primary on timeline 3, system identifier 42.',
       'ok: PostgreSQL 15.18; the programs in /usr/lib/postgresql/15/bin fit.',
@@ -143,17 +143,17 @@ describe('a running server that is to be adopted', () => {
       { found: found(replica(500n)), state: RULED, leader: LEADER, wish: { ...WISH, promisedTerm: 9 } },
       /has promised term 9 before/,
     ],
-  ])('is refused: one %s', (_what, change, expected) => {
+  ])('refuses a server: %s', (_what, change, expected) => {
     const refused = stops(change);
     expect(refused).toHaveLength(1);
     expect(refused[0]).toMatch(expected);
   });
 
-  it('may have streamed more than the primary had when it was asked', () => {
+  it('accepts a replica that has streamed past the position that the primary reported', () => {
     expect(stops({ found: found(replica(700n)), state: RULED, leader: LEADER })).toEqual([]);
   });
 
-  it('is told with what somebody should know, the worst first', () => {
+  it('lists warnings and notes, most severe first', () => {
     const said = judge({
       found: found(
         {
@@ -192,7 +192,7 @@ describe('a running server that is to be adopted', () => {
       ).toBe(true);
   });
 
-  it('goes on where it was cut off, and may come back after a release', () => {
+  it('allows resuming an interrupted adoption, and adopting again after a release', () => {
     const begun = stateOf({ rule: { ...stateOf().rule!, timeline: 3 } });
     expect(stops({ state: begun })).toEqual([]);
     const over = stateOf({ systemId: '7', released: { atMs: 0, done: ['n1'] } });
@@ -200,7 +200,7 @@ describe('a running server that is to be adopted', () => {
   });
 });
 
-test('an adopted cluster begins above every term that was asked for or promised, alone and unprotected', () => {
+test('an adopted cluster starts above every proposed or promised term, without synchronous standbys', () => {
   const durability = stateOf().durability;
   const begin = (before: ClusterState | null, promisedTerm: number): ClusterState =>
     adoptedState(before, { name: 'shop', spec: spec('n1'), durability, systemId: '42', timeline: 3, promisedTerm, atMs: 5 });
@@ -215,13 +215,13 @@ test('an adopted cluster begins above every term that was asked for or promised,
   expect(begin(stateOf(), 11).rule?.term).toBe(12);
 });
 
-describe('a server that gets replicas on its own machine', () => {
+describe('adoption on a single machine', () => {
   const configured = { data_directory: '/data', timezone: 'Asia/Tokyo', cluster_name: '15/main' };
   const worst = (server: FoundServer, isConfigCopied: boolean): string | undefined =>
     judgeLocalAdoption(server, WISH, { configured, isConfigCopied, isHbaCopied: true })[0]?.level;
 
-  it('is refused if its copies would use its data directory', () =>
+  it('refuses a server whose replicas would use its data directory', () =>
     expect([worst(found(), true), worst(found(), false)]).toEqual(['stop', 'warn']));
-  it('is refused if it is a replica', () => expect(worst(found(replica(300n)), false)).toBe('stop'));
+  it('refuses a replica', () => expect(worst(found(replica(300n)), false)).toBe('stop'));
   it('passes on only the settings that servers can share', () => expect(inheritedSettings(configured)).toEqual({ timezone: 'Asia/Tokyo' }));
 });

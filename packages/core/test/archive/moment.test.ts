@@ -4,7 +4,7 @@ import { exactText, type Moment, momentText, parseMoment } from '@understudy/cor
 const HOUR_MS = 3_600_000;
 const NOW = Date.UTC(2026, 11, 17, 12);
 
-/** Summer time as in the middle of Europe, in 2026: from 29 March to 25 October, 01:00 UTC. */
+/** Central European daylight saving time in 2026: from 29 March to 25 October, 01:00 UTC. */
 const offsetAt = (atMs: number): number => (atMs >= Date.UTC(2026, 2, 29, 1) && atMs < Date.UTC(2026, 9, 25, 1) ? 2 : 1) * HOUR_MS;
 
 const read = (text: string): string => {
@@ -13,7 +13,7 @@ const read = (text: string): string => {
   return result.moment.kind === 'time' ? momentText(result.moment) : result.moment.kind;
 };
 
-describe('a moment', () => {
+describe('recovery targets', () => {
   it.each([
     ['2026-12-17T15:04:05Z', '2026-12-17 15:04:05.000000+00'],
     ['2026-12-17 15:04:05.123456+05:30', '2026-12-17 09:34:05.123456+00'],
@@ -25,11 +25,11 @@ describe('a moment', () => {
     ['1d-ago', '2026-12-16 12:00:00.000000+00'],
     ['latest', 'newest'],
     ['0/3000060', 'lsn'],
-  ])('%s is %s', (text, expected) => {
+  ])('parses %s as %s', (text, expected) => {
     expect(read(text)).toBe(expected);
   });
 
-  it('that the clocks showed twice, or never, is no guess', () => {
+  it('rejects a local time that is ambiguous or does not exist', () => {
     expect(read('2026-10-25 02:30:00')).toBe(
       'exists twice in local time, because daylight saving time ended: write 2026-10-25T00:30:00.000Z or 2026-10-25T01:30:00.000Z',
     );
@@ -39,18 +39,18 @@ describe('a moment', () => {
   });
 
   it.each(['', 'yesterday', '10m', '2026-02-30 00:00:00', '2026-12-17 25:00:00', '2026-12-17 15:60:00', '15:04:05', '17/12/2026 15:04'])(
-    '%j is none',
+    'rejects %j',
     text => {
       expect(parseMoment(text, NOW, offsetAt).ok).toBe(false);
     },
   );
 
-  it.each(['10m-ago', '2026-12-17 15:04:05.123456', 'latest', '0/3000060'])('said as %j stays the same when it is read later', text => {
+  it.each(['10m-ago', '2026-12-17 15:04:05.123456', 'latest', '0/3000060'])('formats %j so that it parses to the same target later', text => {
     const said = parseMoment(text, NOW, offsetAt) as { readonly moment: Moment };
     expect(parseMoment(exactText(said.moment), NOW + HOUR_MS, () => 0)).toEqual(said);
   });
 
-  it('is written so that PostgreSQL reads the same', () => {
+  it('formats a time as PostgreSQL expects it', () => {
     const moment: Moment = { kind: 'time', atMs: Date.UTC(2026, 0, 2, 3, 4, 5, 6), microseconds: 7 };
     expect(momentText(moment)).toBe('2026-01-02 03:04:05.006007+00');
   });

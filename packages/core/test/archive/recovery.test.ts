@@ -33,7 +33,7 @@ const backup = (id: string, timeline: number, segment: number, endedAtMs: number
   endedAtMs,
 });
 
-/** One failover in segment 4, from timeline 1 to 3. */
+/** An archive with one failover, from timeline 1 to 3 in segment 4. */
 const LISTING: ArchiveListing = {
   segmentBytes: SEGMENT,
   backups: [backup('a', 1, 2, 1000), backup('b', 3, 5, 5000)],
@@ -57,36 +57,36 @@ const way = (listing: ArchiveListing, atMs: number): unknown => {
   };
 };
 
-describe('the way back to a moment', () => {
-  it('goes from the newest backup that was complete by then, over the failover, to the last part', () => {
+describe('planRecovery', () => {
+  it('starts from the newest backup before the target, and crosses a failover up to the last partial segment', () => {
     expect(way(LISTING, 4000)).toEqual({ from: 'a', timeline: 3, segments: ['1/2', '1/3', '3/4', '3/5', '3/6'], endsAtGap: false });
     expect(way(LISTING, 5000)).toEqual({ from: 'b', timeline: 3, segments: ['3/5', '3/6'], endsAtGap: false });
   });
 
-  it('takes the old timeline where the new one has nothing yet', () => {
+  it('uses the old timeline where the new one has no WAL yet', () => {
     const position = { timeline: 1, lsn: lsn(4, 900), history: [], atMs: 9000, sinceLsn: lsn(2) };
     const old = LISTING.wal.filter(({ timeline }) => timeline === 1);
     const early = { ...LISTING, position, wal: old, backups: [LISTING.backups[0]!] };
     expect(way(early, 4000)).toEqual({ from: 'a', timeline: 3, segments: ['1/2', '1/3', '1/4'], endsAtGap: false });
   });
 
-  it('is not there before the first backup, nor after the end', () => {
+  it('fails for a target before the first backup or after the end of the archive', () => {
     expect(way(LISTING, 999)).toBe('before-first');
     expect(way(LISTING, 9001)).toBe('after-last');
     expect(way({ ...LISTING, backups: [] }, 4000)).toBe('empty');
   });
 
-  it('ends at a gap, and says so', () => {
+  it('stops at a gap and reports it', () => {
     const gap = { ...LISTING, wal: LISTING.wal.filter(({ startLsn }) => startLsn !== lsn(5)) };
     expect(way(gap, 4000)).toMatchObject({ from: 'a', segments: ['1/2', '1/3', '3/4'], endsAtGap: true });
   });
 
-  it('that has less than the archive says to have ends at one, too', () => {
+  it('reports a gap when WAL ends before the recorded position', () => {
     expect(way({ ...LISTING, wal: LISTING.wal.slice(0, -1) }, 4000)).toMatchObject({ endsAtGap: true });
   });
 
-  it('leads to what was there before the cluster was set back, too', () => {
-    // At 6000 it went back to a moment in segment 3, and has written timeline 13 since.
+  it('reaches targets both before and after an in-place restore', () => {
+    // At time 6000 the cluster was restored to a point in segment 3, and has written timeline 13 since.
     const history = [{ timeline: 1, endLsn: lsn(3, 500) }];
     const setBack: ArchiveListing = {
       ...LISTING,
@@ -100,8 +100,8 @@ describe('the way back to a moment', () => {
   });
 });
 
-describe('the parts of a segment', () => {
-  it('stay few, each byte is written few times, and together they have all', () => {
+describe('partial segments', () => {
+  it('stay few, rewrite each byte only a few times, and cover the segment', () => {
     let parts: WalObject[] = [];
     let written = 0;
     for (let end = 100; end <= 100_000; end += 100) {
@@ -115,12 +115,12 @@ describe('the parts of a segment', () => {
     expect(written).toBeLessThan(11 * 100_000);
   });
 
-  it('that overlap are put together without a gap, and none is used behind one', () => {
+  it('are joined where they overlap, and ignored after a gap', () => {
     const parts = [wal(1, 1, 0, 100), wal(1, 1, 0, 50), wal(1, 1, 50, 150), wal(1, 1, 200, 300)];
     expect(chain(parts, lsn(1))).toEqual([parts[0], parts[2]]);
   });
 
-  it('have names that say what they are', () => {
+  it('have names that parse back to their range', () => {
     for (const object of LISTING.wal) expect(parseWalObject(object.name, SEGMENT)).toEqual(object);
     expect(parseWalObject('wal/00000001/000000010000000000000003.gz.unfinished', SEGMENT)).toBeNull();
     expect(segmentName(1, 0x1_0300_0000n, SEGMENT)).toBe('000000010000000100000003');
@@ -128,7 +128,7 @@ describe('the parts of a segment', () => {
   });
 });
 
-describe('the archive goes on', () => {
+describe('continuing an archive', () => {
   const primary = { timeline: 3, lsn: lsn(9), history: [{ timeline: 1, endLsn: lsn(4, 700) }] };
 
   it.each([
@@ -145,17 +145,17 @@ describe('the archive goes on', () => {
       { timeline: 2, lsn: lsn(5), history: [{ timeline: 1, endLsn: lsn(4, 10) }] },
       { timeline: 1, lsn: lsn(4) },
     ],
-  ])('%s', (_, archived, expected) => {
+  ])('resumes %s', (_, archived, expected) => {
     expect(resumeAt(archived, primary, SEGMENT)).toEqual(expected);
   });
 
-  it('has no gap any more where it goes on before one', () => {
+  it('forgets a gap when it resumes before that gap', () => {
     expect(gaplessSince(null, lsn(4))).toBe(lsn(4));
     expect(gaplessSince({ sinceLsn: lsn(2) }, lsn(4))).toBe(lsn(2));
     expect(gaplessSince({ sinceLsn: lsn(7) }, lsn(4))).toBe(lsn(4));
   });
 
-  it('takes a backup when the newest is old, or before the last gap, or on a timeline that was given up', () => {
+  it('takes a backup when the newest is too old, before the last gap, or on an abandoned timeline', () => {
     const position = LISTING.position!;
     expect(isBackupDue(LISTING.backups, position, 1000, 5500)).toBe(false);
     expect(isBackupDue(LISTING.backups, position, 1000, 6500)).toBe(true);
@@ -163,14 +163,14 @@ describe('the archive goes on', () => {
     expect(isBackupDue([backup('c', 2, 5, 5000)], position, 1000, 5500)).toBe(true);
   });
 
-  it('keeps a full backup as long as an incremental one needs it, and removes it after that one', () => {
+  it('keeps a full backup while an incremental one needs it, and removes the incremental one first', () => {
     const [a, b] = LISTING.backups;
     const backups = [a!, { ...b!, basedOn: 'a' }];
     expect(findExpired({ ...LISTING, backups }, 0, 9000)).toEqual({ backups: [], wal: [] });
     expect(findExpired({ ...LISTING, backups: [...backups, backup('c', 3, 6, 6000)] }, 0, 9000).backups).toEqual(backups.toReversed());
   });
 
-  it('bases a backup on the last full one, unless that is old, off the way, or mostly changed', () => {
+  it('bases a backup on the last full one, unless that is old, on another history, or mostly changed', () => {
     const full = { ...backup('a', 1, 2, 1000), bytes: 100 };
     const changes = (bytes: number) => ({ ...backup('b', 3, 5, 5000), basedOn: 'a', bytes });
     const position = LISTING.position!;
@@ -181,7 +181,7 @@ describe('the archive goes on', () => {
     expect(chooseBase([], position, 9000, 9000)).toBeNull();
   });
 
-  it('keeps what any moment within the retention needs, and no more', () => {
+  it('keeps exactly what is needed to restore within the retention period', () => {
     expect(findExpired(LISTING, 4500, 9000)).toEqual({ backups: [], wal: [] });
     expect(findExpired(LISTING, 4000, 9000)).toEqual({
       backups: [LISTING.backups[0]],

@@ -70,7 +70,7 @@ test.each<[string, ClusterState, ClusterState, readonly EventKind[]]>([
   expect(kinds(before, after)).toEqual(expected);
 });
 
-test('an event tells who, when, why and by what', () => {
+test('an event records the member, time, reason and inputs', () => {
   expect(eventsOfChange(was, stateOf({ proposal: PROPOSAL }), CAUSE)).toEqual([
     {
       atMs: 42,
@@ -90,7 +90,7 @@ test('an event tells who, when, why and by what', () => {
   expect(eventsOfChange(stateOf({ intent: SWITCHOVER }), was, CAUSE)).toMatchObject([{ inputs: { intent: 'w' } }]);
 });
 
-test('the order to restart a server is done when who takes it off the list has seen another one there', () => {
+test('a restart intent counts as done only if the member that clears it reports the restart', () => {
   const ordered = stateOf({ intent: { kind: 'restart', id: 'r', member: 'n2', startedAtMs: 5, fromTerm: 7, atMs: 0 } });
   const ends = (inputs: Readonly<Record<string, boolean>>): readonly EventKind[] =>
     eventsOfChange(ordered, was, { ...CAUSE, inputs }).map(({ kind }) => kind);

@@ -11,7 +11,7 @@ it.each([
   ['-1h', null],
   ['1.5h', null],
   ['1 hour', null],
-])('reads %j as %j ms', (text, ms) => {
+])('parses %j as %j ms', (text, ms) => {
   expect(parseDuration(text)).toBe(ms);
 });
 
@@ -22,6 +22,6 @@ it.each([
   [5_400_000, '90 min'],
   [7_200_000, '2 h'],
   [172_800_000, '2 d'],
-])('tells %j ms as %j', (ms, text) => {
+])('formats %j ms as %j', (ms, text) => {
   expect(formatDuration(ms)).toBe(text);
 });

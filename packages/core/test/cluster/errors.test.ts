@@ -3,7 +3,7 @@ import { ERRORS, type ErrorCode, EVENT_KINDS, EXIT, UnderstudyError } from '../.
 
 const codes = Object.keys(ERRORS) as ErrorCode[];
 
-/** A detail for every {placeholder} of an entry, each with a value that can be found again. */
+/** Returns a recognizable value for every {placeholder} of a catalog entry. */
 function detailsOf(code: ErrorCode): Record<string, string> {
   const { message, action } = ERRORS[code];
   const names = [...`${message}${action}`.matchAll(/\{(\w+)\}/g)].map(match => match[1]!);
@@ -14,12 +14,12 @@ describe.each(codes)('%s', code => {
   const details = detailsOf(code);
   const error = new UnderstudyError(code, details);
 
-  test('fills all of its details in', () => {
+  test('fills in all placeholders', () => {
     expect(`${error.message}${error.action}`).not.toMatch(/[{}]/);
     for (const value of Object.values(details)) expect(`${error.message}${error.action}`).toContain(value);
   });
 
-  test('says what happened and what to do, and exits with a code of ours', () => {
+  test('has a message, an action and a known non-zero exit code', () => {
     expect(error.message).not.toBe('');
     expect(error.action).not.toBe('');
     expect(Object.values(EXIT)).toContain(error.exit);
@@ -27,7 +27,7 @@ describe.each(codes)('%s', code => {
   });
 });
 
-test('exit codes are those of the reference', () => {
+test('exit codes match the reference', () => {
   expect(EXIT).toEqual({ ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4, timedOut: 5, refused: 6 });
   expect(new UnderstudyError('bad-usage', { why: 'x', help: 'y' }).exit).toBe(2);
   expect(new UnderstudyError('no-primary', { why: 'x' }).exit).toBe(4);
@@ -35,12 +35,12 @@ test('exit codes are those of the reference', () => {
   expect(new UnderstudyError('would-lose-data', { why: 'x', missing: 'y' }).exit).toBe(6);
 });
 
-test('a detail that looks like a pattern stays as it is', () => {
+test('a detail that looks like a placeholder or replacement pattern is inserted literally', () => {
   const error = new UnderstudyError('bad-config', { path: '$& $1 {why}', why: '{path}' });
   expect(error.message).toBe('The configuration $& $1 {why} is not valid: {path}.');
 });
 
-test('an unknown detail is left to be seen, not to be thrown over', () => {
+test('a missing detail leaves its placeholder visible instead of throwing', () => {
   expect(new UnderstudyError('no-primary').message).toBe('There is no primary: {why}.');
   expect(new UnderstudyError('bad-config', { path: 'x' }).message).toContain('{why}');
 });
@@ -51,6 +51,6 @@ test('the cause and the details are kept', () => {
   expect(error).toMatchObject({ name: 'UnderstudyError', code: 'timed-out', details: { what: 'It', limitMs: 5 }, cause });
 });
 
-test('every kind of event says what it means, in one sentence', () => {
+test('every event kind has a description in sentence form', () => {
   for (const meaning of Object.values(EVENT_KINDS)) expect(meaning).toMatch(/^[A-Z].*\.$/);
 });

@@ -4,7 +4,7 @@ import { endOfLastRecord, formatLsn, lagBytes, maxLsn, minLsn, parseLsn } from '
 
 const anyLsn = fc.bigInt({ min: 0n, max: 2n ** 64n - 1n });
 
-test('reads and writes positions as PostgreSQL does', () => {
+test('parses and formats LSNs as PostgreSQL does', () => {
   expect(parseLsn('0/3000060')).toBe(0x3000060n);
   expect(parseLsn('16/B374D848')).toBe(0x16_b374d848n);
   expect(parseLsn('ffffffff/FFFFFFFF')).toBe(2n ** 64n - 1n);
@@ -13,7 +13,7 @@ test('reads and writes positions as PostgreSQL does', () => {
   expect(formatLsn(0x1_00000000n)).toBe('1/0');
 });
 
-test('every position survives its text', () => {
+test('every LSN round-trips through its text form', () => {
   fc.assert(
     fc.property(anyLsn, lsn => {
       expect(parseLsn(formatLsn(lsn))).toBe(lsn);
@@ -23,13 +23,13 @@ test('every position survives its text', () => {
 });
 
 test.each(['', '0', '0/', '/0', '0/0/0', ' 0/0', '0/0 ', '0/g', '123456789/0', '0/123456789', '-1/0', '0x1/0', '0/0\n'])(
-  'refuses %j',
+  'rejects %j',
   text => {
     expect(() => parseLsn(text)).toThrow(RangeError);
   },
 );
 
-test('the order of two positions', () => {
+test('minLsn, maxLsn and lagBytes agree with numeric order', () => {
   fc.assert(
     fc.property(anyLsn, anyLsn, (a, b) => {
       expect([minLsn(a, b), maxLsn(a, b)]).toEqual(a < b ? [a, b] : [b, a]);
@@ -41,9 +41,9 @@ test('the order of two positions', () => {
 
 test.each([
   ['0/3000060', '0/3000060'],
-  // Behind the header of a page, and of the first page of a segment.
+  // Just past the header of an ordinary page, and of a segment's first page.
   ['0/3002018', '0/3002000'],
   ['0/4000028', '0/4000000'],
-  // A record that ends there.
+  // A record ends at this position.
   ['0/3002019', '0/3002019'],
-])('an insert position of %s asks for what ends at %s', (insert, end) => expect(endOfLastRecord(parseLsn(insert))).toBe(parseLsn(end)));
+])('with insert LSN %s, the last record ends at %s', (insert, end) => expect(endOfLastRecord(parseLsn(insert))).toBe(parseLsn(end)));

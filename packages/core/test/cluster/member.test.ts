@@ -4,20 +4,20 @@ import { cascadeName, isMemberId, parseFollowName, parseStreamName, streamName }
 
 const memberId = fc.stringMatching(/^[a-z][a-z0-9]{0,15}$/);
 
-test('a stream name tells the member and the term', () => {
+test('a stream name encodes the member and the term', () => {
   expect(streamName('n2', 7)).toBe('n2_t7');
   fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), (id, term) => {
       const name = streamName(id, term);
       expect(parseStreamName(name)).toEqual({ id, term });
-      // PostgreSQL cuts application_name at 63 bytes: a longer one would match nobody.
+      // PostgreSQL truncates application_name to 63 bytes, so a longer name would never match.
       expect(name.length).toBeLessThanOrEqual(63);
     }),
     { seed: 3 },
   );
 });
 
-test('the name of a cascading replica tells its upstream too, and is no stream name', () => {
+test('a cascade name also encodes the upstream, and does not parse as a stream name', () => {
   fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), memberId, (id, term, upstream) => {
       const name = cascadeName(id, term, upstream);
@@ -32,7 +32,7 @@ test('the name of a cascading replica tells its upstream too, and is no stream n
 });
 
 test.each(['', 'n2', 'n2_t', '_t7', 'N2_t7', '2n_t7', 'n2_t7 ', 'n2_t-7', 'n2_tx', 'pg_basebackup', 'n2_t7_t8', 'n_2_t7'])(
-  '%j is nobody of ours',
+  '%j is not a stream name',
   name => {
     expect(parseStreamName(name)).toBeNull();
   },
@@ -47,6 +47,6 @@ test.each([
   ['N1', false],
   ['n-1', false],
   ['n_1', false],
-])('%j is a name for a member: %s', (text, is) => {
+])('%j is a valid member ID: %s', (text, is) => {
   expect(isMemberId(text)).toBe(is);
 });

@@ -9,7 +9,7 @@ function subsets(ids: readonly string[]): readonly (readonly string[])[] {
   return all;
 }
 
-/** By the meaning: with whichever replicas a commit was acknowledged, one that holds it is recruited. */
+/** The definition: every set of replicas that could have acknowledged a commit includes a voter. */
 function sufficesByMeaning(rule: AckRule, recruits: ReadonlySet<string>): boolean {
   if (recruits.has(rule.primary)) return true;
   const acknowledging = subsets(rule.cohort).filter(set => set.length === rule.acks);
@@ -26,7 +26,7 @@ function everyRule(term: number): readonly AckRule[] {
   );
 }
 
-test('recruits suffice exactly when they meet every set that can have acknowledged', () => {
+test('voters form a quorum exactly when they intersect every set that could have acknowledged', () => {
   const rules = everyRule(7);
   expect(rules.length).toBeGreaterThan(100);
   for (const rule of rules) {
@@ -37,7 +37,7 @@ test('recruits suffice exactly when they meet every set that can have acknowledg
   }
 });
 
-test('what can still acknowledge without the recruits is always too little', () => {
+test('the members outside a quorum are too few to acknowledge a commit', () => {
   for (const rule of everyRule(7)) {
     for (const recruits of subsets(IDS)) {
       const set = new Set(recruits);
@@ -58,11 +58,11 @@ test.each([
   { recruits: ['n2', 'n4'], may: true, why: 'n2 was elected for term 6 with all of term 5' },
   { recruits: ['n1', 'n3', 'n4'], may: true, why: 'all three terms are covered' },
   { recruits: ['n1', 'n2', 'n3'], may: false, why: 'nobody of the newest rule' },
-])('before the newest rule is established, $recruits: $may, since $why', ({ recruits, may }) => {
+])('under an unestablished rule, $recruits is a quorum: $may, because $why', ({ recruits, may }) => {
   expect(mayElect(newest, new Set(recruits))).toBe(may);
 });
 
-test('an established rule is all that counts', () => {
+test('an established rule needs no quorum under earlier rules', () => {
   const established = { ...newest, established: true, before: [] };
   for (const recruits of subsets(IDS)) {
     const set = new Set(recruits);
@@ -70,7 +70,7 @@ test('an established rule is all that counts', () => {
   }
 });
 
-test('more recruits never elect less', () => {
+test('adding a voter never loses the quorum', () => {
   for (const recruits of subsets(IDS)) {
     for (const id of IDS) {
       if (mayElect(newest, new Set(recruits))) expect(mayElect(newest, new Set([...recruits, id]))).toBe(true);

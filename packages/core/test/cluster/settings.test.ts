@@ -49,11 +49,11 @@ describe('parseSettings', () => {
     [{ postgres: { work_mem: "1\nfsync = 'off'" } }, 'postgres.work_mem', 'must be one line'],
     [{ postgres: ['work_mem'] }, 'postgres', 'must be a map of names to values'],
     [{ binDir: '/opt/pg/bin' }, 'binDir', 'can only be used with the provider system'],
-  ])('says what is wrong with %j', (value, key, why) => {
+  ])('explains what is wrong with %j', (value, key, why) => {
     expect(parseSettings(value)).toEqual({ ok: false, issues: [{ kind: 'bad-value', key, why }] });
   });
 
-  it("reads PostgreSQL's own settings, of a file and of the environment", () => {
+  it('reads PostgreSQL settings from a file and from the environment', () => {
     const settings = { work_mem: '16MB', max_connections: '300', log_checkpoints: 'on', 'auto_explain.log_min_duration': '1s' };
     const file = parseSettings({
       postgres: { Work_Mem: '16MB', max_connections: 300, log_checkpoints: true, 'auto_explain.log_min_duration': '1s' },
@@ -83,7 +83,7 @@ describe('describeSettings', () => {
   });
 });
 
-describe('nearestName', () => {
+describe('findClosestName', () => {
   it.each([
     ['prot', 'port'],
     ['http_port', 'httpPort'],

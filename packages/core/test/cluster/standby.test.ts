@@ -23,8 +23,8 @@ const fault = (text: string): string | null => {
   return result.ok ? null : result.why;
 };
 
-describe('where the source is', () => {
-  test('is a connection string with one port for all hosts, or one for each', () => {
+describe('the source connection string', () => {
+  test('takes one port for all hosts, or one for each', () => {
     expect(parsed('host=10.1.0.1,10.1.0.2 port=5433')).toEqual({
       hosts: [
         { host: '10.1.0.1', port: 5433 },
@@ -41,7 +41,7 @@ describe('where the source is', () => {
     expect(parsed("  user = 'o\\'neill'   host='a'  ")).toMatchObject({ user: "o'neill", hosts: [{ host: 'a', port: 5432 }] });
   });
 
-  test('says how the connection is secured', () => {
+  test('takes TLS options', () => {
     expect(parsed('host=a sslmode=verify-full sslrootcert=/ca.crt sslcert=/m.crt sslkey=/m.key').tls).toEqual({
       mode: 'verify-full',
       rootCert: '/ca.crt',
@@ -68,37 +68,37 @@ describe('where the source is', () => {
     ['host=a sslmode=verify-ca', 'must name sslrootcert'],
     ['host=a sslrootcert=/ca.crt', 'must say sslmode'],
     ['host=a sslmode=require sslcert=/m.crt', 'must name both sslcert and sslkey'],
-  ])('%j is refused', (text, why) => expect(fault(text)).toContain(why));
+  ])('rejects %j', (text, why) => expect(fault(text)).toContain(why));
 
-  test('is told to people', () => {
+  test('is formatted for display', () => {
     expect(addressText({ host: '::1', port: 1 })).toBe('[::1]:1');
     expect(sourceText(parsed('host=a,b'))).toBe('a:5432, b:5432');
   });
 });
 
-test('what a standby leader is called at the source is never taken for a member that acknowledges there', () => {
+test('the source cannot mistake a standby leader for one of its own members', () => {
   const name = standbyStreamName('n1', 7);
   expect(parseStreamName(name)).toBeNull();
   expect(parseFollowName(name)).toEqual({ id: 'n1', term: 7, upstream: 'source' });
-  // Slots of members begin so, and a source drops those of members that it does not know.
+  // The prefix must differ from that of member slots, because the source drops member slots that it does not recognize.
   expect(standbySlotName('eu-west')).toBe('standby_eu_west');
 });
 
-test('the state keeps its source, and one of an earlier release has none', () => {
+test('the state preserves the source, and a state from an older release has none', () => {
   const standby = { source: parsed('host=a sslmode=disable'), sinceMs: 5 };
   const state = stateOf({ standby });
   expect(parseClusterState(decodeState(encodeState(state)))).toEqual(state);
   expect(parseClusterState(stateOf()).standby ?? null).toBeNull();
 });
 
-test('a leader that changes, a promotion and a demotion are told', () => {
+test('a leader change, a promotion and a demotion each produce an event', () => {
   const cause = { by: 'n1', atMs: 0, reason: 'so', inputs: {} };
   const before = stateOf({ standby: { source: parsed('host=a'), sinceMs: 0 } });
   const kinds = (a: Parameters<typeof eventsOfChange>[0], b: typeof a) => eventsOfChange(a, b, cause).map(({ kind }) => kind);
   expect(kinds(before, { ...before, rule: { ...before.rule!, term: 8, primary: 'n2', cohort: [], acks: 0 } })).toEqual([
     'standby-leader-changed',
   ]);
-  // The term that it takes is one that nobody leads.
+  // No member is ever the primary of the term that a promotion inserts.
   expect(kinds(before, { ...before, standby: null, rule: { ...before.rule!, term: 8 } })).toEqual(['cluster-promoted']);
   expect(kinds(stateOf(), before)).toEqual(['cluster-demoted']);
 });

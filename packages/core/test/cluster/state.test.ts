@@ -25,12 +25,12 @@ const full: ClusterState = stateOf({
   history: [record],
 });
 
-describe('the text of a state', () => {
-  test('gives the state back', () => {
+describe('state encoding', () => {
+  test('round-trips a state', () => {
     expect(parseClusterState(decodeState(encodeState(full)))).toEqual(full);
   });
 
-  test('gives back any plain data, positions and strings that look like them included', () => {
+  test('round-trips any plain data, including LSNs and strings that look like them', () => {
     const text = fc.oneof(fc.string(), fc.constantFrom('lsn:', 'lsn:0/0', 'lsn:zz', 'text:', 'text:lsn:0/0', 'text:text:'));
     const leaf = fc.oneof(text, fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }), fc.integer(), fc.boolean(), fc.constant(null));
     const value = fc.letrec<{ any: unknown }>(tie => ({
@@ -45,24 +45,24 @@ describe('the text of a state', () => {
   });
 });
 
-describe('a state from outside', () => {
+describe('parseClusterState', () => {
   const refuses = (change: object): void => {
     expect(() => parseClusterState({ ...full, ...change })).toThrow();
   };
 
-  test('is taken as it is when it is well formed', () => {
+  test('returns a well-formed state unchanged', () => {
     expect(parseClusterState(full)).toEqual(full);
     expect(parseClusterState(stateOf({ rule: null, proposal: null, systemId: null }))).toBeDefined();
   });
 
-  test('of an earlier release gets what that did not know', () => {
+  test('fills in defaults for a state from an older release', () => {
     const { applyDelayMs: _delay, follows: _follows, ...older } = spec('n2');
     const members = { ...full.members, n2: older };
     const { acksFrom: _acksFrom, ...durability } = full.durability;
     expect(parseClusterState({ ...full, members, durability })).toEqual(full);
   });
 
-  test('of a later release keeps what this one does not know, wherever it stands', () => {
+  test('preserves unknown keys from a newer release at every level', () => {
     const later = {
       ...full,
       quota: { bytes: 5n, of: ['n1'] },
@@ -77,12 +77,12 @@ describe('a state from outside', () => {
     expect(parseClusterState(decodeState(encodeState(later)))).toEqual(later);
   });
 
-  test.each(Object.keys(full))('is refused without %s', key => {
+  test.each(Object.keys(full))('rejects a state without %s', key => {
     const { [key as keyof ClusterState]: _left, ...rest } = full;
     expect(() => parseClusterState(rest)).toThrow();
   });
 
-  test.each([null, undefined, 7, 'text', [], {}])('is refused when it is %j', value => {
+  test.each([null, undefined, 7, 'text', [], {}])('rejects %j', value => {
     expect(() => parseClusterState(value)).toThrow();
   });
 
@@ -104,11 +104,11 @@ describe('a state from outside', () => {
     ['an intent of no kind', { intent: { kind: 'restart', id: 'x', to: null, fromTerm: 1, atMs: 0 } }],
     ['a durability of no kind', { durability: { ...full.durability, mode: 'hope' } }],
     ['a history without end', { history: Array.from({ length: HISTORY_LIMIT + 1 }, () => record) }],
-  ])('is refused with %s', (_what, change) => {
+  ])('rejects %s', (_what, change) => {
     refuses(change);
   });
 
-  test('is never accepted with a piece cut off', () => {
+  test('rejects truncated JSON', () => {
     const text = encodeState(full);
     for (let end = 0; end < text.length; end += 7) expect(() => parseClusterState(decodeState(text.slice(0, end)))).toThrow();
   });

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { commonLsn, comparePositions, isAncestor, type WalPosition } from '../../src/cluster/index.ts';
 
-/** A position from the ends of its ancestors: `at(150n, [1, 100n])` is timeline 2 at 150, forked from 1 at 100. */
+/** Builds a position from the ends of its ancestor timelines: `at(150n, [1, 100n])` is LSN 150 on timeline 2, which forked from timeline 1 at 100. */
 function at(lsn: bigint, ...ends: readonly (readonly [timeline: number, endLsn: bigint])[]): WalPosition {
   const history = ends.map(([timeline, endLsn]) => ({ timeline, endLsn }));
   return { timeline: (ends.at(-1)?.[0] ?? 0) + 1, lsn, history };
@@ -20,18 +20,18 @@ const cases: readonly (readonly [name: string, a: WalPosition, b: WalPosition, c
 ];
 
 describe.each(cases)('%s', (_name, a, b, common) => {
-  test('has this much in common, whoever asks', () => {
+  test('finds the same common LSN in either argument order', () => {
     expect(commonLsn(a, b)).toBe(common);
     expect(commonLsn(b, a)).toBe(common);
   });
 
-  test('one may stream on from the other exactly when all it holds is in common', () => {
+  test('one position is an ancestor of the other exactly when all its WAL is common', () => {
     expect(isAncestor(a, b)).toBe(common === a.lsn);
     expect(isAncestor(b, a)).toBe(common === b.lsn);
   });
 });
 
-test('a later timeline counts for more than a greater LSN, then the LSN counts', () => {
+test('positions are ordered by timeline, then by LSN', () => {
   const oldest = at(900n);
   const fork = at(150n, [1, 100n]);
   const further = at(151n, [1, 100n]);

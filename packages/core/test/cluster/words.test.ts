@@ -6,7 +6,7 @@ const cut = (text: string, ...known: Parameters<typeof explained>[1] extends Rea
     .map(({ text: part, word }) => (word === null ? part : `[${part}=${word}]`))
     .join('');
 
-test('a word is explained where it stands first, and no part of another word is', () => {
+test('marks only the first occurrence of a term, and only whole words', () => {
   expect(cut('Two replicas follow; each replica replays the WAL.')).toBe(
     'Two [replicas=replica] follow; each replica replays the [WAL=WAL].',
   );
@@ -14,6 +14,6 @@ test('a word is explained where it stands first, and no part of another word is'
   expect(cut('')).toBe('');
 });
 
-test('what is known already is left alone', () => {
+test('skips terms that were already explained', () => {
   expect(cut('term and cohort', 'term')).toBe('term and [cohort=cohort]');
 });

@@ -4,8 +4,8 @@ import { healthy, NOW, replica, RULE, spec, streaming, type ViewParts, viewOf } 
 
 const calm = (parts: Partial<ViewParts>): bigint | null => calmAt(viewOf({ self: 'n1', reports: healthy(), ...parts }), NOW);
 
-describe('a cluster stands still', () => {
-  it('where everybody is well and has replayed all', () => {
+describe('idle detection', () => {
+  it('reports idle when all members are healthy and have replayed all WAL', () => {
     expect(calm({})).toBe(1000n);
   });
 
@@ -20,11 +20,11 @@ describe('a cluster stands still', () => {
       'the primary is alone, and would find its lease over when a replica is added',
       { state: { rule: { ...RULE, cohort: [], acks: 0 }, members: { n1: spec('n1') } } },
     ],
-  ])('not while %s', (_, parts) => {
+  ])('does not report idle when %s', (_, parts) => {
     expect(calm(parts)).toBeNull();
   });
 
-  it('and the rest that a member has announced is not counted as silence', () => {
+  it('does not count an announced idle delay as silence', () => {
     const heard = hear(undefined, { ...healthy()[0]!, restMs: 1000 }, NOW, { leaseMs: 1000, storeBackAtMs: 0 });
     expect(heard).toMatchObject({ heardAtMs: NOW + 1000, takesPartAtMs: NOW + 1000 });
   });

@@ -13,7 +13,7 @@ function subsets(items: readonly string[]): readonly (readonly string[])[] {
 const ofSize = (items: readonly string[], size: number): readonly (readonly string[])[] =>
   subsets(items).filter(set => set.length === size);
 
-/** By definition: who can acknowledge, and who can elect without the primary. */
+/** By definition: the sets that can acknowledge a commit, and the sets that can elect without the primary. */
 const acknowledging = (set: AckSet): readonly (readonly string[])[] => ofSize(set.cohort, set.acks);
 const electing = (set: AckSet): readonly (readonly string[])[] =>
   set.acks === 0 ? [] : ofSize(set.cohort, set.cohort.length - set.acks + 1);
@@ -24,7 +24,7 @@ const ALL: readonly AckSet[] = [
   ...subsets(MEMBERS.slice(0, 3)).flatMap(cohort => cohort.map((_, i) => ({ cohort, acks: i + 1 }))),
 ];
 
-/** The state of a plan: both sets, and every set of replicas that some acknowledged commit may be held by alone. */
+/** The state during a change: both cohorts, and every set of replicas that may be the only holders of an acknowledged commit. */
 interface State {
   readonly store: AckSet;
   readonly postgres: AckSet;
@@ -40,7 +40,7 @@ function violated({ store, holders }: State): string | null {
   return null;
 }
 
-/** While the names change, walsenders have the old ones or the new ones: any member of either may count, and the lower number suffices. */
+/** During a reload each walsender has the old or the new names, so any member of either cohort may count, and the lower `acks` is enough. */
 function whileChanging(before: AckSet, after: AckSet): readonly (readonly string[])[] {
   const cohort = [...new Set([...before.cohort, ...after.cohort])];
   return ofSize(cohort, Math.min(before.acks, after.acks));
@@ -57,8 +57,8 @@ function apply(state: State, target: AckSet): State {
   return { ...state, store: step.set, holders };
 }
 
-describe('the plan of a cohort change', () => {
-  it('keeps every acknowledging set in touch with every electing set, wherever it is cut off and wherever the target moves', () => {
+describe('nextCohortStep', () => {
+  it('keeps every acknowledging set intersecting every electing set, under any interruption or change of target', () => {
     const seen = new Map<string, State>();
     const queue: State[] = ALL.map(set => ({ store: set, postgres: set, holders: new Set(acknowledging(set).map(held => held.join(''))) }));
     for (let state = queue.pop(); state !== undefined; state = queue.pop()) {
@@ -79,14 +79,14 @@ describe('the plan of a cohort change', () => {
       }
   });
 
-  it('agrees with the definition on what covers what', () => {
+  it('coversAckSet agrees with the definition', () => {
     for (const store of ALL)
       for (const postgres of ALL)
         if (covers(store, postgres))
           expect(acknowledging(postgres).every(held => electing(store).every(elect => meets(held, elect)))).toBe(true);
   });
 
-  it('lets the store go ahead only where each electing set contains one of the old ones', () => {
+  it('widensElectionQuorum holds exactly when each new electing set contains an old one', () => {
     for (const from of ALL)
       for (const to of ALL) {
         const contained = electing(to).every(elect => electing(from).some(old => old.every(id => elect.includes(id))));
@@ -94,7 +94,7 @@ describe('the plan of a cohort change', () => {
       }
   });
 
-  it('takes the store first to grow, PostgreSQL first to shrink', () => {
+  it('changes the store first to grow the cohort, and PostgreSQL first to shrink it', () => {
     const [ab, abc] = [
       { cohort: ['a', 'b'], acks: 1 },
       { cohort: ['a', 'b', 'c'], acks: 1 },
@@ -106,7 +106,7 @@ describe('the plan of a cohort change', () => {
 });
 
 describe('synchronous_standby_names', () => {
-  it('reads what it wrote, and nothing else', () => {
+  it('parses its own output and nothing else', () => {
     for (const set of ALL) expect(parseSynchronousNames(synchronousNames(set, 7), 7)).toEqual(set);
     expect(synchronousNames({ cohort: ['n2', 'n3'], acks: 1 }, 7)).toBe('ANY 1 (n2_t7, n3_t7)');
     for (const other of ['ANY 1 (n2_t6)', 'ANY 2 (n2_t7)', 'FIRST 1 (n2_t7)', '*', 'ANY 0 (n2_t7)', 'ANY 1 (n2)'])

@@ -7,7 +7,7 @@ const actions = (parts: ViewParts): readonly Action[] => decide(viewOf(parts), N
 const kinds = (parts: ViewParts): readonly string[] =>
   actions(parts).map(action => (action.kind === 'alarm' ? `alarm ${action.code}` : action.kind));
 
-/** The store's next state that the first decision asks for. */
+/** Returns the cluster state that the first decision would write. */
 function nextState(parts: ViewParts): ClusterState {
   const action = actions(parts)[0];
   if (action?.kind !== 'change-store') throw new Error(`expected change-store, got ${action?.kind}`);
@@ -25,11 +25,11 @@ const ELECTION = { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs:
 const recruit = (id: string, change: Parameters<typeof replica>[0] = {}): MemberReport => report(id, replica(change), { promisedTerm: 8 });
 
 describe('a healthy cluster', () => {
-  it('wants nothing of anybody', () => {
+  it('needs no action from any member', () => {
     for (const self of ['n1', 'n2', 'n3']) expect(kinds({ self, reports: healthy() })).toEqual([]);
   });
 
-  it('loses its store, and nobody is demoted or called dead', () => {
+  it('demotes no primary and declares no member dead when the store is lost', () => {
     for (const self of ['n1', 'n2']) {
       const silentMs = { n1: self === 'n1' ? 0 : 20_000, n2: self === 'n2' ? 0 : 20_000, n3: 20_000 };
       expect(kinds({ self, reports: healthy(), silentMs, storeHeardAtMs: NOW - 20_000, local: { leaseSentAtMs: NOW - 20_000 } })).toEqual(
@@ -38,14 +38,14 @@ describe('a healthy cluster', () => {
     }
   });
 
-  it('keeps a slot for each other member, and drops those of members that are gone', () => {
+  it('keeps a slot for each other member, and drops the slots of removed members', () => {
     const local = { slots: ['understudy_n2', 'understudy_n9'] };
     expect(actions({ self: 'n1', reports: healthy(), local })).toEqual([
       { kind: 'slots', ensure: ['understudy_n2', 'understudy_n3'], drop: ['understudy_n9'] },
     ]);
   });
 
-  it('keeps a slot for the archive for as long as there is one', () => {
+  it('keeps a slot for the archive while one is configured', () => {
     const asked = (to: string | null, slots: readonly string[]) =>
       actions({ self: 'n2', reports: healthy(), local: { slots }, state: { archive: { id: 'a', to } } });
     const members = ['understudy_n1', 'understudy_n3'];
@@ -55,7 +55,7 @@ describe('a healthy cluster', () => {
   });
 });
 
-describe('a logical failover slot from the time when this replica was the primary', () => {
+describe('a logical failover slot left on a former primary', () => {
   const local = { slots: ['understudy_n1', 'understudy_n3'], leftoverSlots: ['feed'] };
   const drops = (failoverSlots: readonly string[], server = streaming('n2')) =>
     actions({ self: 'n2', reports: healthy({ n1: primary({ failoverSlots }), n2: server }), local }).flatMap(action =>
@@ -66,14 +66,14 @@ describe('a logical failover slot from the time when this replica was the primar
     expect(drops(['feed'])).toEqual(['feed']);
   });
 
-  it('is kept while the primary has none of that name, and while this replica does not stream', () => {
+  it('is kept while the primary has no such slot, or this replica does not stream', () => {
     expect(drops([])).toEqual([]);
     expect(drops(['feed'], replica({ followsAs: 'n2_t7' }))).toEqual([]);
   });
 });
 
-describe('the trigger', () => {
-  it('is pulled at once by the agent of a primary whose PostgreSQL has exited', () => {
+describe('failure detection', () => {
+  it('raises the term immediately on the agent of a primary that has exited', () => {
     const next = nextState({ self: 'n1', reports: healthy({ n1: stopped(true) }) });
     expect(next.proposal).toMatchObject({ term: 8, by: 'n1', trigger: 'primary-exited' });
   });
@@ -83,11 +83,11 @@ describe('the trigger', () => {
     ['hangs', { kind: 'unresponsive', forMs: 1500, was: 'primary' }, ['change-store']],
     ['has a disk that takes no fsync', { kind: 'failing', forMs: 1500, was: 'primary', fault: 'fsync' }, ['change-store']],
     ['has lost its data', { kind: 'absent' }, ['change-store']],
-  ] as const)('when the primary %s', (_name, server, expected) => {
+  ] as const)('reacts correctly when the primary %s', (_name, server, expected) => {
     expect(kinds({ self: 'n1', reports: healthy({ n1: server }) })).toEqual(expected);
   });
 
-  it('is pulled by another when the primary is silent and nobody streams from it', () => {
+  it('raises the term on a replica when the primary is unresponsive and no replica streams from it', () => {
     const reports = healthy({ n2: replica({ followsAs: 'n2_t7' }), n3: replica({ followsAs: 'n3_t7' }) });
     expect(nextState({ self: 'n2', reports, silentMs: { n1: 2000 } }).proposal).toMatchObject({ term: 8, trigger: 'primary-lost' });
   });
@@ -97,18 +97,18 @@ describe('the trigger', () => {
     expect(kinds({ self: 'n2', reports, silentMs: { n1: 2000 } })).toEqual([]);
   });
 
-  it('is not vetoed by a stream that carries nothing, nor by a member that is silent itself', () => {
+  it('is not vetoed by streams that have carried no recent message', () => {
     const dead = streaming('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 1500 } });
     const own = streaming('n2', { receiver: { applicationName: 'n2_t7', streaming: true, lastMessageAgeMs: 1500 } });
     expect(kinds({ self: 'n2', reports: healthy({ n2: own, n3: dead }), silentMs: { n1: 2000 } })).toEqual(['change-store']);
   });
 
-  it('does not fence a live primary for an election that could not end', () => {
+  it('does not fence a live primary for an election that could not succeed', () => {
     const reports = healthy({ n1: { kind: 'unresponsive', forMs: 2000, was: 'primary' } });
     expect(kinds({ self: 'n1', reports, silentMs: { n2: 5000 } })).toEqual([]);
   });
 
-  it('starts a primary anew that hangs for long, and that nobody can replace', () => {
+  it('eventually restarts a hung primary that cannot be replaced', () => {
     const after = (forMs: number): readonly string[] =>
       kinds({
         self: 'n1',
@@ -118,7 +118,7 @@ describe('the trigger', () => {
     expect([after(14_900), after(15_000)]).toEqual([[], ['fence']]);
   });
 
-  it('is blocked for a primary that still answers, soon after another failover', () => {
+  it('does not replace a responding primary soon after another failover', () => {
     const reports = healthy({ n1: { kind: 'failing', forMs: 2000, was: 'primary', fault: 'fsync' } });
     const record = {
       term: 7,
@@ -149,18 +149,18 @@ describe('a full disk', () => {
   const withFull = (...full: readonly string[]) =>
     healthy().map(each => (full.includes(each.id) ? { ...each, diskFullForMs: 1500 } : each));
 
-  it('of the primary makes it give way to a member with room', () => {
+  it('on the primary causes a failover to a member with free space', () => {
     expect(nextState({ self: 'n1', reports: withFull('n1', 'n3') }).proposal).toMatchObject({ term: 8, trigger: 'primary-failing' });
     const reports = healthy().map(each => ({ ...each, ...(each.id === 'n1' ? { diskFullForMs: 1400 } : {}) }));
     expect(kinds({ self: 'n1', reports })).toEqual([]);
   });
 
-  it('that they share gives all of them room within a moment: nobody takes over for that', () => {
+  it('that members share causes no failover while space is returning to all of them', () => {
     const at = (ms: number) => kinds({ self: 'n1', reports: withFull('n1'), local: { fullAtMs: { n2: NOW - ms, n3: NOW - ms } } });
     expect([at(2900), at(3000)]).toEqual([['alarm primary-disk-full'], ['change-store']]);
   });
 
-  it('of all of them leaves the primary at its work', () => {
+  it('on all members leaves the primary running', () => {
     const reports = withFull('n1', 'n2', 'n3');
     expect(kinds({ self: 'n1', reports })).toEqual(['alarm primary-disk-full']);
     expect(kinds({ self: 'n1', reports, local: { streamedAtMs: { n2: NOW, n3: NOW - 5001 } } })).toEqual([
@@ -170,13 +170,13 @@ describe('a full disk', () => {
     expect(kinds({ self: 'n2', reports })).toEqual(['alarm replica-disk-full']);
   });
 
-  it('that keeps a primary from starting costs nobody its data', () => {
+  it('that prevents the primary from starting does not suggest accepting data loss', () => {
     const reports = withFull('n1', 'n2', 'n3').map(each => (each.id === 'n1' ? { ...each, server: stopped(true) } : each));
     const repair = { attempts: 9, lastAtMs: 0, fault: 'surroundings' } as const;
     expect(kinds({ self: 'n1', reports, local: { repair } })).toEqual(['start-primary', 'alarm primary-disk-full']);
   });
 
-  it('keeps a replica from being copied, and from taking over', () => {
+  it('prevents a replica from being cloned and from taking over', () => {
     const reports = withFull('n2');
     expect(kinds({ self: 'n2', reports, local: { isDamaged: true } })).toEqual(['alarm replica-disk-full']);
     const intent = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
@@ -185,12 +185,12 @@ describe('a full disk', () => {
 });
 
 describe('an election', () => {
-  it('makes a primary promise and fence itself, busy or not', () => {
+  it('makes the primary promise and fence itself, even while busy', () => {
     for (const busy of [false, true])
       expect(kinds({ self: 'n1', reports: healthy(), state: ELECTION, local: { busy } }).slice(0, 2)).toEqual(['promise', 'fence']);
   });
 
-  it('makes a replica promise, then isolate itself, then say no more', () => {
+  it('makes a replica promise, isolate itself, and then wait', () => {
     const local = { seen: { proposalAtMs: NOW - 10, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } };
     const at = (server: ServerReport, promisedTerm: number): readonly string[] =>
       kinds({
@@ -209,7 +209,7 @@ describe('an election', () => {
 
   const silentMs = { n1: 5000 };
 
-  it('chooses the recruit whose WAL goes furthest, on a timeline that nobody had', () => {
+  it('chooses the voter with the most advanced WAL, and allocates an unused timeline', () => {
     const ahead = recruit('n3', { timeline: 6, walEnd: { timeline: 6, lsn: 900n, history: [] } });
     const next = nextState({ self: 'n2', reports: [report('n1', primary()), recruit('n2'), ahead], state: ELECTION, silentMs });
     expect(next.rule).toMatchObject({
@@ -243,11 +243,11 @@ describe('an election', () => {
   ])('does not count a member that %s', (_name, third, alarm) => {
     const reports = [report('n1', primary()), recruit('n2'), third];
     expect(kinds({ self: 'n2', reports, state: ELECTION, silentMs })).toEqual([`alarm election-${alarm}`]);
-    // Nobody is told to give up what a member holds that may only be late.
+    // Accepting data loss is suggested only once a member is lost, not while it may merely be slow.
     expect(kinds({ self: 'n2', reports, state: ELECTION, silentMs: { n1: 15_000 } })).toEqual(['alarm election-needs-members']);
   });
 
-  it('needs the rules before the present one while that is not established', () => {
+  it('needs a quorum under the earlier rules while the current one is not established', () => {
     const rule = {
       ...RULE,
       term: 7,
@@ -265,7 +265,7 @@ describe('an election', () => {
     });
   });
 
-  it('passes over nofailover members, unless they alone hold the newest data: then a person decides', () => {
+  it('skips nofailover members, and raises an alarm if only they have the newest WAL', () => {
     const members = { n1: spec('n1'), n2: spec('n2'), n3: spec('n3', { nofailover: true }) };
     const tie = [report('n1', primary()), recruit('n2'), recruit('n3')];
     expect(nextState({ self: 'n2', reports: tie, state: { ...ELECTION, members }, silentMs }).rule?.primary).toBe('n2');
@@ -273,14 +273,14 @@ describe('an election', () => {
     expect(kinds({ self: 'n2', reports: ahead, state: { ...ELECTION, members }, silentMs })).toEqual(['alarm only-nofailover-holds-data']);
   });
 
-  it('accepts a clean stop as an answer, but does not promote it', () => {
+  it('counts a cleanly stopped server as a vote, but does not elect it', () => {
     const reports = [report('n1', stopped(false), { promisedTerm: 8 }), recruit('n2'), report('n3', streaming('n3'))];
     expect(nextState({ self: 'n2', reports, state: { ...ELECTION, rule: { ...RULE, cohort: [], acks: 0 } } }).rule).toMatchObject({
       primary: 'n2',
     });
   });
 
-  it('with acks 0 waits for the primary, or for the operator', () => {
+  it('waits for the primary or for the operator when acks is 0', () => {
     const rule = { ...RULE, cohort: [], acks: 0 };
     const reports = [report('n1', primary()), recruit('n2'), recruit('n3')];
     expect(kinds({ self: 'n2', reports, state: { ...ELECTION, rule }, silentMs })).toEqual(['alarm election-waits']);
@@ -305,17 +305,17 @@ describe('asynchronous durability', () => {
   const state = { ...ELECTION, durability, rule };
   const local = { primaryFlush: { term: 7, lsn: 1000n } };
 
-  it('elects within the bound and reports the loss to the byte', () => {
+  it('elects a replica within maxLossBytes and records the exact loss', () => {
     const next = nextState({ self: 'n2', reports: at(950n), state, silentMs: { n1: 1300 }, local });
     expect(next.history.at(-1)).toMatchObject({ primary: 'n2', lostBytes: 50 });
   });
 
-  it('elects nobody beyond the bound, nor before the lease must have ended', () => {
+  it('elects no replica beyond maxLossBytes, or before the lease has expired', () => {
     expect(kinds({ self: 'n2', reports: at(850n), state, silentMs: { n1: 15_000 }, local })).toEqual(['alarm needs-accept-data-loss']);
     expect(kinds({ self: 'n2', reports: at(950n), state, silentMs: { n1: 1200 }, local })).toEqual(['alarm election-waits']);
   });
 
-  it('fences a primary whose renewal was sent longer ago than the lease', () => {
+  it('fences a primary whose last renewal was sent more than a lease ago', () => {
     const reports = healthy({ n1: primary({ synchronousNames: '' }) });
     const own = { durability, rule };
     expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW - 999 } })).toEqual([]);
@@ -323,7 +323,7 @@ describe('asynchronous durability', () => {
     expect(kinds({ self: 'n1', reports, state: { ...own, members: { n1: spec('n1') } }, local: { leaseSentAtMs: 0 } })).toEqual([]);
   });
 
-  it('corrects the reported loss when the old primary comes back with more', () => {
+  it('corrects the recorded loss when the old primary returns with more WAL', () => {
     const history = [
       {
         term: 7,
@@ -367,13 +367,13 @@ describe('the winner', () => {
     report('n3', replica()),
   ];
 
-  it('is promoted with its names and the timeline that the store gave out', () => {
+  it('is promoted with its synchronous names, onto the allocated timeline', () => {
     expect(actions({ self, reports: with2(replica()), state: { rule } })).toEqual([
       { kind: 'promote', term: 7, timeline: 5, synchronousNames: 'ANY 1 (n3_t7)' },
     ]);
   });
 
-  it('never promotes onto a timeline that was begun before: that takes a new term', () => {
+  it('raises the term instead of promoting onto a timeline that was already used', () => {
     const again = replica({ timeline: 5, walEnd: { timeline: 5, lsn: 1100n, history: [] } });
     expect(nextState({ self, reports: with2(again), state: { rule } }).proposal?.term).toBe(8);
   });
@@ -385,7 +385,7 @@ describe('the winner', () => {
   const leads = (flushLsn: bigint): ServerReport =>
     primary({ timeline: 5, flushLsn: 1100n, synchronousNames: 'ANY 1 (n3_t7)', senders: [{ ...primary().senders[1]!, flushLsn }] });
 
-  it('notes its barrier, is established when the cohort has flushed it, and only then confirmed', () => {
+  it('records its barrier, is established when the cohort has flushed it, and is confirmed after that', () => {
     expect(kinds({ self, reports: with2(leads(0n)), state: { rule }, local: { open: null } })).toEqual(['begin-confirm']);
     expect(kinds({ self, reports: with2(leads(1099n)), state: { rule }, local: opened })).toEqual([]);
     expect(nextState({ self, reports: with2(leads(1100n)), state: { rule }, local: opened }).rule).toMatchObject({
@@ -399,18 +399,18 @@ describe('the winner', () => {
 });
 
 describe('a primary that stopped', () => {
-  it('starts in its own term when nobody could take over', () => {
+  it('restarts in the same term when no replica can take over', () => {
     const reports = healthy({ n1: stopped(true) });
     expect(actions({ self: 'n1', reports, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
       { kind: 'start-primary', term: 7, synchronousNames: 'ANY 1 (n2_t7, n3_t7)' },
     ]);
   });
 
-  it('starts in its own term after a clean stop', () => {
+  it('restarts in the same term after a clean shutdown', () => {
     expect(kinds({ self: 'n1', reports: healthy({ n1: stopped(false) }) })).toEqual(['start-primary']);
   });
 
-  it('never starts as a primary once a newer term was asked for', () => {
+  it('never starts as a primary once a newer term is proposed', () => {
     expect(kinds({ self: 'n1', reports: healthy({ n1: stopped(true) }), state: ELECTION, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
       'promise',
       'alarm election-waits',
@@ -418,13 +418,13 @@ describe('a primary that stopped', () => {
     ]);
   });
 
-  it('is started anew as a replica that follows nobody when it was elected and is closed', () => {
+  it('is restarted if it was elected but accepts no connections', () => {
     expect(kinds({ self: 'n1', reports: healthy({ n1: { kind: 'starting', sinceMs: 9, closed: { followsAs: 'n1_t6' } } }) })).toEqual([
       'fence',
     ]);
   });
 
-  it('is fenced when another leads', () => {
+  it('is fenced when another member is the primary', () => {
     expect(kinds({ self: 'n1', reports: healthy(), state: { rule: { ...RULE, primary: 'n2', timeline: 5 } } })).toEqual(['fence']);
   });
 });
@@ -433,20 +433,20 @@ describe('a replica', () => {
   const self = 'n3';
   const own = (server: ServerReport): readonly MemberReport[] => healthy({ n3: server });
 
-  it('follows when its WAL is part of the history of the leader', () => {
+  it("follows the primary when its WAL is part of the primary's history", () => {
     const behind = replica({ timeline: 2, walEnd: { timeline: 2, lsn: 500n, history: [] } });
     expect(actions({ self, reports: own(behind) })).toEqual([
       { kind: 'follow', from: 'n1', host: 'n1.test', port: 5432, applicationName: 'n3_t7', slot: 'understudy_n3' },
     ]);
   });
 
-  it('connects to the elected member before that is promoted', () => {
+  it('connects to the elected member before the promotion', () => {
     const state = { rule: { ...RULE, timeline: 5, established: false } };
     const asked = (elected: ServerReport, own: ServerReport = replica(), rule = state.rule): readonly string[] =>
       kinds({ self, state: { rule }, reports: healthy({ n1: elected, n3: own }) });
     expect(asked(replica())).toEqual(['follow']);
     expect(asked(replica({ receiveLsn: null }))).toEqual(['follow']);
-    // It has the beginning of a record: what was flushed of that is no acknowledgement of what will be written in its place.
+    // The elected member has an incomplete record. Flushing that fragment must not count as acknowledging the WAL that replaces it.
     expect(asked(replica({ receiveLsn: 1040n }))).toEqual([]);
     expect(asked(replica({ followsAs: 'n1_t6' }))).toEqual([]);
     expect(asked(replica(), replica({ walEnd: { timeline: 4, lsn: 1001n, history: HISTORY } }))).toEqual([]);
@@ -461,7 +461,7 @@ describe('a replica', () => {
     expect(actions({ self, reports: own(diverged) })[0]).toMatchObject({ kind: 'rejoin', primary: 'n1', fromLsn: 500n, toLsn: 501n });
   });
 
-  it('destroys nothing while the leader is not seen to lead', () => {
+  it('is neither rewound nor cloned unless the primary is seen to be active', () => {
     const diverged = replica({ timeline: 2, walEnd: { timeline: 2, lsn: 501n, history: [] } });
     for (const server of [{ kind: 'absent' }, diverged] as const) {
       expect(kinds({ self, reports: own(server), silentMs: { n1: 1100 }, storeHeardAtMs: NOW - 1100 })).toEqual([]);
@@ -469,7 +469,7 @@ describe('a replica', () => {
     }
   });
 
-  it('is cloned when it has no data, with a pause after each failure, and in the end an alarm', () => {
+  it('is cloned when it has no data, with backoff after failures and finally an alarm', () => {
     expect(kinds({ self, reports: own({ kind: 'absent' }) })).toEqual(['clone']);
     expect(
       kinds({ self, reports: own({ kind: 'absent' }), local: { repair: { attempts: 2, lastAtMs: NOW - 900, fault: 'unknown' } } }),
@@ -479,7 +479,7 @@ describe('a replica', () => {
     ).toEqual(['clone', 'alarm repair-failed']);
   });
 
-  it('that hangs may still acknowledge: it is started anew late, but at once when an election waits for it', () => {
+  it('that hangs is restarted after a long timeout, or a short one during an election', () => {
     const silent = (forMs: number): readonly MemberReport[] => own({ kind: 'unresponsive', forMs, was: 'replica' });
     expect(kinds({ self, reports: silent(4999) })).toEqual([]);
     expect(kinds({ self, reports: silent(5000) })).toEqual(['fence']);
@@ -492,17 +492,17 @@ describe('a replica', () => {
     expect(kinds({ self, reports: promised(1500), state: ELECTION, local })).toContain('fence');
   });
 
-  it('that does not start is cloned in the end, but not when other data would not help', () => {
+  it('that fails to start is eventually cloned, unless the cause is in its environment', () => {
     const tried = (fault: 'unknown' | 'surroundings') => ({ repair: { attempts: 3, lastAtMs: NOW - 9000, fault } });
     expect(kinds({ self, reports: own(stopped(true)), local: tried('unknown') })).toEqual(['clone']);
     expect(kinds({ self, reports: own(stopped(true)), local: tried('surroundings') })).toEqual(['start-isolated']);
   });
 
-  it('stops taking WAL under the name of another term', () => {
+  it('stops streaming under the name of another term', () => {
     expect(kinds({ self, reports: own(replica({ followsAs: 'n3_t6' })) })).toEqual(['isolate']);
   });
 
-  it('that is closed is left alone while it follows in this term, and else started anew', () => {
+  it('that accepts no connections is restarted unless it follows in the current term', () => {
     const closed = (followsAs: string | null) => kinds({ self, reports: own({ kind: 'starting', sinceMs: 9000, closed: { followsAs } }) });
     expect([closed('n3_t7'), closed('n3_t6'), closed(null)]).toEqual([[], ['fence'], ['fence']]);
   });
@@ -513,17 +513,17 @@ describe('a replica', () => {
   });
 });
 
-describe('the operator', () => {
+describe('operator requests', () => {
   const switchover = (to: string | null) => ({ kind: 'switchover', id: 's', to, fromTerm: 7, atMs: 0 }) as const;
 
-  it('pauses, and nothing at all is done, except that wishes are refused', () => {
+  it('a pause stops all actions, and intents are refused', () => {
     for (const n1 of [stopped(true), { kind: 'unresponsive', forMs: 9999, was: 'primary' } as const])
       for (const self of ['n1', 'n2', 'n3'])
         expect(kinds({ self, reports: healthy({ n1 }), state: { ...ELECTION, paused: { atMs: 0 } } })).toEqual([]);
     expect(nextState({ self: 'n2', reports: healthy(), state: { paused: { atMs: 0 }, intent: switchover('n2') } }).intent).toBeNull();
   });
 
-  it('pauses, and still no second primary of an older term goes on without replicas', () => {
+  it('a pause still fences an old primary that has no synchronous standbys', () => {
     const state = { paused: { atMs: 0 }, rule: { ...RULE, primary: 'n2', timeline: 5 } };
     expect(kinds({ self: 'n1', reports: healthy({ n1: primary({ synchronousNames: '' }) }), state })).toEqual(['fence']);
     expect(kinds({ self: 'n1', reports: healthy(), state })).toEqual([]);
@@ -532,7 +532,7 @@ describe('the operator', () => {
   const restart = (member: string, startedAtMs = 5) => ({ kind: 'restart', id: 'r', member, startedAtMs, fromTerm: 7, atMs: 0 }) as const;
   const living = (startedAtMs: number) => healthy().map(each => ({ ...each, startedAtMs }));
 
-  it('orders the restart of a replica: shut down once routers had time to look elsewhere, done when another server streams', () => {
+  it('a replica restart waits for the routers, shuts down, and completes when the new server streams', () => {
     const state = { intent: restart('n2') };
     expect(
       kinds({
@@ -552,19 +552,19 @@ describe('the operator', () => {
     expect(nextState({ self: 'n2', reports: living(6), state }).intent).toBeNull();
   });
 
-  it('G2: is refused the restart of a replica without which nobody could acknowledge', () => {
+  it('G2: a replica restart is refused if commits could not be acknowledged without it', () => {
     const silent = living(5).map(each => (each.id === 'n3' ? { ...each, server: streaming('n3', { receiver: null }) } : each));
     const parts = { self: 'n2', reports: silent, state: { intent: restart('n2') } };
     expect(nextState(parts).intent).toBeNull();
     expect(kinds({ ...parts, reports: living(5), silentMs: { n3: 5000 } })).toEqual(['change-store']);
   });
 
-  it('an order of a later release is left to those who know it', () => {
+  it('an intent from a newer release is left alone', () => {
     const later = { kind: 'rebalance', id: 'x', fromTerm: 7, atMs: 0 } as unknown as NonNullable<ClusterState['intent']>;
     for (const self of ['n1', 'n2', 'n3']) expect(kinds({ self, reports: healthy(), state: { intent: later } })).toEqual([]);
   });
 
-  it('orders the restart of the primary: it drains, shuts down, starts in its own term, and only then is it done', () => {
+  it('a primary restart drains, shuts down, starts in the same term, and then completes', () => {
     const state = { intent: restart('n1') };
     const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW, leadingAtMs: NOW };
     expect(kinds({ self: 'n1', reports: living(5), state, local: { seen } })).toEqual([]);
@@ -576,7 +576,7 @@ describe('the operator', () => {
     expect(nextState({ self: 'n1', reports: living(5), state: { intent: restart('n9') } }).intent).toBeNull();
   });
 
-  it('orders a switchover: the primary shuts down once drained, or after the deadline', () => {
+  it('a switchover shuts the primary down after draining or after the timeout', () => {
     const at = (local: ViewParts['local']): readonly string[] =>
       kinds({ self: 'n1', reports: healthy(), state: { intent: switchover('n2') }, ...(local ? { local } : {}) });
     expect(at({ seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW - 100, leadingAtMs: NOW } })).toEqual([]);
@@ -584,7 +584,7 @@ describe('the operator', () => {
     expect(at({})).toEqual(['shutdown']);
   });
 
-  it('gets the member that it has named, also when that answers later than the others; but not at any price', () => {
+  it('a switchover waits for the vote of its target, up to the election timeout', () => {
     const state = { intent: switchover('n3'), proposal: { ...ELECTION.proposal, trigger: 'switchover' } } as const;
     const after = (ms: number, n3: MemberReport): ViewParts => ({
       self: 'n2',
@@ -599,7 +599,7 @@ describe('the operator', () => {
     expect(nextState({ ...after(1000, late), silentMs: { n3: 2000 } }).rule?.primary).toBe('n2');
   });
 
-  it('and then hands over', () => {
+  it('a switchover raises the term once the primary has shut down', () => {
     const next = nextState({ self: 'n1', reports: healthy({ n1: stopped(false) }), state: { intent: switchover('n3') } });
     expect(next.proposal?.trigger).toBe('switchover');
   });
@@ -609,20 +609,20 @@ describe('the operator', () => {
     ['is the primary', 'n1', {}],
     ['must not lead', 'n2', { state: { members: { n1: spec('n1'), n2: spec('n2', { nofailover: true }), n3: spec('n3') } } }],
     ['does not answer', 'n2', { silentMs: { n2: 5000 } }],
-  ] as const)('is refused a switchover to a member that %s', (_name, to, parts) => {
+  ] as const)('a switchover is refused to a member that %s', (_name, to, parts) => {
     const state = { ...('state' in parts ? parts.state : {}), intent: switchover(to) };
     const next = nextState({ self: 'n1', reports: healthy(), ...parts, state });
     expect([next.intent, next.proposal?.term]).toEqual([null, 7]);
   });
 
-  it('orders a failover: at once if it can end, else it is refused', () => {
+  it('a failover starts immediately if it can succeed, and is refused otherwise', () => {
     const intent = { kind: 'failover', id: 'f', to: null, acceptDataLoss: false, fromTerm: 7, atMs: 0 } as const;
     expect(nextState({ self: 'n1', reports: healthy(), state: { intent } }).proposal).toMatchObject({ term: 8, trigger: 'operator' });
     const refused = nextState({ self: 'n1', reports: healthy(), state: { intent }, silentMs: { n2: 9000, n3: 9000 } });
     expect([refused.intent, refused.proposal?.term]).toEqual([null, 7]);
   });
 
-  it('takes a member out: first of the cohort, then of the list', () => {
+  it('a leaving member is removed from the cohort first, then from the cluster', () => {
     const members = { n1: spec('n1'), n2: spec('n2'), n3: spec('n3', { lifecycle: 'leaving' }) };
     expect(actions({ self: 'n1', reports: healthy(), state: { members } })).toEqual([
       { kind: 'set-synchronous-names', synchronousNames: 'ANY 1 (n2_t7)' },
@@ -636,7 +636,7 @@ describe('the operator', () => {
 });
 
 describe('the cohort', () => {
-  it('loses a replica that is away for too long: PostgreSQL first, then a barrier, then the store', () => {
+  it('loses an absent replica in PostgreSQL first, and in the store after a barrier', () => {
     const local = { streamedAtMs: { n2: NOW, n3: NOW - 5001 } };
     expect(actions({ self: 'n1', reports: healthy(), local })).toEqual([
       { kind: 'set-synchronous-names', synchronousNames: 'ANY 1 (n2_t7)' },
@@ -649,12 +649,12 @@ describe('the cohort', () => {
     expect(nextState({ self: 'n1', ...set(1000n) }).rule?.cohort).toEqual(['n2']);
   });
 
-  it('gains a replica that streams closely behind: the store first', () => {
+  it('gains a caught-up replica in the store first', () => {
     const reports = healthy({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }) });
     expect(nextState({ self: 'n1', reports, state: { rule: { ...RULE, cohort: ['n2'] } } }).rule?.cohort).toEqual(['n2', 'n3']);
   });
 
-  it('with nobody left goes on without protection, or blocks, as was chosen', () => {
+  it('becomes empty or blocks writes when no replica is left, according to whenAlone', () => {
     const local = { streamedAtMs: {} };
     expect(nextState({ self: 'n1', reports: healthy({ n1: primary({ senders: [] }) }), local }).rule).toMatchObject({
       cohort: [],
@@ -666,7 +666,7 @@ describe('the cohort', () => {
     ]);
   });
 
-  it('is left alone while its names are not in force everywhere', () => {
+  it('is not changed until every walsender has loaded the current names', () => {
     const reports = healthy({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)', synchronousNamesInForce: false }) });
     expect(kinds({ self: 'n1', reports, state: { rule: { ...RULE, cohort: ['n2'] } } })).toEqual([]);
   });
@@ -678,7 +678,7 @@ describe('bootstrap', () => {
   const reports = ['n1', 'n2', 'n3'].map(empty);
   const claimed = { ...state, proposal: { term: 1, by: 'n1', trigger: 'bootstrap', atMs: 0, noticedMs: 0 } } as const;
 
-  it('is claimed by the first member, which then makes the data and leads', () => {
+  it('is claimed by the first member, which runs initdb and becomes the primary', () => {
     expect(nextState({ self: 'n1', reports, state }).proposal).toMatchObject({ term: 1, by: 'n1' });
     expect(kinds({ self: 'n2', reports, state })).toEqual([]);
     expect(kinds({ self: 'n1', reports, state: claimed })).toEqual(['initdb']);
@@ -689,11 +689,11 @@ describe('bootstrap', () => {
     });
   });
 
-  it('makes nothing on an old view of the store', () => {
+  it('does nothing on a stale view of the store', () => {
     expect(kinds({ self: 'n1', reports, state: claimed, storeHeardAtMs: NOW - 1001 })).toEqual([]);
   });
 
-  it('asks a person when two members brought data', () => {
+  it('raises an alarm when two members already have data', () => {
     const two = [report('n1', stopped(false, 1), { systemId: '1' }), report('n2', stopped(false, 1), { systemId: '2' }), empty('n3')];
     expect(kinds({ self: 'n1', reports: two, state })).toEqual(['alarm several-data-directories']);
   });

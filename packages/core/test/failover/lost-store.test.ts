@@ -4,12 +4,12 @@ import { contradiction, decide, recoveredState, withRemembered } from '../../src
 import { parseClusterState } from '../../src/schemas/index.ts';
 import { HISTORY, NOW, RULE, replica, report, spec, stateOf, viewOf } from './view-builder.ts';
 
-describe('a store that was lost', () => {
+describe('recovery of a lost store', () => {
   const old = stateOf();
   const recovered = recoveredState(old, 'n1', 0);
   const newer = stateOf({ rule: { ...RULE, term: 50, timeline: 47 }, members: { ...old.members, n4: spec('n4') }, secretsGeneration: 2 });
 
-  test('G2: elects only when all have answered, and then the one that is furthest, whoever led in the copy', () => {
+  test('G2: needs every vote, and elects the most advanced member regardless of the primary in the copy', () => {
     const elected = (...ids: string[]): string | null => {
       const reports = ids.map(id =>
         report(id, replica({ walEnd: { timeline: 4, lsn: id === 'n3' ? 2000n : 1000n, history: HISTORY } }), { promisedTerm: 1008 }),
@@ -20,13 +20,13 @@ describe('a store that was lost', () => {
     expect([elected('n1'), elected('n1', 'n2'), elected('n1', 'n2', 'n3')]).toEqual([null, null, 'n3']);
   });
 
-  test('learns of later members, terms, timelines and secrets from whoever remembers them', () => {
+  test('merges in the newer members, terms, timelines and secrets that a member has stored', () => {
     const { rule, proposal, secretsGeneration } = withRemembered(recovered, { copy: newer, promisedTerm: 52 });
     expect(mayElect(rule!, new Set(['n1', 'n2', 'n3']))).toBe(false);
     expect([proposal!.term, rule!.timeline, secretsGeneration]).toEqual([1008, 49, 2]);
   });
 
-  test('is changed neither by a member that knows no more, nor by one of another cluster', () => {
+  test('ignores a member that has nothing newer, or belongs to another cluster', () => {
     expect(withRemembered(recovered, { copy: old, promisedTerm: 7 })).toBe(recovered);
     expect(withRemembered(recovered, { copy: { ...newer, systemId: '1' }, promisedTerm: 52 })).toBe(recovered);
   });
@@ -41,7 +41,7 @@ describe('a store that was lost', () => {
     ['was begun anew with the same data', { ...old, id: 'another' }, old, expect.stringContaining('another cluster')],
     ['has forgotten a demotion', recovered, { ...newer, standby }, expect.stringContaining('demotion')],
     ['has forgotten a promotion', recoveredStandby, newer, expect.stringContaining('promotion')],
-  ])('what a member has against a state that %s', (_, state, copy, why) => {
+  ])('checks for a contradiction in a state that %s', (_, state, copy, why) => {
     const remembered = { copy, promisedTerm: copy.rule!.term };
     expect(contradiction(withRemembered(state, remembered), remembered)).toEqual(why);
   });

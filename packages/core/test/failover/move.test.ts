@@ -7,8 +7,8 @@ const MOVE = { from: 'n1', to: 'n3' };
 const heard = (...reports: readonly MemberReport[]) => new Map([...healthy(), ...reports].map(each => [each.id, each]));
 const step = (move: typeof MOVE, state: Partial<ClusterState> = {}, reports = heard()) => nextMoveStep(stateOf(state), reports, move);
 
-describe('what a move does next', () => {
-  it('waits for the new member to join, to copy, and to count', () => {
+describe('nextMoveStep', () => {
+  it('waits for the new member to join, clone, and enter the cohort', () => {
     expect(step({ from: 'n2', to: 'n4' })).toMatchObject({ kind: 'wait', why: expect.stringMatching(/^n4 has not joined yet/) });
     const members = { ...stateOf().members, n4: spec('n4') };
     expect(step({ from: 'n2', to: 'n4' }, { members })).toEqual({ kind: 'wait', why: 'n4 is not responding' });
@@ -22,7 +22,7 @@ describe('what a move does next', () => {
     });
   });
 
-  it('hands over where the old member leads, then removes it, and is done when it has left', () => {
+  it('switches over if the old member is the primary, removes it, and finishes when it has left', () => {
     expect(step(MOVE)).toEqual({ kind: 'switchover', from: 'n1', to: 'n3' });
     const rule = { ...RULE, primary: 'n3', cohort: ['n1', 'n2'] };
     const handed = heard(report('n3', primary(), { openTerm: 7 }), report('n1', streaming('n1')));
@@ -33,25 +33,25 @@ describe('what a move does next', () => {
     expect(step(MOVE, { rule, members: left }, handed)).toEqual({ kind: 'done' });
   });
 
-  it('G2: is refused where too few replicas would be left', () => {
+  it('G2: refuses if too few replicas would remain', () => {
     expect(step({ from: 'n2', to: 'n3' }, { rule: { ...RULE, acks: 2 } })).toMatchObject({ kind: 'refused' });
     expect(step({ from: 'n2', to: 'n3' })).toEqual({ kind: 'remove', member: 'n2' });
   });
 
-  it('waits for those who come back a moment after the change of the primary', () => {
+  it('waits for replicas that are still reconnecting after the switchover', () => {
     const rule = { ...RULE, primary: 'n3', cohort: [], acks: 0 };
     const handed = heard(report('n3', primary(), { openTerm: 7 }), report('n1', streaming('n1')), report('n2', streaming('n2')));
     expect(step(MOVE, { rule }, handed)).toEqual({ kind: 'wait', why: 'n2 is not in the cohort yet' });
   });
 
-  it('is refused where the new member may not lead and would have to', () => {
+  it('refuses if the new member would have to be the primary but is not electable', () => {
     const members = { ...stateOf().members, n3: spec('n3', { nofailover: true }) };
     expect(step(MOVE, { members })).toMatchObject({ kind: 'refused' });
   });
 });
 
-describe('who streamed from a member that moves', () => {
-  it('streams from the one that takes its place, which streams from whom that did', () => {
+describe('reassignFollowers', () => {
+  it("points followers at the new member, and the new member at the old member's upstream", () => {
     const members = {
       n2: spec('n2', { follows: 'n1' }),
       n3: spec('n3', { follows: 'n2' }),

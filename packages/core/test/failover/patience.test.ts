@@ -10,24 +10,24 @@ function kinds(parts: ViewParts, nowMs = NOW): readonly string[] {
   return decide(viewOf(parts), nowMs).map(({ action }) => action.kind);
 }
 
-/** Sees the proposal, or the rule, since so long. */
+/** Local state of an agent that first saw the proposal and the rule `agoMs` ago. */
 function seen(agoMs: number): ViewParts['local'] {
   return { promisedTerm: 8, seen: { proposalAtMs: NOW - agoMs, ruleAtMs: NOW - agoMs, intentAtMs: 0, leadingAtMs: 0 } };
 }
 
-describe('a crashed primary keeps out of the way of its successor', () => {
+describe('a crashed primary', () => {
   const crashed = report('n1', CRASHED, { promisedTerm: 8 });
   const answering = [report('n2', streaming('n2')), report('n3', streaming('n3'))];
 
-  it('does not start for an election that the others can end', () => {
+  it('does not start during an election that can succeed without it', () => {
     expect(kinds({ self: 'n1', reports: [crashed, ...answering], state: ELECTION, local: seen(100) })).toEqual([]);
   });
 
-  it('starts after all when that election does not end', () => {
+  it('starts after a delay if that election has not finished', () => {
     expect(kinds({ self: 'n1', reports: [crashed, ...answering], state: ELECTION, local: seen(1600) })).toEqual(['start-isolated']);
   });
 
-  it('starts at once when the others do not suffice without it', () => {
+  it('starts immediately if the others have no quorum without it', () => {
     const reports = [crashed, answering[0]!];
     expect(kinds({ self: 'n1', reports, state: ELECTION, local: seen(100) })).toEqual(['start-isolated']);
   });
@@ -38,7 +38,7 @@ describe('a crashed primary keeps out of the way of its successor', () => {
   });
   const elected = report('n2', replica(), { promisedTerm: 8 });
 
-  it('does not start while the new primary opens, unless it is waited for', () => {
+  it('delays its start while the new term is being established, unless it is in the cohort', () => {
     const parts: ViewParts = { self: 'n1', reports: [crashed, elected], state: opening, local: seen(100) };
     expect(kinds(parts)).toEqual([]);
     expect(kinds({ ...parts, local: seen(1600) })).toEqual(['start-isolated']);
@@ -69,11 +69,11 @@ describe('a term that cannot be established', () => {
       local: { ...seen(ms), open: { term: 8, barrierLsn: 1100n, confirmed: false, atWallMs: 0 } },
     });
 
-  it('gives way to the next one soon when a replica outside of its cohort could help', () => {
+  it('is replaced soon if a replica outside its cohort could acknowledge', () => {
     expect([after(5900, replica()), after(6000, replica(), 4)]).toEqual([[], ['change-store']]);
   });
 
-  it('gives a member that copies the time to do so, more with each term that was not established', () => {
+  it('backs off with each unestablished term if no other replica is ready', () => {
     expect([after(6000, CRASHED, 1), after(6000, CRASHED, 2), after(12_000, CRASHED, 2), after(95_000, CRASHED, 9)]).toEqual([
       ['change-store'],
       [],
@@ -83,7 +83,7 @@ describe('a term that cannot be established', () => {
     expect(after(96_000, CRASHED, 9)).toEqual(['change-store']);
   });
 
-  it('keeps its primary, which only lacked acknowledgements, if that answers in time', () => {
+  it('keeps its primary in the next term if that votes in time', () => {
     const proposal = { term: 9, by: 'n2', trigger: 'election-stalled', atMs: 0, noticedMs: 0 } as const;
     const behind = [report('n1', replica(), { promisedTerm: 9 }), report('n3', replica(), { promisedTerm: 9 })];
     const electing = (n2: ServerReport, ms: number): string | undefined => {
@@ -99,7 +99,7 @@ describe('a term that cannot be established', () => {
   });
 });
 
-describe('a replica with less of a setting than its primary', () => {
+describe('replicas with a setting lower than on the primary', () => {
   const lacking = (id: string): ServerReport =>
     streaming(id, { replayPaused: true, lacks: ['max_connections is 200, the primary has 300'] });
   const of = (self: string, others: readonly string[], state: Parameters<typeof stateOf>[0] = {}): readonly string[] =>
@@ -109,14 +109,14 @@ describe('a replica with less of a setting than its primary', () => {
       state: stateOf(state),
     });
 
-  it('is started again, one after the other, and all at once when an election waits for them', () => {
+  it('restart one at a time, or all at once during an election', () => {
     expect([of('n2', ['n2', 'n3']), of('n3', ['n2', 'n3']), of('n3', ['n3']), of('n2', [])]).toEqual([['shutdown'], [], ['shutdown'], []]);
     const proposal = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
     expect(of('n3', ['n2', 'n3'], { proposal })).toContain('shutdown');
   });
 });
 
-describe('a replica whose data is damaged', () => {
+describe('cloning a replica again', () => {
   const of = (
     local: Parameters<typeof viewOf>[0]['local'],
     n3 = report('n3', streaming('n3')),
@@ -124,7 +124,7 @@ describe('a replica whose data is damaged', () => {
   ): readonly string[] => kinds({ self: 'n2', reports: [report('n1', primary()), report('n2', n2), n3], local });
   const copied = report('n3', replica(), { operation: { kind: 'cloning', bytesDone: 1, bytesTotal: null } });
 
-  it('is not copied again for the time before it asked for WAL', () => {
+  it('ignores the time before the replica requested WAL', () => {
     const asked = (sinceMs: number): readonly string[] =>
       of({ streamedAtMs: { n2: NOW - 60_000 }, cascade: { upstreamAtMs: NOW, sinceMs } }, undefined, replica({ followsAs: 'n2_t7' }));
     expect([asked(NOW - 100), asked(NOW - 60_000)]).toEqual([[], ['clone']]);
@@ -133,7 +133,7 @@ describe('a replica whose data is damaged', () => {
     expect(of({ streamedAtMs: {}, cascade, seen }, undefined, replica({ followsAs: 'n2_t7' }))).toEqual([]);
   });
 
-  it('is copied anew, while no other one is', () => {
+  it('replaces corrupt data, unless another member is being cloned', () => {
     expect([of({ isDamaged: true }), of({ isDamaged: true }, copied), of({ isDamaged: false })]).toEqual([['clone'], [], []]);
     expect(of({ isDamaged: true }, undefined, { kind: 'starting', sinceMs: 9000 })).toEqual(['clone']);
   });

@@ -6,14 +6,14 @@ import { healthy, NOW, report, RULE, replica, spec, stateOf, viewOf } from './vi
 const decideAs = (self: MemberId, done: readonly MemberId[], local: Partial<LocalFacts> = {}): ReturnType<typeof decide> =>
   decide(viewOf({ self, reports: healthy(), state: { released: { atMs: 0, done } }, local }), NOW);
 
-describe('a cluster that is released', () => {
-  it('begins with its primary: replicas wait for its rules', () => {
+describe('releasing a cluster', () => {
+  it('starts with the primary, and the replicas wait for it', () => {
     expect(decideAs('n1', []).map(({ action }) => action.kind)).toEqual(['release']);
     expect(decideAs('n2', [])).toEqual([]);
     expect(decideAs('n2', ['n1']).map(({ action }) => action.kind)).toEqual(['release']);
   });
 
-  it('says in the store what is done, and only then lets the server go', () => {
+  it('records progress in the store before it stops managing the server', () => {
     const [said] = decideAs('n2', ['n1'], { isReleased: true });
     if (said?.action.kind !== 'change-store') throw new Error('it says nothing');
     expect(said.action.next.released?.done).toEqual(['n1', 'n2']);
@@ -23,7 +23,7 @@ describe('a cluster that is released', () => {
     expect(decideAs('n2', ['n1', 'n2']).map(({ action }) => action.kind)).toEqual(['end-release']);
   });
 
-  it('decides nothing else: no election, no repair, no wish', () => {
+  it('suspends elections, repairs and intents', () => {
     const gone = { n1: { kind: 'stopped', cleanShutdown: false, timeline: 4, checkpointLsn: 900n, crashed: true } } as const;
     const view = viewOf({ self: 'n2', reports: healthy(gone), state: { released: { atMs: 0, done: ['n1'] }, paused: null } });
     expect(decide({ ...view, local: { ...view.local, isReleased: true, busy: true } }, NOW)).toEqual([]);
@@ -31,10 +31,10 @@ describe('a cluster that is released', () => {
   });
 });
 
-describe('whether a cluster can be released', () => {
+describe('findReleaseBlocker', () => {
   const heard = (reports: readonly MemberReport[]): ReadonlyMap<MemberId, MemberReport> => new Map(reports.map(each => [each.id, each]));
 
-  it('it can when every member does what it should', () => {
+  it('finds none when every member is healthy', () => {
     expect(releaseRefusal(stateOf(), heard(healthy()))).toBeNull();
   });
 
@@ -60,7 +60,7 @@ describe('whether a cluster can be released', () => {
       [report('n1', healthy()[0]!.server), ...healthy().slice(1)],
       'n1 is not open yet; bring it back, or remove it',
     ],
-  ])('it cannot when %s', (_what, state, reports, expected) => {
+  ])('blocks the release when %s', (_what, state, reports, expected) => {
     expect(releaseRefusal(state, heard(reports))).toBe(expected);
   });
 });

@@ -33,28 +33,28 @@ const words = (of: RestartView): readonly string[] =>
     return step.kind === 'switchover' ? `switchover ${step.from} to ${step.to}` : step.kind;
   });
 
-describe('what is restarted next', () => {
-  it('takes the replicas one at a time, then a switchover, which starts the old primary anew', () => {
+describe('nextRestartStep', () => {
+  it('restarts the replicas one at a time, then switches over', () => {
     expect(words(view())).toEqual(['restart n2', 'restart n3', 'switchover n1 to n2', 'done']);
   });
 
-  it('leaves alone who is not due', () => {
+  it('skips members that need no restart', () => {
     const some = [candidate('n1', { isDue: false }), candidate('n2', { isDue: false }), candidate('n3')];
     expect(words(view({}, some))).toEqual(['restart n3', 'done']);
     expect(words(view({}, [candidate('n1', { isDue: false })]))).toEqual(['done']);
   });
 
-  it('waits for each member to be back, and for an open primary', () => {
+  it('waits for every member to be healthy, and for a writable primary', () => {
     const back = candidate('n2', { isDue: false, isWell: false, detail: 'not streaming yet' });
     expect(nextRestartStep(view({}, [candidate('n1'), back, candidate('n3')]))).toEqual({ kind: 'wait', why: 'n2 is not streaming yet' });
     expect(nextRestartStep(view({ primary: null }))).toMatchObject({ kind: 'wait' });
   });
 
-  it('G2: is refused where commits could not be acknowledged while a member is away', () => {
+  it('G2: refuses if commits could not be acknowledged while a member is down', () => {
     expect(words(view({}, [candidate('n1'), candidate('n2')]))).toEqual(['refused']);
     expect(words(view({ acks: 2 }))).toEqual(['refused']);
     expect(words(view({ acks: 0 }))).toEqual(['refused']);
-    // Nothing is promised in async durability.
+    // With async durability there is no commit quorum to keep.
     expect(words(view({ acks: 0, protects: false }, [candidate('n1'), candidate('n2', { inCohort: false })]))).toEqual([
       'restart n2',
       'switchover n1 to n2',
@@ -62,7 +62,7 @@ describe('what is restarted next', () => {
     ]);
   });
 
-  it('restarts a primary in place where nobody may take over', () => {
+  it('restarts the primary in place if no replica can take over', () => {
     const barred = ['n2', 'n3'].map(id => candidate(id, { isDue: false, mayLead: false }));
     expect(words(view({}, [candidate('n1'), ...barred]))).toEqual(['restart n1', 'done']);
     const only = candidate('n2', { isDue: false });
@@ -79,7 +79,7 @@ describe('what is restarted next', () => {
     expect(words(to(100))).toEqual(['restart n1', 'restart n2', 'restart n3', 'done']);
   });
 
-  it('lowers them on a replica only once that has replayed the start of its primary', () => {
+  it("lowers limits on a replica only after it has replayed its primary's start", () => {
     const members = [
       candidate('n1', { isDue: false, limits: limits(100) }),
       candidate('n2', { limits: limits(200, 100), knowsLimits: false }),
@@ -90,7 +90,7 @@ describe('what is restarted next', () => {
     expect(nextRestartStep(view({}, last))).toMatchObject({ kind: 'wait', why: expect.stringContaining('n2 has not replayed') });
   });
 
-  it('waits for no replay where the limits stay, or rise: a delayed replica would have to sit out its delay', () => {
+  it('does not wait for a delayed replica to replay if limits stay or rise', () => {
     for (const kept of [limits(200), limits(200, 300)]) {
       const delayed = candidate('n4', { inCohort: false, mayLead: false, knowsLimits: false, limits: kept });
       expect(nextRestartStep(view({}, [candidate('n1'), delayed]))).toEqual({ kind: 'restart', member: 'n4' });
@@ -99,12 +99,12 @@ describe('what is restarted next', () => {
     expect(nextRestartStep(view({}, [candidate('n1'), unknown]))).toMatchObject({ kind: 'wait' });
   });
 
-  it('takes a replica along whose own file has a lower limit than the primary keeps', () => {
+  it("restarts a replica whose configured limit is below the primary's", () => {
     const behind = candidate('n2', { limits: limits(200, 100) });
     expect(words(view({}, [candidate('n1'), behind, candidate('n3')]))).toEqual(words(view({})));
   });
 
-  it('refuses what would leave a replica that does not start', () => {
+  it('refuses a change that would leave a replica unable to start', () => {
     const mixed = {
       running: { max_connections: 200, max_worker_processes: 8 },
       configured: { max_connections: 300, max_worker_processes: 4 },
@@ -119,19 +119,19 @@ describe('what is restarted next', () => {
     ).toMatchObject({ kind: 'refused' });
   });
 
-  it('goes on from wherever it was cut off: each due server once, no primary before its replicas, nobody below the limits', () => {
+  it('resumes after any step, restarts each due server once, and never violates the quorum or the limits', () => {
     const member = fc.record({ isDue: fc.boolean(), running: fc.constantFrom(200, 300), configured: fc.constantFrom(100, 200, 300) });
     fc.assert(
       fc.property(fc.array(member, { minLength: 3, maxLength: 6 }), fc.constantFrom(1, 2), (drawn, acks) => {
         const highest = Math.max(...drawn.map(({ running }) => running));
         const members = drawn.map((each, i) =>
-          // The replicas run with at least what the primary has.
+          // The replicas run with limits at least as high as the primary's.
           candidate(`n${i + 1}`, { isDue: each.isDue, limits: limits(i === 0 ? each.running : highest, each.configured) }),
         );
         let now = view({ acks }, members);
         const restarted: string[] = [];
         for (;;) {
-          // A process that knows nothing of the one before it.
+          // Each step is computed without memory of the previous one.
           const step = nextRestartStep(structuredClone(now));
           if (step.kind !== 'restart' && step.kind !== 'switchover') {
             expect(step.kind).not.toBe('wait');
@@ -154,7 +154,7 @@ describe('what is restarted next', () => {
   });
 });
 
-describe('what a restart has before it', () => {
+describe('buildRestartView', () => {
   const heard = (change: Parameters<typeof report>[2] = {}) =>
     new Map<string, MemberReport>(
       healthy().map(each => [each.id, { pendingRestart: [], startedAtMs: 5, installedVersion: 180000, ...each, ...change }]),
@@ -162,14 +162,14 @@ describe('what a restart has before it', () => {
   const due = (scope: RestartScope, reports = heard(), state = stateOf()): readonly string[] =>
     restartViewOf(state, reports, scope).members.flatMap(({ id, isDue }) => (isDue ? [id] : []));
 
-  it('finds who is due: by settings that wait, by another minor version, by the life of its server', () => {
+  it('selects members by pending settings, by minor version, or by postmaster start time', () => {
     expect(due({ kind: 'pending' })).toEqual([]);
     expect(due({ kind: 'pending' }, heard({ pendingRestart: ['shared_buffers'] }))).toEqual(['n1', 'n2', 'n3']);
     expect(due({ kind: 'upgrade' }, heard({ installedVersion: 180001 }))).toEqual(['n1', 'n2', 'n3']);
     expect(due({ kind: 'lives', startedAtMs: { n1: 5, n2: 4 } })).toEqual(['n1']);
   });
 
-  it('prefers as the primary who has the higher priority, and counts nobody who leaves', () => {
+  it('orders members by priority, and omits leaving members', () => {
     const members = { n1: spec('n1'), n2: spec('n2', { lifecycle: 'leaving' }), n3: spec('n3', { priority: 200 }) };
     expect(restartViewOf(stateOf({ members }), heard(), { kind: 'pending' }).members.map(({ id }) => id)).toEqual(['n3', 'n1']);
   });
@@ -181,12 +181,12 @@ describe('what a restart has before it', () => {
     ['is not in the cohort', heard(), { rule: { ...stateOf().rule!, cohort: ['n3'] } }],
     ['has not told what waits', heard().set('n2', report('n2', streaming('n2'))), {}],
     ['copies', heard().set('n2', { ...heard().get('n2')!, operation: { kind: 'rewinding' } }), {}],
-  ] as const)('waits for a member that %s', (_what, reports, change) => {
+  ] as const)('marks a member as unhealthy if it %s', (_what, reports, change) => {
     const { members } = restartViewOf(stateOf(change), reports, { kind: 'pending' });
     expect(members.filter(({ isWell }) => !isWell).map(({ id }) => id)).toEqual(['n2']);
   });
 
-  it('waits for none that streams from its upstream, has its delay to sit out, or stands in the zone of the primary', () => {
+  it("treats cascading replicas, delayed replicas and replicas in the primary's zone as healthy", () => {
     const members = {
       n1: spec('n1', { zone: 'east' }),
       n2: spec('n2', { zone: 'east' }),
@@ -211,12 +211,12 @@ describe('what a restart has before it', () => {
     ).toEqual([]);
   });
 
-  it('counts a replica as back that streams from another replica', () => {
+  it('treats a cohort member that streams from another replica as healthy', () => {
     const cascading = heard().set('n2', { ...heard().get('n2')!, server: streaming('n2', { followsAs: 'n2_t7_from_n3' }) });
     expect(restartViewOf(stateOf(), cascading, { kind: 'pending' }).members.filter(({ isWell }) => !isWell)).toEqual([]);
   });
 
-  it('knows another major version from another minor one', () => {
+  it('distinguishes a major from a minor version difference', () => {
     expect(majorDifference(heard({ installedVersion: 180004 }))).toBeNull();
     expect(majorDifference(heard({ installedVersion: 190000 }))).toEqual({ id: 'n1', running: 18, installed: 19 });
   });

@@ -62,7 +62,7 @@ interface World {
   readonly reported?: Readonly<Record<MemberId, Partial<MemberReport>>>;
 }
 
-/** A healthy standby cluster of three, led by n1, but for what is said. */
+/** Returns the decisions in a healthy standby cluster of three led by n1, with the given overrides. */
 function decided({ self, servers = {}, state = {}, source = facts([seen()]), local = {}, silent = [], reported = {} }: World) {
   const all: Record<MemberId, ServerReport> = { n1: fed('leader'), n2: fed('n2'), n3: fed('n3'), ...servers };
   const reports = Object.entries(all).map(([id, server]) => report(id, server, reported[id] ?? {}));
@@ -76,10 +76,10 @@ const nextRule = (world: World): Rule | null => {
   return action?.kind === 'change-store' ? action.next.rule : null;
 };
 
-describe('the server of the source', () => {
+describe('choosing a source server', () => {
   const a = seen();
   const b = seen({ host: 'b.test', role: 'replica', lsn: 999n });
-  test('is the primary of the newest timeline, else the one that is followed, else the furthest', () => {
+  test('prefers the primary of the newest timeline, then the current upstream, then the most advanced', () => {
     expect(chooseSource([b, a], null)).toBe(a);
     expect(chooseSource([a, seen({ ...b, role: 'primary', timeline: 5 })], a)?.host).toBe('b.test');
     expect(chooseSource([seen({ role: 'replica' }), b], b)).toBe(b);
@@ -87,12 +87,12 @@ describe('the server of the source', () => {
     expect(chooseSource([], null)).toBeNull();
   });
 
-  test('has a fork only where its newer history leaves ours before its end', () => {
+  test('finds a fork only if a newer history leaves the local one before its end', () => {
     const end = { timeline: 4, lsn: 1000n, history: HISTORY };
     const newer = (endLsn: bigint) => ({ timeline: 5, lsn: 2000n, history: [...HISTORY, { timeline: 4, endLsn }] });
     expect(forkBefore(end, newer(1000n))).toBeNull();
     expect(forkBefore(end, newer(990n))).toBe(990n);
-    // Behind on the same timeline, or still on an older one: it is waited for.
+    // An upstream that is behind on the same timeline, or on an older one, only has to catch up.
     expect(forkBefore(end, { ...end, lsn: 10n })).toBeNull();
     expect(forkBefore(end, { timeline: 2, lsn: 400n, history: [] })).toBeNull();
   });
@@ -101,31 +101,31 @@ describe('the server of the source', () => {
 describe('the standby leader', () => {
   test('has nothing to do while it streams from the right server', () => expect(kinds({ self: 'n1' })).toEqual([]));
 
-  test('follows the source under a name of its own, through a slot of the cluster', () => {
+  test("follows the source under a standby stream name, through the cluster's slot", () => {
     const [first] = decided({ self: 'n1', servers: { n1: replica() } });
     expect(first?.action).toMatchObject({ kind: 'follow-source', host: 'a.test', applicationName: 'n1_t7_standby', slot: 'standby_main' });
   });
 
-  test('leaves a server that another one has replaced, and one of an older term', () => {
+  test('disconnects from a replaced source server, and from a stream of an older term', () => {
     const replaced = facts([seen(), seen({ host: 'b.test', timeline: 5, history: [...HISTORY, { timeline: 4, endLsn: 1000n }] })]);
     expect(kinds({ self: 'n1', source: replaced })).toEqual(['isolate']);
     expect(kinds({ self: 'n1', servers: { n1: fed('leader', { followsAs: 'n1_t6_from_n2' }) } })).toEqual(['isolate']);
   });
 
-  test('hears out a primary that shuts down, and only then turns to its replica', () => {
+  test('keeps streaming from a primary that is shutting down before it switches to a replica', () => {
     const source = facts([seen({ host: 'b.test', role: 'replica' })]);
     expect(kinds({ self: 'n1', source })).toEqual([]);
     expect(kinds({ self: 'n1', source, servers: { n1: fed('leader', { receiver: null }) } })).toEqual(['isolate']);
   });
 
-  test('streams on while the source is not seen, and says so when it does not', () => {
+  test('raises an alarm about an unusable source only if it is not streaming', () => {
     expect(kinds({ self: 'n1', source: UNREACHABLE })).toEqual([]);
     expect(kinds({ self: 'n1', servers: { n1: replica() }, source: UNREACHABLE })).toEqual(['source-unreachable']);
     const other = facts([], { faults: [{ host: 'a.test', port: 5432, code: 'other-cluster', why: 'it is another one' }] });
     expect(kinds({ self: 'n1', servers: { n1: replica() }, source: other })).toEqual(['source-unfit']);
   });
 
-  test('is copied anew where its WAL went past the fork of the source', () => {
+  test("is cloned again if its WAL goes past the source's fork point", () => {
     const forked = facts([seen({ timeline: 5, history: [...HISTORY, { timeline: 4, endLsn: 990n }] })]);
     expect(decided({ self: 'n1', servers: { n1: replica() }, source: forked })[0]?.action).toMatchObject({
       kind: 'copy-source',
@@ -133,7 +133,7 @@ describe('the standby leader', () => {
     });
   });
 
-  test('is copied anew for missing WAL only when its slot shows that it is gone', () => {
+  test('is cloned again for missing WAL only if its slot shows that the WAL was removed', () => {
     const dry = fed('leader', { receiver: null });
     const since = { streamedAtMs: { n1: NOW - 40_000 }, seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW } };
     const ahead = (slotLsn: bigint | null) => facts([seen({ lsn: 5000n, slotLsn })]);
@@ -144,34 +144,34 @@ describe('the standby leader', () => {
     expect(kinds({ ...world, source: ahead(1001n), local: { ...since, streamedAtMs: { n1: NOW - 1000 } } })).toEqual([]);
   });
 
-  test('hands over to the furthest replica when its server is gone, and starts again when there is none', () => {
+  test('hands over to the most advanced replica when its server stops, or restarts if there is none', () => {
     const stopped = { kind: 'stopped', cleanShutdown: false, timeline: 4, checkpointLsn: 900n, crashed: true } as const;
     const servers = { n1: stopped, n2: fed('n2', { receiveLsn: 1000n }), n3: fed('n3', { receiveLsn: 1010n }) };
     expect(nextRule({ self: 'n1', servers })).toEqual({ ...LED, term: 8, primary: 'n3' });
     expect(kinds({ self: 'n1', servers: { n1: stopped, n2: stopped, n3: stopped } })).toEqual(['start-isolated']);
   });
 
-  test('never promotes anybody, and shuts down a server that still is a primary', () => {
+  test('never promotes a server, and shuts down one that is still a primary', () => {
     expect(kinds({ self: 'n1', servers: { n1: primary() } })).toEqual(['shutdown']);
     expect(kinds({ self: 'n1', servers: { n1: { kind: 'unresponsive', forMs: 5000, was: 'primary' } } })).toEqual(['fence']);
     const promoting = decided({ self: 'n1', servers: { n1: replica() }, state: { rule: { ...LED, timeline: 9 } } });
     expect(promoting.map(({ action }) => action.kind)).not.toContain('promote');
   });
 
-  test('takes a wish for another primary off the list', () => {
+  test('drops a switchover intent', () => {
     const intent = { kind: 'switchover', id: 'x', to: 'n2', fromTerm: 7, atMs: 0 } as const;
     expect(decided({ self: 'n1', state: { intent } })[0]?.action).toMatchObject({ kind: 'change-store', next: { intent: null } });
   });
 });
 
-describe('a member of a standby cluster that does not lead', () => {
-  test('streams from the leader, as one whose acknowledgement counts for nobody', () => {
+describe('a follower in a standby cluster', () => {
+  test('streams from the leader under a cascade name', () => {
     const [first] = decided({ self: 'n2', servers: { n2: replica() } });
     expect(first?.action).toMatchObject({ kind: 'follow', from: 'n1', applicationName: 'n2_t7_from_n1' });
     expect(kinds({ self: 'n2' })).toEqual([]);
   });
 
-  test('waits for a leader that is behind, and is rewound only where the history of the leader forked off', () => {
+  test("waits for a leader that is behind, and is rewound only if the leader's history forked", () => {
     const ahead = replica({ walEnd: { timeline: 4, lsn: 5000n, history: HISTORY } });
     expect(kinds({ self: 'n2', servers: { n2: ahead } })).toEqual(['follow']);
     const history = [...HISTORY, { timeline: 4, endLsn: 990n }];
@@ -181,19 +181,19 @@ describe('a member of a standby cluster that does not lead', () => {
     expect(kinds({ self: 'n2', servers: { n1: older, n2: replica() } })).toEqual(['follow']);
   });
 
-  test('clones the leader when it has no data, and not before the leader has some', () => {
+  test('clones the leader when it has no data, once the leader is running', () => {
     expect(kinds({ self: 'n2', servers: { n2: { kind: 'absent' } } })).toEqual(['clone']);
     expect(kinds({ self: 'n2', servers: { n1: { kind: 'starting', sinceMs: 1 }, n2: { kind: 'absent' } } })).toEqual([]);
   });
 
-  test('takes over from a leader that is silent, the furthest of them all, without any promise', () => {
+  test('replaces an unresponsive leader with the most advanced replica, without promises', () => {
     const servers = { n2: fed('n2', { receiveLsn: 1000n }), n3: fed('n3', { receiveLsn: 1010n }) };
     expect(nextRule({ self: 'n3', servers, silent: ['n1'] })).toEqual({ ...LED, term: 8, primary: 'n3' });
     const members = { ...stateOf().members, n3: { ...stateOf().members['n3']!, nofailover: true } };
     expect(nextRule({ self: 'n2', servers, silent: ['n1'], state: { members } })?.primary).toBe('n2');
   });
 
-  test('takes over from one that does not reach the source, when others do', () => {
+  test('replaces a leader that cannot reach the source when others can', () => {
     const nothing = { servers: [], faults: [], ageMs: 10, newest: null, primarySeenMs: null, endsWithShutdown: false };
     const world = { self: 'n2', servers: { n1: replica() }, reported: { n1: { source: nothing } } };
     const local = { streamedAtMs: { n1: NOW - 20_000 }, seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW } };
@@ -213,7 +213,7 @@ describe('a new standby cluster', () => {
   const world = { self: 'n1', servers: absent, reported: { n1: none, n2: none, n3: none } };
   const claimed = { ...NEW, proposal: { term: 1, by: 'n1', trigger: 'bootstrap', atMs: 0, noticedMs: 0 } } as const;
 
-  test('has one member copy the source, once it is known which cluster that is', () => {
+  test("lets one member clone the source, once the source's system identifier is known", () => {
     expect(decided({ ...world, state: NEW })[0]?.action).toMatchObject({
       kind: 'change-store',
       next: { proposal: { by: 'n1' }, rule: null },
@@ -224,7 +224,7 @@ describe('a new standby cluster', () => {
     expect(kinds({ ...world, self: 'n2', state: claimed })).toEqual([]);
   });
 
-  test('is led by the member that has the copy, and makes no data of its own', () => {
+  test('makes the member that has the clone the leader', () => {
     const stopped = { kind: 'stopped', cleanShutdown: false, timeline: 4, checkpointLsn: 900n, crashed: false } as const;
     const state = { ...claimed, systemId: '42' };
     const next = nextRule({ ...world, servers: { ...absent, n1: stopped }, state, reported: { n2: none, n3: none } });
@@ -252,13 +252,13 @@ describe('a promotion', () => {
   const judge = (of: SourceReport | null, wish = PLAIN_PROMOTION) => judgePromotion(state, heardOf(of), wish);
   const living = source({ servers: [{ host: 'a.test', port: 5432, role: 'primary', timeline: 4, lsn: 1500n }] });
 
-  test('is refused while the source takes writes, whatever loss is accepted', () => {
+  test('is refused while the source accepts writes, even if data loss is accepted', () => {
     expect(judge(living)).toMatchObject({ kind: 'refused', why: expect.stringContaining('a.test:5432') });
     expect(judge(living, { ...PLAIN_PROMOTION, acceptDataLoss: true }).kind).toBe('refused');
     expect(judge(living, { ...PLAIN_PROMOTION, split: true })).toMatchObject({ kind: 'ready', loss: 'split' });
   });
 
-  test('is not judged by what was seen before somebody asked for it: the source may have been shut down for it', () => {
+  test('ignores observations of the source from before the request', () => {
     const before = heardOf(living);
     expect(hasLookedSince(state, before, before, 5000)).toBe(false);
     expect(hasLookedSince(state, before, heardOf({ ...living, ageMs: 300 }), 200)).toBe(false);
@@ -267,28 +267,28 @@ describe('a promotion', () => {
     expect(hasLookedSince(state, heardOf(null), heardOf(null), 0)).toBe(true);
   });
 
-  test('loses nothing when the last record here is that of a clean shutdown', () => {
+  test('loses nothing if the WAL ends with a shutdown checkpoint', () => {
     expect(judge(source({ endsWithShutdown: true }))).toMatchObject({ kind: 'ready', loss: 'nothing-lost' });
     expect(judge({ ...living, endsWithShutdown: true }).kind).toBe('refused');
-    // A switchover at the source begins in the same way.
+    // A switchover on the source starts the same way.
     const recent = source({ endsWithShutdown: true, primarySeenMs: 1000 });
     expect(judge(recent).kind).toBe('wait');
     expect(judge(recent, { ...PLAIN_PROMOTION, acceptDataLoss: true }).kind).toBe('wait');
   });
 
-  test('waits for proof, and for WAL that a replica of the source still has', () => {
+  test('waits for proof of a clean shutdown, and for WAL that a replica of the source still has', () => {
     expect(judge(source()).kind).toBe('wait');
     const left = source({ servers: [{ host: 'b.test', port: 5432, role: 'replica', timeline: 4, lsn: 1200n }] });
     expect(judge(left)).toMatchObject({ kind: 'wait', why: expect.stringContaining('b.test:5432') });
     expect(judge(source({ ageMs: null })).kind).toBe('wait');
     expect(judge(source({ ageMs: 11_000, endsWithShutdown: true })).kind).toBe('wait');
     expect(judge(null).kind).toBe('wait');
-    // It was looked at as it is, and nothing comes any more.
+    // The current end of WAL was checked, and no more WAL is arriving.
     expect(judge(source({ endsWithShutdown: false })).kind).toBe('refused');
     expect(judgePromotion(state, heardOf(source({ endsWithShutdown: false }), fed('leader')), PLAIN_PROMOTION).kind).toBe('wait');
   });
 
-  test('says how far behind it is, from what any member has seen', () => {
+  test('reports the lag behind the furthest position that any member has seen', () => {
     const verdict = judge(source(), { ...PLAIN_PROMOTION, acceptDataLoss: true });
     expect(verdict).toMatchObject({
       kind: 'ready',
@@ -298,14 +298,14 @@ describe('a promotion', () => {
     expect(judge(source({ newest: null }), { ...PLAIN_PROMOTION, acceptDataLoss: true })).toMatchObject({ gap: { behindBytes: null } });
   });
 
-  test('is nothing for a cluster that takes writes', () =>
+  test('is refused for a cluster that is not a standby', () =>
     expect(judgePromotion(stateOf(), heardOf(null), PLAIN_PROMOTION).kind).toBe('refused'));
 
-  test('begins an ordinary election, on a timeline that the source does not come to soon', () => {
+  test("starts an ordinary election, on a timeline well above the source's", () => {
     const next = promotedState(state, heardOf(source({ newest: { ...newest, timeline: 6 } })), 5);
     expect(next).toMatchObject({ standby: null, proposal: { term: 9, trigger: 'promotion' }, rule: { term: 8, primary: 'n1', acks: 0 } });
     expect(next.rule!.timeline).toBeGreaterThanOrEqual(16);
-    // Only with the leader, which alone is known to hold everything, can it end.
+    // The election needs the leader's vote, because only the leader is known to have all WAL.
     const end = (withLeader: boolean) => {
       const isolated = (id: MemberId) => report(id, replica(), { promisedTerm: 9 });
       const reports = [...(withLeader ? [isolated('n1')] : []), isolated('n2'), isolated('n3')];
@@ -320,13 +320,13 @@ describe('a promotion', () => {
   });
 });
 
-test('a demotion names the primary as the leader of a new term, in which nobody acknowledges', () => {
+test('a demotion makes the primary the standby leader of a new term without acknowledgements', () => {
   const next = demotedState(stateOf(), SOURCE, 5);
   expect(next).toMatchObject({ standby: { source: SOURCE, sinceMs: 5 }, intent: null });
   expect(next.rule).toEqual({ ...LED, term: 8 });
 });
 
-test('a leader that is to leave is followed by another one, and leaves then', () => {
+test('a leaving standby leader is replaced, and then leaves', () => {
   const members = { ...stateOf().members, n1: { ...stateOf().members['n1']!, lifecycle: 'leaving' as const } };
   expect(nextRule({ self: 'n2', state: { members } })?.primary).toBe('n2');
   expect(kinds({ self: 'n1', state: { members, rule: { ...LED, primary: 'n2' } } })).toEqual(['leave']);

@@ -16,13 +16,13 @@ const isReplaced = (replicas: readonly MemberReport[], parts: Partial<ViewParts>
     ({ action }) => action.kind === 'change-store' && action.next.proposal?.term === 8,
   );
 
-describe('a primary that has missed a report, before its lease is over', () => {
-  it('is tried by its replicas', () => {
+describe('a primary that has missed a report while its lease is still valid', () => {
+  it('is probed by its replicas', () => {
     const tried = (n1: number): readonly string[] => lookoutFor(viewOf({ self: 'n2', reports: healthy(), silentMs: { n1 } }), 0, NOW);
     expect([tried(300), tried(400)]).toEqual([[], ['n1', 'n3']]);
   });
 
-  it('is replaced when nothing comes back from its machine', () => {
+  it('is replaced when its machine does not respond', () => {
     expect(isReplaced(BOTH)).toBe(true);
   });
 
@@ -31,26 +31,26 @@ describe('a primary that has missed a report, before its lease is over', () => {
     expect(isReplaced([cut('n2', REFUSED), seeing('n3', REFUSED)])).toBe(false);
   });
 
-  it('stays while one replica reaches it, hears it, or is not heard itself', () => {
+  it('stays while one replica reaches it, receives from it, or is unresponsive itself', () => {
     expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, lost: [], reached: ['n1'] })])).toBe(false);
     expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, silentMs: 50 })])).toBe(false);
     expect(isReplaced(BOTH, { silentMs: { n1: 700, n3: 1100 } })).toBe(false);
   });
 
-  it('stays when its replicas reach nobody else either, or had lost it long before', () => {
+  it('stays if a replica reaches no other member either, or lost the primary long before', () => {
     expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, reached: [] })])).toBe(false);
     expect(isReplaced([BOTH[0]!, seeing('n3', { ...LOST, silentMs: 5000 })])).toBe(false);
   });
 
-  it('stays when it is the store that was silent', () => {
+  it('stays if the store was unavailable', () => {
     expect(isReplaced(BOTH, { storeHeardAtMs: NOW - 600 })).toBe(false);
   });
 
-  it('stays when it has said that it stops its server', () => {
+  it('stays if it reported that it is stopping its server', () => {
     expect(isReplaced(BOTH, {}, report('n1', primary(), { operation: { kind: 'stopping' } }))).toBe(false);
   });
 
-  it('stays where only its lease keeps it from acknowledging', () => {
+  it('stays if acks is 0', () => {
     expect(isReplaced(BOTH, { state: { rule: { ...RULE, cohort: [], acks: 0 } } })).toBe(false);
   });
 });

@@ -1,3 +1,5 @@
+// Builders for the cluster states, reports and views of the failover unit tests. The default is a healthy cluster of three in term 7, with n1 as the primary.
+
 import type {
   ClusterState,
   MemberId,
@@ -132,7 +134,7 @@ export interface ViewParts {
   readonly reports: readonly MemberReport[];
   readonly state?: Partial<ClusterState>;
   readonly local?: Partial<LocalFacts> | undefined;
-  /** Members that have been silent for so long. */
+  /** For each listed member, the time since its last report. */
   readonly silentMs?: Readonly<Record<MemberId, number>>;
   readonly storeHeardAtMs?: number;
 }
@@ -151,7 +153,7 @@ export function viewOf({ self, reports, state = {}, local = {}, silentMs = {}, s
   };
 }
 
-/** A healthy cluster of three, with these servers in place of the healthy ones. */
+/** Returns the reports of a healthy cluster of three, with `servers` overriding individual servers. */
 export function healthy(servers: Readonly<Record<MemberId, ServerReport>> = {}): readonly MemberReport[] {
   return [
     report('n1', servers['n1'] ?? primary(), { openTerm: 7 }),

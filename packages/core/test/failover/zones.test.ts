@@ -13,18 +13,18 @@ const namesOf = (cohort: readonly string[]): Partial<PrimaryServer> => ({ synchr
 const asPrimary = (state: Partial<ClusterState>, server: Partial<PrimaryServer>, local: ViewParts['local'] = {}) =>
   actions({ self: 'n1', state, reports: healthy({ n1: primary(server) }), local });
 
-describe('acknowledgements from other zones', () => {
+describe('acksFrom: other-zones', () => {
   const counted = (change: Partial<Durability>, ids: readonly string[], home = 'n1') =>
     countedByZone({ members: { ...members, n4: spec('n4') }, durability: { ...durability, ...change } }, home, ids);
 
-  it('are those of replicas that stand elsewhere, while there are any', () => {
+  it('selects the replicas in other zones while there are any', () => {
     expect(counted({}, ['n2', 'n3', 'n4'])).toEqual(['n3']);
     expect(counted({}, ['n2', 'n4'])).toEqual(['n2', 'n4']);
     expect(counted({}, ['n2', 'n3'], 'n4')).toEqual(['n2', 'n3']);
     expect(counted({ acksFrom: 'any-zone' }, ['n2', 'n3'])).toEqual(['n2', 'n3']);
   });
 
-  it('shrink the cohort in the safe order: PostgreSQL first', () => {
+  it('shrinks the cohort in the safe order, PostgreSQL first', () => {
     expect(asPrimary({}, {})).toEqual([{ kind: 'set-synchronous-names', synchronousNames: 'ANY 1 (n3_t7)' }]);
     const names = namesOf(['n3']);
     const local = { namesInForceSince: { names: names.synchronousNames!, lsn: 1000n } };
@@ -32,7 +32,7 @@ describe('acknowledgements from other zones', () => {
     expect(asPrimary({ rule: ACROSS }, names)).toEqual([]);
   });
 
-  it('come from the own zone when nobody elsewhere is left; with whenAlone block they are waited for', () => {
+  it("falls back to the primary's zone when no other is left, unless whenAlone is block", () => {
     const senders = primary().senders.filter(({ applicationName }) => applicationName === 'n2_t7');
     const away = { streamedAtMs: { n2: NOW, n3: NOW - 6000 } };
     expect(asPrimary({ rule: ACROSS }, { ...namesOf(['n3']), senders }, away)).toMatchObject([
@@ -42,7 +42,7 @@ describe('acknowledgements from other zones', () => {
     expect(asPrimary(block, { ...namesOf(['n3']), senders }, away)).toEqual([{ kind: 'alarm', code: 'writes-blocked' }]);
   });
 
-  it('are what a new term begins with', () => {
+  it('applies to the initial cohort of a new term', () => {
     const proposal = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
     const all = { ...members, n4: spec('n4', { zone: 'west' }), n5: spec('n5', { zone: 'east' }) };
     const recruits = ['n2', 'n3', 'n4', 'n5'].map(id => report(id, replica(), { promisedTerm: 8 }));
@@ -53,7 +53,7 @@ describe('acknowledgements from other zones', () => {
     ]);
   });
 
-  it('do not keep a replica of the own zone from a switchover', () => {
+  it("allows a switchover to a replica in the primary's zone", () => {
     const intent = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
     const local = { routersDrained: true };
     const server = namesOf(['n3']);
@@ -62,7 +62,7 @@ describe('acknowledgements from other zones', () => {
     expect(asPrimary(state, namesOf(['n2']), local)).toMatchObject([{ kind: 'change-store', next: { intent: null } }]);
   });
 
-  it('leave a replica of the own zone to follow as ever', () => {
+  it("lets a replica in the primary's zone keep streaming", () => {
     expect(actions({ self: 'n2', state: { rule: ACROSS }, reports: healthy({ n2: streaming('n2') }) })).toEqual([]);
   });
 });

@@ -1,15 +1,13 @@
-// An executable model of the failover protocol of DESIGN §5: it visits every reachable state of a small cluster and checks that no
-// newly promoted primary lacks a write that was acknowledged. Crashes and partitions need no step of their own: a member that
-// is away simply takes none of its steps, and every interleaving is visited.
+// An executable model of the failover protocol (see docs/internals/failover.md). It visits every reachable state of a small cluster, and checks that no newly promoted primary lacks an acknowledged write. Crashes and partitions need no steps of their own: an absent member simply takes no steps, and every interleaving is visited.
 //
 //   node failover-model.mjs [terms=3] [entries=2] [limit=3000000] [trace=0]     complete in about two minutes, 1,346,018 states
 //   node --max-old-space-size=20000 failover-model.mjs terms=4 entries=1 limit=9000000     5,732,896 states
 //
-// Each of these leaves one rule out, and each finds a lost write with the shortest way to it:
-//   recruit=1      promote after one promise instead of an election quorum
-//   joint=0        an election under a rule that is not yet established ignores the rules before it
-//   barrier=0      the store follows a smaller cohort (or a return from acks 0) before its members hold all that was acknowledged
-//   syncfirst=0    the winner opens before its synchronous names are set
+// Each of these options disables one rule. The model then finds a lost write, and prints the shortest trace to it:
+//   recruit=1      promote after one vote instead of an election quorum
+//   joint=0        an election under an unestablished rule ignores the earlier rules
+//   barrier=0      the store adopts a smaller cohort (or leaves acks 0) before its members have every acknowledged write
+//   syncfirst=0    the winner accepts writes before its synchronous names are set
 //   oldack=1       (terms=4 entries=1) writes of an older term count as acknowledged before the new rule is established (Raft, figure 8)
 
 const opt = Object.fromEntries(process.argv.slice(2).map(a => a.split('=')));
@@ -25,7 +23,7 @@ const MAX_TERM = +(opt.terms ?? 3),
   LIMIT = +(opt.limit ?? 3e6);
 const MEMBERS = [0, 1, 2];
 
-// Sets of members are bit masks. A WAL is a string: a letter is a write, a digit marks the promotion that began that term.
+// Sets of members are bit masks. A WAL is a string in which a letter is a write, and a digit marks the promotion that began that term.
 const bit = i => 1 << i;
 const size = set => {
   let n = 0;
@@ -49,9 +47,9 @@ const start = {
   promised: [1, 1, 1],
   wal: ['1', '1', '1'],
   primaryOf: [1, 0, 0],
-  follows: [0, 1, 1], // terms; 0 is none
-  sync: [{ cohort: 0b110, acks: 1 }, null, null], // what PostgreSQL on a primary waits for
-  rule: { term: 1, primary: 0, cohort: 0b110, acks: 1, established: true, before: [] }, // in the store
+  follows: [0, 1, 1], // Terms; 0 means none.
+  sync: [{ cohort: 0b110, acks: 1 }, null, null], // The commit quorum in force on each primary.
+  rule: { term: 1, primary: 0, cohort: 0b110, acks: 1, established: true, before: [] }, // The rule in the store.
   proposal: 1,
   acknowledged: '',
   writes: 0,
@@ -74,7 +72,7 @@ const resign = (n, i) => {
   n.sync[i] = null;
 };
 
-// Recruits of a rule suffice when its primary is among them (it holds all that it ever acknowledged) or when too few of its cohort are left to acknowledge.
+// Voters form a quorum if they include the primary (which has every write that it acknowledged), or if too few cohort members remain to acknowledge.
 const suffices = (rule, recruits) =>
   (recruits & bit(rule.primary)) !== 0 || (rule.acks > 0 && size(recruits & rule.cohort) >= size(rule.cohort) - rule.acks + 1);
 const chain = (rules, recruits) => {
@@ -204,7 +202,7 @@ function* steps(s) {
   if (rule.established && leads) yield* cohortSteps(s);
 }
 
-// Grow the cohort, lower acks: the store first. Shrink the cohort, raise acks: PostgreSQL first, then a barrier, then the store.
+// To grow the cohort or lower acks, change the store first. To shrink the cohort or raise acks, change PostgreSQL first, pass a barrier, then change the store.
 function* cohortSteps(s) {
   const { rule } = s,
     p = rule.primary,

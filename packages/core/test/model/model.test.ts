@@ -9,7 +9,7 @@ describe('the exhaustive model of the protocol', () => {
     expect(execFileSync(process.execPath, [MODEL, 'terms=2'], { encoding: 'utf8' })).toMatch(/^complete: no violation in \d+ states/);
   });
 
-  it('can tell: without an election quorum it loses one', () => {
+  it('finds a lost write when the election quorum is disabled', () => {
     const { status, stdout } = spawnSync(process.execPath, [MODEL, 'terms=2', 'recruit=1'], { encoding: 'utf8' });
     expect([status, stdout]).toEqual([1, expect.stringMatching(/^VIOLATION: /)]);
   });

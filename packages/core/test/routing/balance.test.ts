@@ -18,7 +18,7 @@ import { replicaAt, report, seeded, server, viewOf } from './fixtures.ts';
 
 const { balance: BALANCE } = DEFAULT_READ_POLICY;
 
-/** A replica that takes `serviceMs` a statement on each of its `workers`; `dead` answers nothing but errors. */
+/** A replica on which each of `workers` takes `serviceMs` per statement. A `dead` replica fails every statement. */
 interface Machine {
   readonly state: ReplicaState;
   readonly workers: number;
@@ -33,7 +33,7 @@ interface Outcome {
 }
 
 interface Load {
-  /** Clients that each wait for their answer before they ask again. */
+  /** Number of clients. Each waits for its response before it sends the next read. */
   readonly clients: number;
   readonly untilMs: number;
   readonly seed: number;
@@ -48,7 +48,7 @@ const machine = (id: string, serviceMs: number, part: Partial<RoutableServer> = 
   health: 'alive',
 });
 
-/** Closed-loop clients on replicas with queues, a discrete event at a time on a clock of its own. */
+/** Runs a discrete-event simulation of closed-loop clients against replicas with queues. */
 function simulate(machines: readonly Machine[], load: Load): Outcome {
   const random = seeded(load.seed);
   const view = viewOf(
@@ -99,8 +99,8 @@ const share = (outcome: Outcome, id: string): number => {
   return (outcome.finished.get(id) ?? 0) / total;
 };
 
-describe('balance in simulation', () => {
-  it('is even between equals, be there one client or many', () => {
+describe('load balancing in simulation', () => {
+  it('spreads reads evenly over equal replicas, with one client or many', () => {
     for (const clients of [1, 3, 32]) {
       const outcome = simulate([machine('n2', 1), machine('n3', 1)], { clients, untilMs: 2000, seed: 1 });
       expect(share(outcome, 'n2')).toBeGreaterThan(0.44);
@@ -108,19 +108,19 @@ describe('balance in simulation', () => {
     }
   });
 
-  it('gives a replica of a third of the speed about a third of the work under load', () => {
+  it('gives a three times slower replica a proportionally smaller share under load', () => {
     const outcome = simulate([machine('fast', 1), machine('slow', 3)], { clients: 32, untilMs: 2000, seed: 2 });
     expect(share(outcome, 'slow')).toBeGreaterThan(0.15);
     expect(share(outcome, 'slow')).toBeLessThan(0.33);
   });
 
-  it('leaves a slow replica alone while the fast one is idle, but tries it now and then', () => {
+  it('avoids a slow replica while the fast one is idle, but sends it occasional trial reads', () => {
     const outcome = simulate([machine('fast', 1), machine('slow', 20)], { clients: 1, untilMs: 20_000, seed: 3 });
     expect(share(outcome, 'slow')).toBeLessThan(0.1);
     expect(outcome.finished.get('slow')).toBeGreaterThan(0);
   });
 
-  it('finds out when a slow replica has become fast', () => {
+  it('detects that a slow replica has become fast', () => {
     const slow = machine('slow', 20);
     const outcome = simulate([machine('fast', 1), slow], {
       clients: 2,
@@ -133,19 +133,19 @@ describe('balance in simulation', () => {
     expect(share(outcome, 'slow')).toBeGreaterThan(0.25);
   });
 
-  it('does not hold a cold first answer against a replica', () => {
+  it('does not penalize a replica for a slow first response', () => {
     const cold = machine('cold', 1);
     recordFinish(cold.state, 40, 0);
     const known = machine('known', 1);
     recordFinish(known.state, 1, 0);
-    // One client: the load never makes `known` look slow.
+    // With a single client, load never makes `known` appear slow.
     const outcome = simulate([known, cold], { clients: 1, untilMs: 6000, seed: 10 });
     expect(outcome.finished.get('cold')).toBeGreaterThan(0);
     expect(expectedLatencyMs(cold.state, 6000)).toBeLessThan(3);
     expect(share(outcome, 'cold')).toBeGreaterThan(0.2);
   });
 
-  it('gives a replica with a cold first answer its share of a burst that is over in no time', () => {
+  it('gives a replica with a slow first response its share of a short burst', () => {
     const cold = machine('cold', 1);
     recordFinish(cold.state, 40, 0);
     const known = machine('known', 1);
@@ -178,7 +178,7 @@ describe('balance in simulation', () => {
     expect(shares[2]).toBeGreaterThan(0.42);
   });
 
-  it('stays in its zone while that can bear the load, and spills over when it cannot', () => {
+  it('prefers the local zone, and spills over to other zones under load', () => {
     const zones = (): Machine[] => [machine('near', 1, { zone: 'a' }, 2), machine('far', 1, { zone: 'b' }, 2)];
     const calm = simulate(zones(), { clients: 2, untilMs: 1000, seed: 7, policy: { zone: 'a' } });
     expect(share(calm, 'far')).toBeLessThan(0.05);
@@ -186,7 +186,7 @@ describe('balance in simulation', () => {
     expect(share(busy, 'far')).toBeGreaterThan(0.15);
   });
 
-  it('ejects a dead replica after a few failures and takes it back when it is well', () => {
+  it('ejects a dead replica after a few failures and readmits it when it recovers', () => {
     const ill = machine('ill', 1);
     ill.health = 'dead';
     const outcome = simulate([machine('well', 1), ill], {
@@ -197,13 +197,13 @@ describe('balance in simulation', () => {
         ill.health = now < 5000 ? 'dead' : 'alive';
       },
     });
-    // Three at first and three after each of the ejections of 1 and 2 seconds, and those that were on their way.
+    // Three failures at first, three after each of the ejections of 1 and 2 seconds, plus the reads in flight.
     expect(outcome.failures).toBeGreaterThanOrEqual(9);
     expect(outcome.failures).toBeLessThan(20);
     expect(share(outcome, 'ill')).toBeGreaterThan(0.2);
   });
 
-  it('keeps the load of the fullest of a hundred near the mean', () => {
+  it('keeps the load of each of 100 replicas near the mean', () => {
     const machines = Array.from({ length: 100 }, (_, i) => machine(`n${i}`, 5, {}, 8));
     const outcome = simulate(machines, { clients: 300, untilMs: 100, seed: 9 });
     const counts = machines.map(one => outcome.finished.get(one.state.server.id) ?? 0);
@@ -214,7 +214,7 @@ describe('balance in simulation', () => {
 });
 
 describe('ejection', () => {
-  it('lasts longer each time, up to a limit, and a success ends the series', () => {
+  it('backs off exponentially up to a limit, and a success resets the backoff', () => {
     const replica = newReplica(server('n2'), 0, 'warm');
     const lengths: number[] = [];
     let now = 0;
@@ -229,7 +229,7 @@ describe('ejection', () => {
     expect(replica.ejectedUntilMs - now).toBe(1000);
   });
 
-  it('needs failures in a row', () => {
+  it('requires consecutive failures', () => {
     const replica = newReplica(server('n2'), 0, 'warm');
     for (let i = 0; i < 10; i++) {
       recordFailure(replica, 'not-started', i, BALANCE);
@@ -239,7 +239,7 @@ describe('ejection', () => {
     expect(replica.ejectedUntilMs).toBe(Number.NEGATIVE_INFINITY);
   });
 
-  it('meets an outlier in latency, but never more than half of the replicas', () => {
+  it('ejects latency outliers, but never more than half of the replicas', () => {
     const replicas = ['n2', 'n3', 'n4', 'n5'].map(id => newReplica(server(id), 0, 'warm'));
     const latencies = [2, 3, 500, 900];
     for (const [i, replica] of replicas.entries()) recordFinish(replica, latencies[i] as number, 0);
@@ -251,7 +251,7 @@ describe('ejection', () => {
     expect(allSlow.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
   });
 
-  it('does not call small differences outliers', () => {
+  it('does not treat small differences as outliers', () => {
     const replicas = ['n2', 'n3'].map(id => newReplica(server(id), 0, 'warm'));
     recordFinish(replicas[0] as ReplicaState, 0.2, 0);
     recordFinish(replicas[1] as ReplicaState, 20, 0);
@@ -263,7 +263,7 @@ describe('ejection', () => {
 describe('lag', () => {
   const policy = { ...DEFAULT_READ_POLICY, balance: { ...BALANCE, maxLagMs: 1000, maxLagBytes: 1_000_000 } };
 
-  it('excludes a replica at the limit and takes it back, slowly, at half of it', () => {
+  it('excludes a replica at the limit and readmits it with slow start at half the limit', () => {
     const replica = replicaAt('n2', 1n, 0);
     const after = (lagMs: number, nowMs: number): boolean => {
       report(replica, 1n, nowMs, policy, { lagMs });
@@ -290,7 +290,7 @@ describe('lag', () => {
     expect(replica.lagBytes).toBe(0);
   });
 
-  it('of a replica whose replay was paused ends with a slow start', () => {
+  it('applies slow start when paused replay resumes', () => {
     const replica = replicaAt('n2', 1n, 0);
     report(replica, 1n, 10, policy, { paused: true });
     report(replica, 1n, 20, policy);

@@ -19,8 +19,8 @@ import { askPrimary, replicaAt, report, routerAt, topology, viewOf } from './fix
 const NOW = 1000;
 const ALONE = topology([]);
 
-describe('what a read needs', () => {
-  it('is nothing at eventual and bounded, whatever happened', () => {
+describe('the freshness requirement of a read', () => {
+  it('is empty at the eventual and bounded levels, even after a commit', () => {
     const causality = newRouterCausality();
     const session = newSessionCausality();
     noteCommit(causality, session);
@@ -30,7 +30,7 @@ describe('what a read needs', () => {
     }
   });
 
-  it('waits for the first answer at strong: what the router acknowledged before it was started again counts too', () => {
+  it('waits for the first probe at the strong level, to cover commits from before a router restart', () => {
     const causality = newRouterCausality();
     const view = viewOf([], { causality });
     expect(requirement(STRONG, newSessionCausality(), view, NOW)).toEqual({ kind: 'pending', mark: 1 });
@@ -39,7 +39,7 @@ describe('what a read needs', () => {
     expect(requirement(STRONG, newSessionCausality(), view, NOW)).toMatchObject({ kind: 'floor', floor: { timeline: 1, lsn: 50n } });
   });
 
-  it('is covered only by a question sent after the commit, not by one that was under way', () => {
+  it('is met only by a probe sent after the commit, not by one already in flight', () => {
     const causality = routerAt(10n, ALONE);
     const [writer, reader] = [newSessionCausality(), newSessionCausality()];
     const view = viewOf([], { causality });
@@ -55,7 +55,7 @@ describe('what a read needs', () => {
     expect(requirement(SESSION, reader, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 0n } });
   });
 
-  it('is not served by an answer that came late and out of order', () => {
+  it('ignores a probe result that arrives out of order', () => {
     const causality = routerAt(10n, ALONE);
     const [lost, next] = [probeSent(causality.probes), probeSent(causality.probes)];
     noteFloor(causality, next, { timeline: 1, lsn: 50n }, ALONE);
@@ -64,7 +64,7 @@ describe('what a read needs', () => {
     expect(causality.probes.answered).toBe(next);
   });
 
-  it('does not wait for ever when a question is lost with its connection', () => {
+  it('is met by a later probe when one is lost with its connection', () => {
     const causality = routerAt(10n, ALONE);
     const session = newSessionCausality();
     noteCommit(causality, session);
@@ -74,7 +74,7 @@ describe('what a read needs', () => {
     expect(requirement(STRONG, session, viewOf([], { causality }), NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 60n } });
   });
 
-  it('includes commits of other workers from the moment that they are told', () => {
+  it('includes the commits of other workers as soon as they are recorded', () => {
     const causality = routerAt(10n, ALONE);
     noteCommitElsewhere(causality);
     expect(requirement(STRONG, newSessionCausality(), viewOf([], { causality }), NOW).kind).toBe('pending');
@@ -88,7 +88,7 @@ describe('what a read needs', () => {
     expect(requirement(SESSION, session, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 70n } });
   });
 
-  it('after a read on the primary is what the primary had, for this session alone', () => {
+  it('includes the position of the primary after a read there, for that session only', () => {
     const causality = routerAt(10n, ALONE);
     const [reader, other] = [newSessionCausality(), newSessionCausality()];
     notePrimaryRead(causality, reader);
@@ -100,8 +100,8 @@ describe('what a read needs', () => {
   });
 });
 
-describe('time never runs backwards for a session', () => {
-  it('stays with its replica until that one has told how far it was', () => {
+describe('monotonic reads within a session', () => {
+  it('keeps the session on its replica until that replica has reported its position', () => {
     const [ahead, behind] = [replicaAt('n2', 50n, NOW), replicaAt('n3', 50n, NOW)];
     const view = viewOf([ahead, behind]);
     const session = newSessionCausality();
@@ -113,7 +113,7 @@ describe('time never runs backwards for a session', () => {
     expect(requirement(SESSION, session, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 90n }, onlyReplica: null });
   });
 
-  it('does not take the answer to an older question for one', () => {
+  it('does not accept the result of a probe sent before the read', () => {
     const replica = replicaAt('n2', 50n, NOW);
     const session = newSessionCausality();
     const underWay = probeSent(replica.probes);
@@ -121,7 +121,7 @@ describe('time never runs backwards for a session', () => {
     expect(session.replicaMark).toBe(underWay + 1);
   });
 
-  it('asks the primary when its replica is gone or silent', () => {
+  it('falls back to the position of the primary when the replica is removed or unresponsive', () => {
     for (const gone of ['left', 'silent']) {
       const replica = replicaAt('n2', 50n, NOW);
       const causality = routerAt(10n, ALONE);

@@ -48,7 +48,7 @@ describe('a statement that needs the primary', () => {
     expect(route(view, { demand: 'primary' })).toMatchObject(expected);
   });
 
-  it('is not moved by a wish for a replica', () => {
+  it('ignores a preference for a replica', () => {
     expect(route(viewOf([replicaAt('n2', 50n, NOW)]), { demand: 'primary', wish: 'replica' }).kind).toBe('primary');
   });
 });
@@ -60,7 +60,7 @@ describe('a read', () => {
       expect(route(view)).toMatchObject({ kind: 'replica', replica: { server: { id: 'n3' } }, reason: 'fresh-replica' });
   });
 
-  it('goes with other quick reads to their replica, but only where that one may serve it', () => {
+  it('joins a batch of reads on their replica only if that replica can serve it', () => {
     const view = viewOf([replicaAt('n2', 49n, NOW), replicaAt('n3', 50n, NOW), replicaAt('n4', 50n, NOW)], { causality: at(50n) });
     const chosen = (joins: string): unknown => (route(view, { joins }) as Extract<Choice, { kind: 'replica' }>).replica.server.id;
     expect(['n3', 'n4'].map(chosen)).toEqual(['n3', 'n4']);
@@ -71,18 +71,18 @@ describe('a read', () => {
     expect(route(viewOf([replicaAt('n2', 50n, NOW)]), { wish: 'primary' })).toMatchObject({ kind: 'primary', reason: 'asked-for-primary' });
   });
 
-  it('goes on while there is no primary, as nothing new can have been acknowledged', () => {
+  it('is still served while there is no primary, since no new commit can have been acknowledged', () => {
     const view = viewOf([replicaAt('n2', 50n, NOW)], { causality: at(50n), primary: absent });
     expect(route(view).kind).toBe('replica');
   });
 
-  it('waits for the place of a commit that is not known yet, then takes the primary', () => {
+  it('waits for a probe while the floor is unknown, then falls back to the primary', () => {
     const view = viewOf([replicaAt('n2', 50n, NOW)], { causality: newRouterCausality() });
     expect(route(view, { waitedMs: 5 })).toEqual({ kind: 'wait-probe', mark: 1, timeoutMs: 15, reason: 'floor-unknown' });
     expect(route(view, { waitedMs: 20 })).toMatchObject({ kind: 'primary', reason: 'floor-unknown' });
   });
 
-  it('is held when the place of a commit is not known and nobody can be asked', () => {
+  it('is held while the floor is unknown and there is no primary to probe', () => {
     const causality = newRouterCausality();
     expect(route(viewOf([replicaAt('n2', 50n, NOW)], { causality, primary: absent }))).toEqual({ kind: 'hold', reason: 'primary-absent' });
     expect(route(viewOf([replicaAt('n2', 50n, NOW)], { causality, primary: unconfirmed })).kind).toBe('hold');
@@ -97,17 +97,17 @@ describe('a read', () => {
     ['waits though it must not go to the primary', { readsOnPrimary: 'never' }, {}, { kind: 'wait-replay' }],
     ['is an error when it may not go to the primary', { readsOnPrimary: 'never' }, { waitedMs: 20 }, { kind: 'error' }],
     ['is an error when it was to go to a replica', {}, { wish: 'replica', waitedMs: 20 }, { kind: 'error' }],
-  ] as const)('for which all are stale %s', (_, policy, request, expected) => {
+  ] as const)('with only stale replicas %s', (_, policy, request, expected) => {
     const view = viewOf([replicaAt('n2', 50n, NOW)], { causality: at(60n), policy });
     expect(route(view, request)).toMatchObject(expected);
   });
 
-  it('takes what there is at eventual', () => {
+  it('uses any replica at the eventual level', () => {
     const view = viewOf([replicaAt('n2', 1n, NOW)], { causality: at(60n) });
     expect(route(view, { level: EVENTUAL }).kind).toBe('replica');
   });
 
-  it('sees at session what its token says, and no more', () => {
+  it('requires only the floor of its token at the session level', () => {
     const view = viewOf([replicaAt('n2', 50n, NOW)], { causality: at(60n) });
     const session = newSessionCausality();
     expect(route(view, { level: SESSION }, session).kind).toBe('replica');
@@ -115,7 +115,7 @@ describe('a read', () => {
     expect(route(view, { level: SESSION }, session)).toMatchObject({ kind: 'wait-replay', floor: { lsn: 55n } });
   });
 
-  it('at bounded takes a replica within the bound, counting the time since it was heard of', () => {
+  it('uses a replica within the lag bound at the bounded level, counting the age of its report', () => {
     const replica = replicaAt('n2', 50n, NOW);
     const view = viewOf([replica]);
     report(replica, 50n, NOW, view.policy, { lagMs: 80 });
@@ -127,14 +127,14 @@ describe('a read', () => {
 
   it('falls back to the primary when no replica may serve', () => {
     expect(route(viewOf([]))).toMatchObject({ kind: 'primary', reason: 'no-replica' });
-    // Whatever the read must see, the primary has it: nobody need ask for it first.
+    // The primary has every commit, so no probe is needed first.
     expect(route(viewOf([], { causality: newRouterCausality() }))).toMatchObject({ kind: 'primary', reason: 'no-replica' });
     expect(route(viewOf([]), { wish: 'replica' })).toMatchObject({ kind: 'hold', reason: 'no-replica' });
     expect(route(viewOf([], { policy: { readsOnPrimary: 'never' } }))).toMatchObject({ kind: 'hold', reason: 'no-replica' });
     expect(route(viewOf([], { primary: absent }))).toMatchObject({ kind: 'hold', reason: 'primary-absent' });
   });
 
-  it('never goes to a replica that is paused, silent, ejected, lagging or without weight', () => {
+  it('never goes to a replica that is paused, unresponsive, ejected, lagging or has weight 0', () => {
     const spoil = [
       (replica: ReturnType<typeof replicaAt>) => report(replica, 50n, NOW, undefined, { paused: true }),
       (replica: ReturnType<typeof replicaAt>) => (replica.observedAtMs = NOW - 5_001),
@@ -150,14 +150,14 @@ describe('a read', () => {
     }
   });
 
-  it('takes an ejected replica rather than none, the one that returns first, and not a stale one', () => {
+  it('as a last resort uses the fresh replica whose ejection ends first', () => {
     const replicas = [replicaAt('n2', 50n, NOW), replicaAt('n3', 50n, NOW), replicaAt('n4', 1n, NOW)];
     for (const [index, replica] of replicas.entries()) replica.ejectedUntilMs = NOW + 30 - 10 * index;
     const view = viewOf(replicas, { causality: at(50n), policy: { readsOnPrimary: 'never' } });
     expect(route(view)).toMatchObject({ kind: 'replica', replica: { server: { id: 'n3' } }, reason: 'last-resort' });
   });
 
-  it('may go to the primary as one among others, and counts its load', () => {
+  it('can be load-balanced to the primary, taking its load into account', () => {
     const replica = replicaAt('n2', 50n, NOW);
     const candidate = primaryAsCandidate(server('n1'), topology([]), NOW);
     const view = viewOf([replica], { causality: at(50n), policy: { readsOnPrimary: 'share' }, primaryCandidate: candidate });
@@ -171,7 +171,7 @@ describe('a read', () => {
     expect(route(view)).toMatchObject({ kind: 'primary', reason: 'shared-read' });
   });
 
-  it('has a sentence for every reason', () => {
+  it('has a description for every reason', () => {
     expect(describeRoute('replicas-stale')).toMatch(/replayed/);
     expect(routeReason(describeRoute('replicas-stale'))).toBe('replicas-stale');
     expect(routeReason(ROUTE_IS_PRIMARY)).toBe('asked-for-primary');
@@ -179,7 +179,7 @@ describe('a read', () => {
   });
 });
 
-describe('a view that nobody has confirmed for too long', () => {
+describe('a topology that has gone unconfirmed for too long', () => {
   const stale = viewOf([replicaAt('n2', 50n, NOW)], { primary: unconfirmed, isStale: true });
 
   it('serves no strong read, however fresh a replica is', () => {
@@ -187,13 +187,13 @@ describe('a view that nobody has confirmed for too long', () => {
     expect(route(stale, { waitedMs: 60_000 })).toMatchObject({ kind: 'hold' });
   });
 
-  it.each([SESSION, EVENTUAL, { kind: 'bounded', maxLagMs: 1000 } as const])('serves what promises less: %j', level => {
+  it.each([SESSION, EVENTUAL, { kind: 'bounded', maxLagMs: 1000 } as const])('serves weaker consistency levels: %j', level => {
     expect(route(stale, { level })).toMatchObject({ kind: 'replica' });
   });
 });
 
-describe('replicasOf', () => {
-  it('keeps what is known of those that stay, starts new ones slowly, and forgets a server that moved', () => {
+describe('reconcileReplicaStates', () => {
+  it('keeps the state of remaining replicas, and slow-starts new ones and those with a new address', () => {
     const before = [replicaAt('n2', 50n, NOW), replicaAt('n3', 50n, NOW)];
     const after = replicasOf(topology([server('n2', { timeline: 2 }), server('n3', { port: 9999 }), server('n4')]), before, NOW, 'slow');
     expect(after[0]).toBe(before[0]);
@@ -206,7 +206,7 @@ describe('replicasOf', () => {
 describe('a delayed replica', () => {
   const delayed = replicaAt('n4', 50n, NOW, { applyDelayMs: 3_600_000 });
 
-  it('serves what promises nothing', () => {
+  it('serves eventual reads', () => {
     expect(route(viewOf([delayed]), { level: EVENTUAL })).toMatchObject({ kind: 'replica', replica: { server: { id: 'n4' } } });
   });
 
@@ -214,7 +214,7 @@ describe('a delayed replica', () => {
     ['strong', STRONG],
     ['session', SESSION],
     ['bounded', { kind: 'bounded', maxLagMs: 1000 }],
-  ] as const)('serves nothing at level %s, not even where no floor keeps it off, and is not waited for', (_, level) => {
+  ] as const)('is neither used nor waited for at level %s, even without a floor', (_, level) => {
     expect(route(viewOf([delayed]), { level })).toMatchObject({ kind: 'primary', reason: 'no-replica' });
     expect(route(viewOf([delayed, replicaAt('n2', 50n, NOW)]), { level })).toMatchObject({ replica: { server: { id: 'n2' } } });
   });
@@ -224,7 +224,7 @@ describe('in a standby cluster', () => {
   const elsewhere: PrimaryState = { kind: 'absent', reason: 'a standby', elsewhere: 'a.test:5432' };
   const standby = (...replicas: Parameters<typeof viewOf>[0]) => viewOf(replicas, { primary: elsewhere });
 
-  it('what needs the primary is refused at once, since none is waited for', () => {
+  it('a statement that needs the primary fails at once instead of waiting', () => {
     expect(route(standby(), { demand: 'primary' })).toEqual({ kind: 'error', reason: 'standby-cluster' });
     expect(route(standby(replicaAt('n2', 50n, NOW)), { wish: 'primary', level: EVENTUAL })).toEqual({
       kind: 'error',
@@ -236,7 +236,7 @@ describe('in a standby cluster', () => {
     expect(route(standby(replicaAt('n2', 50n, NOW)), { level })).toEqual({ kind: 'error', reason: 'standby-level' });
   });
 
-  it('a read that promises less goes to a replica, and never waits for a primary', () => {
+  it('a read at a weaker level goes to a replica and never waits for a primary', () => {
     const view = standby(replicaAt('n2', 50n, NOW));
     expect(route(view, { level: EVENTUAL })).toMatchObject({ kind: 'replica' });
     expect(route(view, { level: { kind: 'bounded', maxLagMs: 1000 } })).toMatchObject({ kind: 'replica' });

@@ -3,22 +3,22 @@ import { expect, test } from 'vitest';
 import { XidBoundaries } from '../../src/routing/index.ts';
 import { topologyOf } from './succession.ts';
 
-/** A WAL in which transactions write and commit, and servers that go on from a part of it, as PostgreSQL gives out transaction IDs. */
+/** A record in a model WAL. A new primary continues from a prefix of the WAL and assigns transaction IDs as PostgreSQL does. */
 interface WalRecord {
   readonly xid: number;
-  /** Names what has the ID, whoever had it before. */
+  /** Identifies the transaction uniquely, even if its XID is reused. */
   readonly transaction: number;
   readonly kind: 'write' | 'commit';
 }
 
 type Step =
   | { readonly kind: 'begin' }
-  /** Of the transactions that are open, one by its place. */
+  /** Commits the open transaction at this index. */
   | { readonly kind: 'commit'; readonly at: number }
-  /** The next primary has this share of the WAL; others write on it, past every router, before the first one hears of it. */
+  /** The new primary has this share of the WAL. Direct clients commit `writes` transactions on it before any router learns of the failover. */
   | { readonly kind: 'failover'; readonly share: number; readonly writes: number };
 
-/** Deliberate faults. */
+/** Deliberate bugs that the property must detect. */
 type Fault = 'none' | 'no boundary' | 'boundary taken too late' | 'boundary of the last failover only';
 
 interface Lost {
@@ -27,10 +27,10 @@ interface Lost {
   readonly timeline: number;
 }
 
-/** Commits whose outcome was told wrongly. */
+/** Returns the commits whose status was resolved incorrectly. */
 function wrongAnswers(steps: readonly Step[], fault: Fault): readonly string[] {
   let wal: WalRecord[] = [];
-  /** The history of the present primary, with the place in the WAL where each timeline began. */
+  /** The current primary's timeline history, with the WAL index at which each timeline began. */
   let timelines = [{ id: 1, from: -1 }];
   let lastId = 1;
   let transaction = 0;
@@ -51,7 +51,7 @@ function wrongAnswers(steps: readonly Step[], fault: Fault): readonly string[] {
       const [one] = open.splice(step.at % Math.max(1, open.length), 1);
       if (one === undefined) continue;
       commit(one);
-      // Nobody is told: the answer is lost with the primary.
+      // The commit is never acknowledged: the response is lost with the primary.
       pending.push({ xid: one.xid, transaction: one.transaction, timeline: lastId });
     } else {
       const kept = Math.round(wal.length * step.share);
@@ -59,7 +59,7 @@ function wrongAnswers(steps: readonly Step[], fault: Fault): readonly string[] {
       open = [];
       const boundary = nextXid();
       for (let i = 0; i < step.writes; i++) commit(write());
-      // Who had nothing of a timeline yet does not descend from it.
+      // A primary that received nothing from a timeline does not descend from it.
       timelines = [...timelines.filter(({ from }) => from < kept), { id: ++lastId, from: kept }];
       const ids = timelines.map(({ id }) => id);
       topology = topologyOf(ids, String(fault === 'boundary taken too late' ? nextXid() : boundary));
@@ -94,14 +94,14 @@ const STEPS: fc.Arbitrary<Step[]> = fc.array(
   { maxLength: 40, size: 'max' },
 );
 
-test('whatever has become of a commit is told as it is, through any number of failovers', () => {
+test('the status of an in-doubt commit is resolved correctly across any number of failovers', () => {
   fc.assert(
     fc.property(STEPS, steps => void expect(wrongAnswers(steps, 'none')).toEqual([])),
     { seed: 7, numRuns: 3_000 },
   );
 });
 
-test.each(['no boundary', 'boundary taken too late', 'boundary of the last failover only'] as const)('a fault is noticed: %s', fault => {
+test.each(['no boundary', 'boundary taken too late', 'boundary of the last failover only'] as const)('the model detects a deliberate bug: %s', fault => {
   const seen = fc.check(
     fc.property(STEPS, steps => wrongAnswers(steps, fault).length === 0),
     { seed: 7, numRuns: 3_000 },

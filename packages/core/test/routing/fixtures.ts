@@ -1,3 +1,5 @@
+// Builders for the topologies, replica states and router views that the routing tests use.
+
 import {
   DEFAULT_READ_POLICY,
   newReplica,
@@ -15,7 +17,7 @@ import {
   type Topology,
 } from '../../src/routing/index.ts';
 
-/** The same sequence for the same seed (mulberry32). */
+/** Returns a deterministic random number generator (mulberry32). */
 export function seeded(seed: number): () => number {
   let state = seed >>> 0;
   return () => {
@@ -34,14 +36,14 @@ export function topology(replicas: readonly RoutableServer[], part: Partial<Topo
   return { term: 1, primary: { kind: 'open', server: server('n1') }, replicas, history: [], ...part };
 }
 
-/** A replica that reported at `nowMs` that it has replayed up to `lsn`. */
+/** Creates a replica that reported at `nowMs` that it has replayed up to `lsn`. */
 export function replicaAt(id: string, lsn: bigint, nowMs: number, part: Partial<RoutableServer> = {}): ReplicaState {
   const replica = newReplica(server(id, part), nowMs, 'warm');
   report(replica, lsn, nowMs);
   return replica;
 }
 
-/** The replica answers a question sent just now. */
+/** Simulates a probe of the replica that is answered immediately. */
 export function report(
   replica: ReplicaState,
   lsn: bigint,
@@ -59,12 +61,12 @@ export function report(
   observeReplay(replica, seen, nowMs, policy.balance);
 }
 
-/** The primary is asked now, and answers. */
+/** Simulates a probe of the primary that is answered immediately. */
 export function askPrimary(router: RouterCausality, lsn: bigint, of: Topology, timeline = 1): void {
   noteFloor(router, probeSent(router.probes), { timeline, lsn }, of);
 }
 
-/** A router that has asked its primary once. */
+/** Creates the state of a router that has probed its primary once. */
 export function routerAt(lsn: bigint, of: Topology): RouterCausality {
   const router = newRouterCausality();
   askPrimary(router, lsn, of);

@@ -5,7 +5,7 @@ import { server, topology } from './fixtures.ts';
 
 const SEED = 7;
 
-/** Timeline 1 ended at 1000, timeline 2 at 2000; the primary writes 3. */
+/** Timeline 1 ended at 1000 and timeline 2 at 2000. The primary writes timeline 3. */
 const THREE = topology([server('n2', { timeline: 3 })], {
   primary: { kind: 'open', server: server('n1', { timeline: 3 }) },
   history: [
@@ -43,14 +43,14 @@ describe('a floor across failovers', () => {
     expect(satisfies(position, floor, THREE)).toBe(expected);
   });
 
-  it('is still told when there is no primary', () => {
+  it('is still mapped when there is no primary', () => {
     const orphaned = { ...THREE, primary: { kind: 'absent', reason: 'election' } as const };
     expect(mapFloor({ timeline: 2, lsn: 2500n }, orphaned)).toEqual({ timeline: 3, lsn: 2000n });
   });
 
   const floors = fc.record({ timeline: fc.integer({ min: 1, max: 3 }), lsn: fc.bigInt({ min: 0n, max: 3000n }) });
 
-  it('merges to the stricter one: what satisfies the merged floor satisfies both', () => {
+  it('merges to a floor that is satisfied exactly when both floors are', () => {
     fc.assert(
       fc.property(floors, floors, floors, (a, b, position) => {
         const merged = mergeFloors(a, b, THREE);
@@ -61,7 +61,7 @@ describe('a floor across failovers', () => {
     );
   });
 
-  it('only asks for more of a server as it grows', () => {
+  it('is satisfied by any server that satisfies a higher floor', () => {
     fc.assert(
       fc.property(floors, floors, fc.bigInt({ min: 0n, max: 500n }), (floor, position, more) => {
         const higher: Floor = { timeline: floor.timeline, lsn: floor.lsn + more };
@@ -73,7 +73,7 @@ describe('a floor across failovers', () => {
 });
 
 describe('tokens', () => {
-  it('come back as they went', () => {
+  it('survive a round trip through formatting and parsing', () => {
     const token = formatToken({ systemIdentifier: '7512345678901234567', floor: { timeline: 3, lsn: 0x1_0000_00ffn } });
     expect(token).toBe('u1:7512345678901234567:3:1/FF');
     expect(readToken(token, '7512345678901234567')).toEqual({ ok: true, floor: { timeline: 3, lsn: 0x1_0000_00ffn } });

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { clockBehindMs, type ClockReading, ServerClock } from '@understudy/core/routing';
 
-/** A server whose clock is so far ahead answers a question that takes so long there and back. */
+/** Creates a reading from a server whose clock is `aheadMs` ahead, with the given network delay in each direction. */
 const reading = (atMs: number, aheadMs: number, thereMs: number, backMs: number): ClockReading => ({
   askedAtMs: atMs,
   clockMs: atMs + thereMs + aheadMs,
@@ -14,20 +14,20 @@ function clockOf(...readings: readonly ClockReading[]): ServerClock {
   return clock;
 }
 
-test('is never said to be less behind than it is, and the quickest answers tell most', () => {
+test('never underestimates how far a clock is behind, and uses the fastest round trips', () => {
   const primary = clockOf(reading(0, 1000, 2, 3), reading(250, 1000, 0.2, 0.1));
   const replica = clockOf(reading(0, 970, 0.1, 0.3), reading(250, 970, 9, 20));
   expect(clockBehindMs(replica, primary)).toBeCloseTo(30.5);
   expect(clockBehindMs(primary, replica)).toBe(0);
 });
 
-test('that was set is what it says now', () => {
+test('discards earlier readings after a clock is adjusted', () => {
   const primary = clockOf(reading(0, 1000, 0.2, 0.1));
   const replica = clockOf(reading(0, 1000, 0.1, 0.1), reading(250, 400, 1, 1));
   expect(clockBehindMs(replica, primary)).toBeCloseTo(601.2);
 });
 
-test('is not behind as long as nobody has asked', () => {
+test('reports 0 while either clock has no readings', () => {
   expect(clockBehindMs(clockOf(), clockOf(reading(0, 0, 1, 1)))).toBe(0);
   expect(clockBehindMs(clockOf(reading(0, 0, 1, 1)), clockOf())).toBe(0);
 });

@@ -1,6 +1,8 @@
+// Builds topologies with a given timeline history, for the commit status tests.
+
 import type { RoutableServer, Topology } from '../../src/routing/index.ts';
 
-/** A cluster whose primary is on the last of these timelines, having left the others one after the other. */
+/** Returns a topology whose primary is on the last of these timelines, with the earlier ones as its history. */
 export function topologyOf(timelines: readonly number[], xidBoundary?: string): Topology {
   const timeline = timelines.at(-1) as number;
   const server: RoutableServer = { id: 'n1', host: 'h', port: 1, timeline, weight: 1, zone: null };

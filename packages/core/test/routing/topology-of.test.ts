@@ -11,7 +11,7 @@ interface World {
   readonly drain?: DrainClock | null;
 }
 
-/** A healthy cluster of three, but for what is said. */
+/** Builds the topology of a healthy three-member cluster with the given overrides. */
 function topology({ state = {}, reports = {}, drain = null }: World = {}): Topology {
   const heard = { n1: OPEN, n2: report('n2', streaming('n2')), n3: report('n3', streaming('n3')), ...reports };
   return topologyOf(stateOf(state), new Map(Object.entries(heard)), drain);
@@ -30,7 +30,7 @@ describe('a healthy cluster', () => {
     });
   });
 
-  test('hands on weight and zone', () => {
+  test('passes on weight and zone', () => {
     const members = { ...stateOf().members, n2: spec('n2', { zone: 'west', readWeight: 7 }) };
     expect(topology({ state: { members } }).replicas[0]).toMatchObject({ zone: 'west', weight: 7 });
   });
@@ -43,7 +43,7 @@ describe('there is no primary', () => {
   };
   const higher = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
 
-  test('before the cluster is made', () => {
+  test('before the cluster is created', () => {
     expect(topology({ state: { rule: null } })).toEqual({
       term: 0,
       primary: { kind: 'absent', reason: 'the cluster is being created' },
@@ -52,11 +52,11 @@ describe('there is no primary', () => {
     });
   });
 
-  test('while a newer term is asked for, whatever the old one says of itself', () => {
+  test('during an election for a newer term, whatever the old primary reports', () => {
     expect(reasonOf({ state: { proposal: higher } })).toBe('an election for term 8 is under way');
   });
 
-  test('as long as it has not been heard of', () => {
+  test('until its first report arrives', () => {
     const heard = new Map([['n2', report('n2', streaming('n2'))]]);
     expect(topologyOf(stateOf(), heard, null).primary).toEqual({
       kind: 'absent',
@@ -64,7 +64,7 @@ describe('there is no primary', () => {
     });
   });
 
-  test('but one that was elected, and can be connected to while it is promoted', () => {
+  test('while the elected replica is being promoted, but that replica is exposed as next', () => {
     const { primary: state } = topology({ reports: { n1: report('n1', replica()) } });
     expect(state).toMatchObject({ kind: 'absent', next: server('n1') });
     for (const [found, promisedTerm] of [
@@ -87,14 +87,14 @@ describe('there is no primary', () => {
     );
   });
 
-  test('while it writes another timeline than it was given', () => {
+  test('while it is on a timeline other than the one assigned to it', () => {
     const world = { reports: { n1: report('n1', primary({ timeline: 3 }), { openTerm: 7 }) } };
     expect(reasonOf(world)).toContain('is not open yet');
     expect(topology(world).history).toEqual([]);
   });
 });
 
-describe('there is a primary that takes nothing new', () => {
+describe('the primary accepts no new work', () => {
   const switchover = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
   const drain = { intentId: 'w', untilMs: 5000 };
 
@@ -124,7 +124,7 @@ describe('there is a primary that takes nothing new', () => {
     expect(topology(world).primary.kind).toBe('open');
   });
 
-  test('an unconfirmed one stays so when a switchover is wished for', () => {
+  test('and stays unconfirmed when a switchover is requested', () => {
     const reports = { n1: report('n1', primary(), { openTerm: null }) };
     expect(topology({ state: { intent: switchover }, reports, drain }).primary.kind).toBe('unconfirmed');
   });
@@ -132,7 +132,7 @@ describe('there is a primary that takes nothing new', () => {
 
 const COLLATION = { code: 'collation-changed', words: 'the machine has another version' } as const;
 
-test('replicas that sort text as the primary does serve reads, whatever the indexes were built with', () => {
+test('replicas with the same collation change as the primary still serve reads', () => {
   const findings = [COLLATION];
   expect(ids(topology({ reports: { n1: { ...OPEN, findings }, n2: report('n2', streaming('n2'), { findings }) } }))).toEqual(['n2', 'n3']);
 });
@@ -159,38 +159,38 @@ describe('a replica', () => {
     expect(ids(topology(world))).toEqual(['n3']);
   });
 
-  test('that streams is routable with the timeline that it holds, in the cohort or not', () => {
+  test('that streams is routable with its own timeline, whether or not it is in the cohort', () => {
     const state = { rule: { ...RULE, cohort: ['n3'] } };
     expect(topology({ state, ...n2(streaming('n2', { timeline: 3 })) }).replicas[0]).toEqual(server('n2', 3));
   });
 
-  test('of a rule that is not established serves no reads: what it shows could still be lost', () => {
+  test('serves no reads until the rule is established, because its data could still be lost', () => {
     expect(ids(topology({ state: { rule: { ...RULE, established: false } } }))).toEqual([]);
   });
 
-  test('whose member was taken off the list is not there', () => {
+  test('is omitted once its member is removed', () => {
     const { n2: _gone, ...rest } = members;
     expect(ids(topology({ state: { members: rest } }))).toEqual(['n3']);
   });
 });
 
-describe('while an election is under way', () => {
+describe('during an election', () => {
   const proposal = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
 
-  test('the isolated members of the old cohort go on serving, others do not', () => {
+  test('only members of the old cohort keep serving reads after they stop streaming', () => {
     const reports = { n2: report('n2', replica()), n3: report('n3', replica()) };
     expect(ids(topology({ state: { proposal, rule: { ...RULE, cohort: ['n2'] } }, reports }))).toEqual(['n2']);
   });
 
-  test('so does one that has not heard of it yet', () => {
+  test('a replica that has not seen the new term yet keeps serving reads', () => {
     expect(ids(topology({ state: { proposal } }))).toEqual(['n2', 'n3']);
   });
 
-  test('the old primary serves nothing, though it may come back as a replica', () => {
+  test('the old primary serves no reads, even if it returns as a replica', () => {
     expect(ids(topology({ state: { proposal }, reports: { n1: report('n1', replica({ followsAs: 'n1_t7' })) } }))).toEqual(['n2', 'n3']);
   });
 
-  test('nobody serves when the rule before was not established', () => {
+  test('no replica serves reads if the previous rule was not established', () => {
     expect(ids(topology({ state: { proposal, rule: { ...RULE, established: false } } }))).toEqual([]);
   });
 });
@@ -200,13 +200,13 @@ describe('a standby cluster', () => {
   const state = { standby, rule: { ...RULE, cohort: [], acks: 0 } };
   const fed = (id: MemberId) => report(id, replica({ followsAs: `${id}_t7_from_n1` }));
 
-  test('has no primary, says where it is, and reads on all members, the leader among them', () => {
+  test('has no primary, names its source, and serves reads on all members including the standby leader', () => {
     const known = topology({ state, reports: { n1: report('n1', replica()), n2: fed('n2'), n3: fed('n3') } });
     expect(known.primary).toMatchObject({ kind: 'absent', elsewhere: 'a.test:5432' });
     expect(ids(known)).toEqual(['n1', 'n2', 'n3']);
   });
 
-  test('reads on no server that still is a primary, or holds another cluster, or was paused', () => {
+  test('excludes servers that are still a primary, belong to another cluster or are paused', () => {
     const reports = { n1: OPEN, n2: report('n2', replica(), { systemId: '43' }), n3: report('n3', replica({ replayPaused: true })) };
     expect(ids(topology({ state, reports }))).toEqual([]);
   });

@@ -19,7 +19,7 @@ describe('a histogram', () => {
     [0.26, 1],
     [last, BUCKETS_MS.length - 1],
     [last + 1, BUCKETS_MS.length],
-  ])('%d ms are in bucket %d: a bound belongs to what lies below it', (ms, bucket) => {
+  ])('puts %d ms in bucket %d, since upper bounds are inclusive', (ms, bucket) => {
     const histogram = newHistogram();
     observe(histogram, ms);
     expect(histogram.counts.indexOf(1)).toBe(bucket);
@@ -27,7 +27,7 @@ describe('a histogram', () => {
     expect(histogram.sumMs).toBe(ms);
   });
 
-  it('adds up, and leaves what it is made of alone', () => {
+  it('can be summed without changing the operands', () => {
     const a = newHistogram();
     const b = newHistogram();
     observe(a, 1);
@@ -56,13 +56,13 @@ describe('the traffic of several routers', () => {
     holdFailures: { full: 1 },
   };
 
-  it('is the sum of every number in it', () => {
+  it('sums every number', () => {
     const numbers = (value: unknown): number[] =>
       typeof value === 'number' ? [value] : typeof value === 'object' && value !== null ? Object.values(value).flatMap(numbers) : [];
     expect(numbers(addTraffic(traffic, traffic))).toEqual(numbers(traffic).map(number => number * 2));
   });
 
-  it('names what only one of them has', () => {
+  it('keeps keys that only one router has', () => {
     const other: RouterTraffic = { ...traffic, retries: { '25006': 1 }, answers: { n2: once }, pools: [] };
     expect(addTraffic(traffic, other)).toMatchObject({
       retries: { lost: 3, '25006': 1 },
@@ -71,7 +71,7 @@ describe('the traffic of several routers', () => {
     });
   });
 
-  it('has one pool for each member and role, whosever connections they are', () => {
+  it('merges pools by member and role', () => {
     const [pool] = traffic.pools;
     expect(addPools([pool!, { ...pool!, role: 'replica' }, pool!])).toEqual([
       { member: 'n1', role: 'primary', connections: 6, idle: 2, waiting: 4 },

@@ -4,8 +4,8 @@ import { WaitingList } from '../../src/routing/index.ts';
 
 const waiter = (key: bigint, value: string, deadlineMs = 100) => ({ key, deadlineMs, value });
 
-describe('WaitingList', () => {
-  it('releases those whose position is reached, the least first, equals in the order they came', () => {
+describe('WaitQueue', () => {
+  it('releases waiters whose key is reached, in key order and then arrival order', () => {
     const list = new WaitingList<bigint, string>(10);
     for (const one of [waiter(30n, 'c'), waiter(10n, 'a'), waiter(20n, 'b1'), waiter(20n, 'b2')]) expect(list.add(one)).toBe(true);
     expect(list.first).toBe(10n);
@@ -16,14 +16,14 @@ describe('WaitingList', () => {
     expect(list.first).toBeNull();
   });
 
-  it('has a limit', () => {
+  it('rejects waiters when it is full', () => {
     const list = new WaitingList<bigint, string>(1);
     expect(list.add(waiter(1n, 'a'))).toBe(true);
     expect(list.add(waiter(2n, 'b'))).toBe(false);
     expect(list.size).toBe(1);
   });
 
-  it('gives up those whose time has come, and those who left', () => {
+  it('removes expired and cancelled waiters', () => {
     const list = new WaitingList<bigint, string>(10);
     list.add(waiter(1n, 'a', 50));
     list.add(waiter(2n, 'b', 20));

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { lookFor, XidBoundaries } from '../../src/routing/index.ts';
 import { topologyOf } from './succession.ts';
 
-test('what counts for a commit is the first failover after it, however many there were', () => {
+test('a commit is classified by the boundary of the first failover after it', () => {
   const boundaries = new XidBoundaries();
   boundaries.note(topologyOf([1, 2], '700'));
   const third = topologyOf([1, 2, 3], '900');
@@ -16,16 +16,16 @@ test('what counts for a commit is the first failover after it, however many ther
   ]);
 });
 
-test('nothing is said of a timeline that is no part of the history, is the present one, or whose end nobody saw', () => {
+test('the result is unknown for an abandoned timeline, the current one, or one without a recorded boundary', () => {
   const boundaries = new XidBoundaries();
   boundaries.note(topologyOf([1, 2], '700'));
-  // Timeline 2 was given up: the next primary went on from the end of the first.
+  // Timeline 2 was abandoned: the next primary forked from the end of timeline 1.
   const next = topologyOf([1, 3]);
   boundaries.note(next);
   expect([1, 2, 3].map(timeline => boundaries.judge('699', timeline, next))).toEqual(['unknown', 'unknown', 'unknown']);
 });
 
-test('a restart of the primary between a commit and a failover counts first', () => {
+test('a restart between a commit and a failover takes precedence over the failover', () => {
   const boundaries = new XidBoundaries();
   boundaries.note({ ...topologyOf([1]), restart: { before: 20, xidBoundary: '600' } });
   const next = topologyOf([1, 2], '700');
@@ -33,11 +33,11 @@ test('a restart of the primary between a commit and a failover counts first', ()
   const look = (id: string, startedAtMs: number) =>
     lookFor({ id, term: 1, timeline: 1, life: { startedAtMs, countingSinceMs: 0 } }, next, boundaries).kind;
   expect([look('599', 20), look('600', 20)]).toEqual(['ask', 'rolled-back']);
-  // Of the life after the restart, and of one whose end nobody saw.
+  // A commit sent after the restart, and one sent before an earlier, unrecorded restart.
   expect([look('600', 30), look('599', 10)]).toEqual(['ask', 'unknown']);
 });
 
-test('after a restart whose boundary nobody knows, the next primary is not believed that a commit is there', () => {
+test('after a restart without a boundary, the status from the next primary is not trusted', () => {
   const boundaries = new XidBoundaries();
   boundaries.note({ ...topologyOf([1]), startedAtMs: 30 });
   const next = topologyOf([1, 2], '700');

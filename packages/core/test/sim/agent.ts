@@ -1,3 +1,5 @@
+// The simulated agent. It builds a view from its server and the store, calls the real `decide`, and hands the decisions to its executor.
+
 import type { ClusterState, MemberId, MemberReport, Operation } from '../../src/cluster/index.ts';
 import { parseStreamName } from '../../src/cluster/index.ts';
 import type { Decision, HeardMember, LocalFacts, View } from '../../src/failover/index.ts';
@@ -9,7 +11,7 @@ import type { SimPostgres } from './postgres.ts';
 import type { Snapshot, StoredReport } from './store.ts';
 import type { World } from './world.ts';
 
-/** One member's agent: observe, decide, act. Its memory dies with it; the promise and the note of a promotion are on disk. */
+/** One member's agent, which observes, decides and acts in a loop. A crash loses its memory, but not its promise or its promotion marker, which are on disk. */
 export class SimAgent {
   readonly id: MemberId;
   readonly world: World;
@@ -20,15 +22,15 @@ export class SimAgent {
   alive = false;
   frozen = false;
   life = 0;
-  /** On disk. */
+  /** State on disk. */
   durablePromise = 0;
   promotionNote = false;
   left = false;
-  /** The clock: started anywhere, and runs a little fast or slow. */
+  /** The monotonic clock starts at a random value, and runs slightly fast or slow. */
   readonly #clockOffset: number;
   readonly #clockRate: number;
   wallJumpMs = 0;
-  /** In memory. */
+  /** State in memory. */
   promised = 0;
   revision = 0;
   state: ClusterState | null = null;
@@ -60,7 +62,7 @@ export class SimAgent {
   #published = '';
   #publishedAtMs = -1e9;
   #stepPlanned = false;
-  /** The highest term that this member has answered, as the store may have heard it. */
+  /** The highest term in which this member has published a vote. */
   answeredTerm = 0;
   publishedPromise = 0;
   thawedAtMs = -1e9;
@@ -88,7 +90,7 @@ export class SimAgent {
     return this.alive && !this.frozen;
   }
 
-  /** A new process: it reads its promise, and settles what its predecessor left half done before it says anything. */
+  /** Starts a new agent process. It reads its promise and cleans up an interrupted promotion before it publishes a report. */
   start(): void {
     if (this.alive || this.left) return;
     this.alive = true;
@@ -142,7 +144,7 @@ export class SimAgent {
     this.world.events.after(this.world.random.between(60, 100), () => this.#tick(life));
   }
 
-  /** Something happened: look again soon. */
+  /** Schedules a step soon, because something changed. */
   poke(): void {
     if (this.#stepPlanned || !this.well) return;
     this.#stepPlanned = true;
@@ -213,13 +215,13 @@ export class SimAgent {
     this.#publish(report ?? this.#report());
   }
 
-  /** A primary without synchronous names that this agent found running, and a store that does not say who leads: the lease is over. */
+  /** Fences a primary without synchronous standbys if the agent has received no cluster state for a lease since it started. */
   #fenceUnknown(): void {
     const blind = this.state === null && this.mono - this.startedAtMs > this.world.config.leaseMs;
     if (blind && this.postgres.leads && this.postgres.namesText === '') this.postgres.kill(true);
   }
 
-  /** The first decision that is not under way already. */
+  /** Executes the first decision that is not already in progress. */
   #perform(decisions: readonly Decision[]): boolean {
     return decisions.some(decision => decision.action.kind !== 'alarm' && this.hands.perform(decision));
   }
@@ -300,7 +302,7 @@ export class SimAgent {
     };
   }
 
-  /** Every heartbeat, and at once when something changed. The answer shows the whole store. */
+  /** Publishes the report at every heartbeat, and immediately after a significant change. The response is a snapshot of the store. */
   #publish(report: MemberReport): void {
     const key = keyOf(report);
     if (key === this.#published && this.mono - this.#publishedAtMs < this.world.config.heartbeatMs) return;
@@ -321,7 +323,7 @@ export class SimAgent {
   }
 }
 
-/** What makes a report worth a message of its own. */
+/** Summarizes the parts of a report whose change is published immediately. */
 function keyOf(report: MemberReport): string {
   const { server, sight } = report;
   const seen = sight ? `${sight.reached.join()}/${sight.lost.join()}` : '';

@@ -1,3 +1,5 @@
+// The invariants that the simulator checks. S codes are safety properties, L liveness, V and U needless failovers, and C the handling of commits in doubt.
+
 import type { ClusterState, MemberId, MemberReport, Rule } from '../../src/cluster/index.ts';
 import { lagBytes, parseFollowName } from '../../src/cluster/index.ts';
 import type { Decision, View } from '../../src/failover/index.ts';
@@ -18,33 +20,33 @@ export class Violation extends Error {
 }
 
 interface Loss {
-  /** Who alone held what was lost, and says so when it comes back. */
+  /** The only member that has the lost WAL. It reports the exact loss when it returns. */
   readonly holder: MemberId;
   readonly term: number;
   readonly records: readonly WalRecord[];
-  /** Where the winner's WAL ended. */
+  /** The end of the winner's WAL. */
   readonly fromLsn: bigint;
 }
 
 /**
- * The invariants of the failover protocol, checked on what is really so, not on what anybody believes. Those of people's lists that are not here: the
- * router's (S9) is tested at the proxy; that diverged WAL is kept (S10), on real servers; that trouble heals or is named, and that nobody acts without need
- * (L1, L3 to L5), at the end of each run and by the scenarios.
+ * Checks the invariants of the failover protocol against the true state of the simulation, not against any member's view.
+ *
+ * Some invariants are checked elsewhere: the router's (S9) in the proxy tests, the preservation of diverged WAL (S10) on real servers, and recovery without needless actions (L1, L3 to L5) at the end of each run and in the scenarios.
  */
 export class Checks {
   readonly #world: World;
-  /** Acknowledged to a client, or shown as safe by an open primary. */
+  /** Records that were acknowledged to a client, or visible on a confirmed primary. */
   acknowledged: WalRecord[] = [];
   acknowledgements = 0;
   failovers = 0;
   losses: Loss[] = [];
-  /** Commits without an answer that were rolled back, each with the one in its place. */
+  /** Commits in doubt that were rolled back, each paired with its retry. */
   readonly #doneAgain: (readonly [WalRecord, WalRecord])[] = [];
   #promotedTimelines = new Set<number>();
   #highestTimeline = 0;
-  /** When the present term began by itself. */
+  /** When the current term began, if it began with an automatic failover. */
   #beganByItselfAtMs = Number.NEGATIVE_INFINITY;
-  /** When it began since the primary before it was not heard by its replicas. */
+  /** When the current term began, if its predecessor was partitioned from its replicas. */
   #beganUnheardAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(world: World) {
@@ -55,7 +57,7 @@ export class Checks {
     throw new Violation(code, message);
   }
 
-  /** S1, S4, S6, S12: what the store says, whenever it changes. */
+  /** S1, S4, S6, S12: checks every change of the cluster state. */
   storeChanged(before: ClusterState, after: ClusterState, by: string): void {
     const [old, rule] = [before.rule, after.rule];
     this.#world.trace('store', describeState(after));
@@ -73,7 +75,7 @@ export class Checks {
     if (old !== null) this.#elected(before, rule);
   }
 
-  /** S5: and what was acknowledged so far is held by enough of the new cohort. */
+  /** S5: after a change within a term, enough members of the new cohort have every acknowledged write. */
   #sameTerm(old: Rule, rule: Rule): void {
     const primary = this.#world.servers.get(rule.primary)!;
     this.acknowledgingSets(primary);
@@ -113,7 +115,7 @@ export class Checks {
     if (async && !accepted) this.losses.push({ holder: before.rule!.primary, term: rule.term, records: lost, fromLsn: endOf(server.wal) });
   }
 
-  /** U: who takes over from a primary that its replicas do not hear can be reached by as many as commits wait for. */
+  /** U: the successor of a partitioned primary is reachable by at least `acks` members. */
   #isBetterPlaced(old: Rule, { primary, term }: Rule): void {
     const { agents, network } = this.#world;
     const reach = [...agents.keys()].filter(
@@ -122,7 +124,7 @@ export class Checks {
     if (reach.length < old.acks) this.#fail('U', `${primary} was elected for term ${term}, and only ${reach.length} members reach it`);
   }
 
-  /** V: a primary is replaced since its replicas do not hear it, while enough of them have a way to it. */
+  /** V: a primary is not replaced as partitioned while enough replicas can reach it. */
   #unheard({ rule }: ClusterState, by: string): void {
     const { agents, servers, network } = this.#world;
     if (rule === null || !servers.get(rule.primary)?.leads) return;
@@ -137,7 +139,7 @@ export class Checks {
     if (able.length >= rule.acks) this.#fail('V', `${by} would replace ${rule.primary}, to which ${able.join(', ')} have a way`);
   }
 
-  /** V: a primary is called lost while a replica that its caller can hear streams from it. */
+  /** V: a primary is not declared lost while a replica that is visible to the proposer streams from it. */
   #raised(after: ClusterState, by: string): void {
     this.#notInCircles(after, by);
     if (after.proposal!.trigger === 'primary-unheard') this.#unheard(after, by);
@@ -156,7 +158,7 @@ export class Checks {
     }
   }
 
-  /** L2: no second failover soon after another while the primary still answers (of those for want of replicas: none after one of its kind). An agent that did not see the first begin goes by the wall clock. */
+  /** L2: a responding primary is not replaced soon after another failover. For a partition, only an earlier partition failover counts. Agents that did not see the earlier failover rely on the wall clock, and are exempt. */
   #notInCircles({ proposal, rule }: ClusterState, by: string): void {
     const world = this.#world;
     const isUnheard = proposal!.trigger === 'primary-unheard';
@@ -169,7 +171,7 @@ export class Checks {
       this.#fail('L2', `${by} would replace ${rule.primary}, which answers, ${Math.round(sinceMs)} ms after the last failover`);
   }
 
-  /** S4 again, at the moment that counts, and S1: no timeline is begun twice. */
+  /** S1: no timeline is started twice. S4 is checked again in `primaryRuns`, right after the promotion. */
   promoted(server: SimPostgres): void {
     this.#world.trace(server.id, `promoted to timeline ${server.timeline}`);
     if (this.#promotedTimelines.has(server.timeline)) this.#fail('S1', `timeline ${server.timeline} was begun twice, now by ${server.id}`);
@@ -184,7 +186,7 @@ export class Checks {
     if (lost) this.#fail('S4', `${server.id} leads term ${rule.term} without the acknowledged write at ${lost.endLsn}`);
   }
 
-  /** S5: every set that can acknowledge now meets every set that can elect. */
+  /** S5: every set that can acknowledge now intersects every set that can elect. */
   acknowledgingSets(server: SimPostgres): void {
     const rule = this.#world.store.state.rule;
     if (rule === null || rule.acks === 0 || !server.leads || rule.primary !== server.id || rule.timeline !== server.timeline) return;
@@ -202,7 +204,7 @@ export class Checks {
       );
   }
 
-  /** S3: a client was told that this is committed. */
+  /** S3: called when a commit is acknowledged to a client. A replaced primary must not do that. */
   acknowledge(record: WalRecord, server: SimPostgres, guarded: boolean): void {
     this.acknowledgements++;
     const rule = this.#world.store.state.rule!;
@@ -219,7 +221,7 @@ export class Checks {
     this.acknowledged.push(record);
   }
 
-  /** S4: what an open primary shows must never be lost. */
+  /** S4: whatever a confirmed primary shows must never be lost. */
   confirmed(agent: SimAgent): void {
     const { wal } = agent.postgres;
     const rule = this.#world.store.state.rule!;
@@ -228,14 +230,14 @@ export class Checks {
     for (let i = Math.max(0, upTo - 20); i < upTo; i++) this.acknowledged.push(wal[i]!);
   }
 
-  /** S7: who has answered an election acknowledges nothing for an older term. */
+  /** S7: a member that has voted acknowledges nothing for an older term. */
   replies(replica: SimPostgres, applicationName: string): void {
     const term = parseFollowName(applicationName)?.term ?? 0;
     const { answeredTerm } = this.#world.agents.get(replica.id)!;
     if (answeredTerm > term) this.#fail('S7', `${applicationName} acknowledges after it answered term ${answeredTerm}`);
   }
 
-  /** S2: a promise is on disk before anybody hears of it, and is never taken back. */
+  /** S2: a promise is on disk before it is published, and is never withdrawn. */
   published(agent: SimAgent, report: MemberReport): void {
     if (report.promisedTerm < agent.publishedPromise)
       this.#fail('S2', `${agent.id} promised ${agent.publishedPromise}, and now ${report.promisedTerm}`);
@@ -245,7 +247,7 @@ export class Checks {
       agent.answeredTerm = Math.min(agent.answeredTerm, report.promisedTerm);
   }
 
-  /** S8: nothing is wiped or rewound unless the leader of a term holds all that was acknowledged. */
+  /** S8: no data is deleted or rewound unless a primary has every acknowledged write in it. */
   destroys(agent: SimAgent, primary: MemberId): void {
     const server = this.#world.servers.get(primary)!;
     if (!server.leads) this.#fail('S8', `${agent.id} gives up its data while ${primary} leads nothing`);
@@ -257,7 +259,7 @@ export class Checks {
     if (!prefix) this.#fail('corrupt', `${replica.id} took WAL of ${primary.id} on top of a different history`);
   }
 
-  /** S11: paused means no automatic action. */
+  /** S11: a paused cluster takes no automatic action. */
   decided(view: View, decisions: readonly Decision[]): void {
     if (view.state.paused === null) return;
     for (const { action } of decisions) {
@@ -271,7 +273,7 @@ export class Checks {
     }
   }
 
-  /** C1: the client of a commit without an answer is told that it is there. */
+  /** C1: a commit in doubt is reported as committed only if the server has it. */
   toldCommitted(record: WalRecord, server: SimPostgres, guarded: boolean): void {
     if (!holds(server.wal, record))
       this.#fail('C1', `transaction ${record.xid} was told to be committed, and what ${server.id} knows by that number is another one`);
@@ -279,7 +281,7 @@ export class Checks {
     this.acknowledge(record, server, guarded);
   }
 
-  /** C2: a commit without an answer was rolled back, so it is done again, as another transaction. */
+  /** C2: records the retry of a commit in doubt that was found to be rolled back. The original and the retry must never both survive. */
   doneAgain(record: WalRecord, again: WalRecord): void {
     this.#world.trace('router', `transaction ${record.xid} was rolled back, and is done again as ${again.xid}`);
     this.#doneAgain.push([record, again]);
@@ -292,12 +294,12 @@ export class Checks {
     if (twice) this.#fail('C2', `transaction ${twice[0].xid} was done twice, then as ${twice[1].xid}`);
   }
 
-  /** S12: a member that is copied without having run cannot correct the history. It keeps its diverged WAL, and an event tells how much that is. */
+  /** S12: a member that is cloned without having started cannot correct the recorded loss. It saves its diverged WAL instead, and an event reports the size. */
   setsWalAside({ id }: SimAgent): void {
     this.losses = this.losses.filter(({ holder }) => holder !== id);
   }
 
-  /** S12: at the end, each asynchronous loss stands in the history, to the byte, unless the old primary was elected again with all it had. */
+  /** S12: at the end of a run, the history records every asynchronous loss in full, unless the old primary was re-elected with all its WAL. */
   atEnd(): void {
     this.#notTwice();
     const { history, members } = this.#world.store.state;

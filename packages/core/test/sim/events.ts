@@ -1,10 +1,12 @@
+// The simulator's virtual clock and event queue.
+
 interface Event {
   readonly atMs: number;
   readonly order: number;
   readonly run: () => void;
 }
 
-/** Events in the order of their virtual time; those of one moment in the order in which they were asked for. */
+/** A min-heap of events by virtual time. Events with the same time run in the order in which they were scheduled. */
 export class EventQueue {
   readonly #heap: Event[] = [];
   #order = 0;
@@ -28,7 +30,7 @@ export class EventQueue {
     this.at(this.nowMs + delayMs, run);
   }
 
-  /** Runs the next event; false when there is none before `untilMs`. */
+  /** Runs the next event. Returns false if none is due by `untilMs`. */
   step(untilMs: number): boolean {
     const heap = this.#heap;
     const first = heap[0];

@@ -1,3 +1,5 @@
+// Generates random fault schedules and injects them: crashes, frozen processes, disk and network faults, clock jumps and operator commands.
+
 import { STORE } from './network.ts';
 import type { Random } from './random.ts';
 import type { World } from './world.ts';
@@ -35,18 +37,18 @@ const KINDS = [
 
 export type FaultKind = (typeof KINDS)[number];
 
-/** What an armed fault waits for: it strikes right after the store changed so, which plain chance seldom does. */
+/** The state change that sets off an armed fault. Random timing would rarely hit the moment right after such a change. */
 export type Occasion = 'election' | 'cohort' | 'established' | null;
 
-/** One thing that goes wrong, and for how long. Targets are drawn here, so that leaving a fault out changes no other. */
+/** One fault and its duration. Its targets are chosen up front, so that removing one fault from a schedule does not change the others. */
 export interface Fault {
   readonly atMs: number;
   readonly kind: FaultKind;
-  /** Of the primary of that moment, or of the nth member. */
+  /** The primary at the time of the fault, or the member with this index. */
   readonly target: 'primary' | number;
   readonly other: number;
   readonly forMs: number;
-  /** Armed at `atMs`, it strikes `delayMs` after the occasion. */
+  /** If set, the fault is armed at `atMs` and injected `delayMs` after this trigger. */
   readonly occasion?: Occasion;
   readonly delayMs?: number;
 }
@@ -94,7 +96,7 @@ function drawBurst(random: Random, members: number, forMs: number): readonly Fau
   return Array.from({ length: random.int(2, 8) }, () => draw(random, members, KINDS, startMs + random.between(0, 2500)));
 }
 
-/** A replica falls behind, then one primary after the other goes. */
+/** Makes a replica lag, then fails several primaries in a row. */
 function drawChain(random: Random, members: number, forMs: number): readonly Fault[] {
   let atMs = random.between(0, forMs / 2);
   const hinder = {
@@ -111,7 +113,7 @@ function drawChain(random: Random, members: number, forMs: number): readonly Fau
   return faults;
 }
 
-/** Something goes wrong right after an election or a change of the cohort. */
+/** Adds faults that follow right after an election or a cohort change. */
 function drawArmed(random: Random, members: number, forMs: number): readonly Fault[] {
   const [first, ...rest] = drawChain(random, members, forMs);
   const armed = Array.from(
@@ -141,7 +143,7 @@ export function planFaults(world: World, faults: readonly Fault[], startMs: numb
     });
 }
 
-/** Lets one fault happen now. */
+/** Injects one fault now, and schedules its end. */
 export function strike(world: World, fault: Fault): void {
   if (world.healed) return;
   const ids = [...world.agents.keys()];
@@ -278,10 +280,10 @@ function disturbNetwork(world: World, kind: NetworkFault, id: string, other: str
       return cut(bothWays(id, other));
     case 'cut-pair-one-way':
       return cut(oneWay(id, other));
-    // One loses the others, and all of them still reach the store.
+    // One member is cut off from the others, but all still reach the store.
     case 'cut-members':
       return cut(members.filter(node => node !== id).flatMap(node => bothWays(id, node)));
-    // Nobody reaches anybody but the store.
+    // All members are cut off from each other, but still reach the store.
     case 'cut-all':
       return cut(members.flatMap(a => members.filter(b => a < b).flatMap(b => bothWays(a, b))));
     case 'isolate':
@@ -293,7 +295,7 @@ function disturbNetwork(world: World, kind: NetworkFault, id: string, other: str
 
 type Command = 'pause' | 'switchover' | 'failover' | 'accept-loss' | 'nofailover' | 'leave' | 'acks';
 
-/** What an operator does, sensibly or not. */
+/** Applies an operator command, whether or not it makes sense at this point. */
 function command(world: World, kind: Command, id: string, other: string, fault: Fault): Mend {
   const { store } = world;
   const { rule, durability } = store.state;
@@ -311,7 +313,7 @@ function command(world: World, kind: Command, id: string, other: string, fault: 
       store.change(state => ({ ...state, intent: { ...intent, kind: 'failover', acceptDataLoss: false } }));
       return null;
     case 'accept-loss':
-      // An operator accepts a loss only when nobody leads.
+      // An operator accepts data loss only when there is no primary.
       if (world.leader !== null) return null;
       world.accepted = true;
       store.change(state => ({ ...state, intent: { ...intent, kind: 'failover', acceptDataLoss: true } }));
@@ -345,7 +347,7 @@ function resume(world: World): void {
   world.store.change(state => ({ ...state, paused: null }));
 }
 
-/** Everything is mended. What happens from here on must lead to a healthy cluster. */
+/** Ends all faults. From here on, the cluster must converge to a healthy state. */
 export function healAll(world: World): void {
   world.trace('fault', 'everything is mended');
   world.healed = true;

@@ -1,3 +1,5 @@
+// Executes the actions that `decide` returns against the simulated server and store.
+
 import type { ClusterState, MemberId, Operation } from '../../src/cluster/index.ts';
 import { type Action, covers, type Decision, parseSynchronousNames } from '../../src/failover/index.ts';
 import type { SimAgent } from './agent.ts';
@@ -6,11 +8,11 @@ import { endOf } from './wal.ts';
 
 const CAS_TIMEOUT_MS = 1500;
 
-/** How an agent performs actions: each takes its time, may fail, and may be cut off in the middle. */
+/** Executes an agent's actions. Each action takes virtual time, can fail, and can be interrupted. */
 export class Hands {
   readonly #agent: SimAgent;
   #swapping = false;
-  /** A compare-and-swap whose outcome is not known may still succeed while this is the newest revision. */
+  /** The expected revision of a compare-and-swap with an unknown outcome. It may still succeed while this is the newest revision. */
   #unsettled: number | null = null;
   #promising = 0;
   #starting = false;
@@ -23,7 +25,7 @@ export class Hands {
 
   reset(): void {
     this.#swapping = false;
-    // A predecessor may have died with a change under way: what it asked for must be void before anything rests on the store.
+    // The previous agent process may have left a compare-and-swap in flight. It must be invalidated before any action relies on the state.
     this.#unsettled = 0;
     this.#promising = 0;
     this.#starting = false;
@@ -31,7 +33,7 @@ export class Hands {
     this.#token++;
   }
 
-  /** The agent's process ends: what it did with its own hands stops there. */
+  /** Called when the agent process exits. The operation that it was running stops. */
   cutOff(): void {
     this.#token++;
     this.#agent.operation = null;
@@ -42,7 +44,7 @@ export class Hands {
     else if (this.#unsettled !== null && revision > this.#unsettled) this.#unsettled = null;
   }
 
-  /** After each observation: how did the last start end, and are the names in force? */
+  /** Called after each observation, to record the outcome of the last start and whether new synchronous names are in force. */
   notice(): void {
     const agent = this.#agent;
     const { postgres } = agent;
@@ -64,7 +66,7 @@ export class Hands {
       agent.namesInForceSince = { names, lsn: endOf(postgres.wal) };
   }
 
-  /** True when it is done or begun; false when it is under way already. */
+  /** Returns true if the action was completed or started, and false if it is already in progress. */
   perform({ action, reason }: Decision): boolean {
     const agent = this.#agent;
     if (action.kind === 'change-store') return this.#swap(action.next, reason);
@@ -154,11 +156,11 @@ export class Hands {
         postgres.shutdown(500);
         agent.left = true;
         return agent.crash();
-      // Nobody releases a cluster here.
+      // The simulator never releases a cluster.
       case 'release':
       case 'end-release':
       case 'alarm':
-      // There is no other cluster in this world.
+      // The simulator has no source cluster.
       case 'follow-source':
       case 'copy-source':
         return;
@@ -167,14 +169,14 @@ export class Hands {
     }
   }
 
-  /** Names of this term stay as they are: a change of the store whose outcome is not known may rest on them. */
+  /** Keeps the configured names if they belong to this term, because a state change with an unknown outcome may depend on them. */
   #chooseNames(term: number, synchronous: string): void {
     const { postgres, state } = this.#agent;
     const configured = parseSynchronousNames(postgres.namesText, term);
     if (configured === null || !state?.rule || !covers(state.rule, configured)) postgres.namesText = synchronous;
   }
 
-  /** A slow thing: does `then` at its end unless it was cut off before. */
+  /** Runs a long operation, and calls `then` at its end unless it was interrupted. */
   #operate(operation: Operation, durationMs: number, then: () => void): void {
     const agent = this.#agent;
     agent.operation = operation;
@@ -248,7 +250,7 @@ export class Hands {
     return true;
   }
 
-  /** With an earlier one unsettled, the document is sent again as it is: whichever comes first makes the other void. */
+  /** Sends a compare-and-swap. While an earlier one is unresolved, callers send the current state unchanged: whichever of the two arrives first invalidates the other. */
   #send(next: ClusterState): void {
     const agent = this.#agent;
     const expected = agent.revision;
@@ -312,7 +314,7 @@ export class Hands {
     return source?.alive && source.leads && world.network.bothWays(id, primary) ? source : null;
   }
 
-  /** A running replica can give a copy of what it has, too. */
+  /** A running replica can be cloned, too. */
   #copySource(from: MemberId): SimAgent['postgres'] | null {
     const { world, id } = this.#agent;
     const source = world.servers.get(from);

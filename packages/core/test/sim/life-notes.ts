@@ -1,12 +1,14 @@
+// The simulated counterpart of the agent's bookkeeping of transaction ID boundaries.
+
 import type { MemberReport, Restart } from '../../src/cluster/index.ts';
 import type { Mutation } from './mutations.ts';
 import type { SimPostgres } from './postgres.ts';
 import { nextXid } from './wal.ts';
 
-/** What an agent remembers of its server's lives for routers that look for a lost commit: as the agent's facts.ts. */
+/** Tracks the restarts and promotions of a server, which routers need in order to resolve commits in doubt. */
 export class LifeNotes {
   readonly #postgres: SimPostgres;
-  /** The life that was last seen as a primary, and the one that ended before the present start. */
+  /** Start times of the postmaster that was last seen as a primary, and of the one that exited before the current start. */
   #seen: number | null = null;
   #ended: number | null = null;
   #current = -1;
@@ -17,7 +19,7 @@ export class LifeNotes {
     this.#postgres = postgres;
   }
 
-  /** The agent's process has begun. */
+  /** Called when the agent process starts. */
   reset(): void {
     this.#seen = null;
     this.#ended = null;

@@ -1,8 +1,10 @@
+// The simulated counterpart of the agent's peer probes.
+
 import type { MemberId, Sight } from '../../src/cluster/index.ts';
 import { type Attempts, lookoutFor, lookoutTimes, noteAttempt, sightOf, type View } from '../../src/failover/index.ts';
 import type { SimAgent } from './agent.ts';
 
-/** How an agent finds out whom it reaches: one attempt to connect after the other, each with its limit. */
+/** Finds out which members an agent can reach, by repeated connection attempts with a timeout. */
 export class SimLookout {
   readonly #agent: SimAgent;
   #attempts = new Map<MemberId, Attempts>();
@@ -49,7 +51,7 @@ export class SimLookout {
     const isLost = !passes() || tookMs > limitMs;
     world.events.after(isLost ? limitMs : tookMs, () => {
       if (agent.life !== life || !agent.well || !this.#isLooking) return;
-      // The kernel takes connections for a process that is stopped, too.
+      // The kernel accepts connections even for a stopped process.
       const isThere = world.servers.get(other)!.process !== 'down';
       const outcome = isLost || !passes() ? 'lost' : isThere ? 'reached' : 'refused';
       this.#attempts.set(other, noteAttempt(this.#attempts.get(other), outcome));

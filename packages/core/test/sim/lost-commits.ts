@@ -1,10 +1,12 @@
+// Simulates how a router resolves commits whose response was lost, using the real routing logic.
+
 import type { ClusterState, MemberId, MemberReport } from '../../src/cluster/index.ts';
 import { lookFor, lookInLife, type ServerLife, topologyOf, type UnansweredCommit, XidBoundaries } from '../../src/routing/index.ts';
 import type { SimPostgres } from './postgres.ts';
 import type { WalRecord } from './wal.ts';
 import type { World } from './world.ts';
 
-/** A router remembers a commit without an answer for so long. */
+/** How long a router tracks a commit that has had no response. */
 const HOLD_MS = 10_000;
 const MAX_LOST = 200;
 
@@ -14,16 +16,16 @@ interface Sent extends UnansweredCommit {
   readonly serverLife: number;
   readonly guarded: boolean;
   readonly sentAtMs: number;
-  /** The connection broke behind the commit, and the server lives on. */
+  /** True if the connection broke after the commit was sent, while the server kept running. */
   readonly isCutOff: boolean;
-  /** Its question is on its way. */
+  /** True while the status query is in flight. */
   isAsked: boolean;
 }
 
-/** Nobody's postmaster outlives a crash here. */
+/** In the simulator, a crash always ends the postmaster. */
 const lifeOf = ({ startedAtMs }: SimPostgres): ServerLife => ({ startedAtMs, countingSinceMs: 0 });
 
-/** What a router does for clients whose commits had no answer: the next primary knows what has become of them, and what was rolled back is done again. */
+/** Resolves commits that had no response by asking the next primary for their status, and retries those that were rolled back. */
 export class LostCommits {
   readonly #world: World;
   readonly #boundaries = new XidBoundaries();
@@ -50,7 +52,7 @@ export class LostCommits {
     });
   }
 
-  /** An answer came. False: its client does not hear it any more. */
+  /** Called when the server responds. Returns false if the response no longer reaches the client. */
   answered(record: WalRecord): boolean {
     const sent = this.#sent.find(each => each.record === record);
     if (sent === undefined || sent.isCutOff) return false;
@@ -89,7 +91,7 @@ export class LostCommits {
       this.#world.checks.toldCommitted(sent.record, server, sent.guarded);
     };
     if (server.life !== sent.serverLife) return committed();
-    // It may still wait for replicas, and so does what is behind it.
+    // The commit may still be waiting for replicas, so wait for a later commit on the same server.
     sent.isAsked = server.commit(committed, 100n);
   }
 

@@ -3,10 +3,10 @@ import { HandsOverAgain, MUTATIONS, NobodyReachesIt } from './mutations.ts';
 import { runSeed } from './run.ts';
 import { Story } from './scenario.ts';
 
-/** Below what a run of the whole suite tries. */
+/** Fewer seeds than the full suite runs. */
 const WITHIN_SEEDS = 8000;
 
-/** What each deliberate fault is caught by. A fault that only keeps the cluster from healing was not caught where it hurts. */
+/** The invariants that must catch each mutation. A mere liveness violation does not count. */
 const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
   'one promise elects': ['S3', 'S4'],
   'rules before the present one are ignored': ['S3', 'S4'],
@@ -29,7 +29,7 @@ const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
   'a commit without an answer is repeated': ['C2'],
 };
 
-/** Where the search for a fault begins that few seeds show: at one that did when this was written. Any other may. */
+/** For mutations that few seeds expose, a seed that is known to have exposed it. The search starts there, but any seed may succeed. */
 const SHOWN_BY: Readonly<Record<string, number>> = {
   'one promise elects': 66,
   'the store follows a smaller cohort without a barrier': 169,
@@ -39,7 +39,7 @@ const SHOWN_BY: Readonly<Record<string, number>> = {
   'names are changed while a change of the store is unsettled': 2047,
 };
 
-describe('a deliberate fault is caught', () => {
+describe('the simulator catches each injected bug', () => {
   it.each(Object.keys(MUTATIONS))('%s', name => {
     const first = SHOWN_BY[name] ?? 1;
     for (let tried = 0; tried < WITHIN_SEEDS; tried++) {
@@ -49,8 +49,8 @@ describe('a deliberate fault is caught', () => {
     expect.fail(`not caught within ${WITHIN_SEEDS} seeds`);
   });
 
-  // Of these plain chance makes little, so that a story is told.
-  it('a primary that is not heard is replaced by one that nobody reaches', () => {
+  // Random faults rarely expose these two mutations, so they use scripted scenarios.
+  it('a partitioned primary is replaced by an unreachable member', () => {
     const story = new Story({ mutation: new NobodyReachesIt() });
     story.befalls('n2', 'cut-pair', 1e9, 'n3');
     story.passes(4000);
@@ -58,7 +58,7 @@ describe('a deliberate fault is caught', () => {
     expect(() => story.passes(5000)).toThrow('U: ');
   });
 
-  it('a primary that is not heard is replaced again and again', () => {
+  it('partitioned primaries are replaced repeatedly', () => {
     const story = new Story({ mutation: new HandsOverAgain() });
     story.befalls('n1', 'cut-members', 4000);
     story.failsOver();
@@ -68,7 +68,7 @@ describe('a deliberate fault is caught', () => {
     expect(() => story.passes(5000)).toThrow('L2: ');
   });
 
-  it('and a seed always tells the same story', () => {
+  it('the same seed always gives the same run', () => {
     for (const seed of [3, 77, 535]) expect(runSeed(seed, undefined, true)).toEqual(runSeed(seed, undefined, true));
   });
 });

@@ -1,3 +1,5 @@
+// Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.test.ts` verifies that an invariant catches it.
+
 import type { ClusterState, MemberReport, ServerReport, Sight, WalPosition } from '../../src/cluster/index.ts';
 import { parseFollowName, streamName } from '../../src/cluster/index.ts';
 import type { Decision, View } from '../../src/failover/index.ts';
@@ -7,17 +9,17 @@ import type { SimAgent } from './agent.ts';
 import type { SimPostgres } from './postgres.ts';
 import { FIRST_LSN, type WalRecord } from './wal.ts';
 
-/** A deliberate fault in the brain, in the agent or in the model of PostgreSQL; the plain one has none. */
+/** Hooks that inject a bug into `decide`, the agent or the simulated PostgreSQL. The base class injects none. */
 export class Mutation {
   readonly syncsPromise: boolean = true;
   readonly namesBeforePromotion: boolean = true;
   readonly settlesFirst: boolean = true;
   readonly hidesHalfClones: boolean = true;
   readonly cancelledCountsAsAcknowledged: boolean = false;
-  /** When the new primary is asked which transaction IDs it knows. */
+  /** When the new primary's transaction ID boundary is read. */
   readonly boundaryWhen: 'before-promotion' | 'when-it-is-open' | 'never' = 'before-promotion';
 
-  /** What the brain is shown. */
+  /** Alters the view that `decide` receives. */
   view(view: View, _agent: SimAgent): View {
     return view;
   }
@@ -34,7 +36,7 @@ export class Mutation {
     return postgres.observe();
   }
 
-  /** Where a replica says its WAL ends while it still replays after a restart. */
+  /** The end of WAL that a replica reports while it is still replaying after a restart. */
   uncertainEnd(_end: WalPosition, _wal: readonly WalRecord[]): WalPosition | null {
     return null;
   }
@@ -43,14 +45,14 @@ export class Mutation {
     return sentAtMs;
   }
 
-  /** Where a router looks for a commit that had no answer. */
+  /** Alters how a router resolves a commit that had no response. */
   look(look: CommitLook): CommitLook {
     return look;
   }
 
   halfClone(_postgres: SimPostgres, _source: SimPostgres): void {}
 
-  /** The state with which a standby cluster becomes one that takes writes. */
+  /** Alters the state that starts the promotion of a standby cluster. */
   promotion(state: ClusterState): ClusterState {
     return state;
   }
@@ -59,7 +61,7 @@ export class Mutation {
 const withRule = (view: View, change: Partial<NonNullable<View['state']['rule']>>): View =>
   view.state.rule === null ? view : { ...view, state: { ...view.state, rule: { ...view.state.rule, ...change } } };
 
-/** One promise is enough to elect. */
+/** A single vote wins an election. */
 class OneRecruit extends Mutation {
   override view(view: View): View {
     const rule = view.state.rule;
@@ -68,14 +70,14 @@ class OneRecruit extends Mutation {
   }
 }
 
-/** An election under a rule that is not established ignores the rules before it. */
+/** An election under an unestablished rule ignores the earlier rules. */
 class NoJointRules extends Mutation {
   override view(view: View): View {
     return electionUnderWay(view.state) ? withRule(view, { before: [] }) : view;
   }
 }
 
-/** The store follows a smaller cohort before its members hold all that was acknowledged. */
+/** The store adopts a smaller cohort before its members have every acknowledged write. */
 class NoBarrier extends Mutation {
   override view(view: View, agent: SimAgent): View {
     const names = agent.postgres.namesText;
@@ -87,7 +89,7 @@ class PromoteBeforeNames extends Mutation {
   override readonly namesBeforePromotion: boolean = false;
 }
 
-/** A primary opens before its replicas hold what it shows. */
+/** A primary accepts clients before its replicas have flushed its WAL. */
 class OpenAtOnce extends Mutation {
   override view(view: View): View {
     const { rule } = view.state;
@@ -107,14 +109,14 @@ class PromiseNotSynced extends Mutation {
   override readonly syncsPromise: boolean = false;
 }
 
-/** After a restart the receive position stands at the beginning of a segment, and is taken for the end of what is on disk. */
+/** After a restart, the receive LSN (which is at the start of a segment) is mistaken for the end of the WAL on disk. */
 class ReceiveLsnAfterRestart extends Mutation {
   override uncertainEnd(end: WalPosition): WalPosition {
     return { ...end, lsn: end.lsn > FIRST_LSN + 2000n ? end.lsn - 2000n : FIRST_LSN };
   }
 }
 
-/** The lease is reckoned on the wall clock, which jumps. */
+/** The lease is measured on the wall clock, which can jump. */
 class WallClockLease extends Mutation {
   override view(view: View, agent: SimAgent): View {
     const { wallJumpMs } = agent;
@@ -122,7 +124,7 @@ class WallClockLease extends Mutation {
   }
 }
 
-/** Positions are compared by LSN, whatever timeline they are on. */
+/** Positions are compared by LSN, ignoring their timelines. */
 class LsnOnly extends Mutation {
   override view(view: View): View {
     const { rule } = view.state;
@@ -139,7 +141,7 @@ class LsnOnly extends Mutation {
   }
 }
 
-/** The leftovers of an unfinished clone look like a data directory. */
+/** The remains of an unfinished clone pass for a data directory. */
 class HalfCloneElectable extends Mutation {
   override readonly hidesHalfClones: boolean = false;
 
@@ -172,7 +174,7 @@ class HalfCloneElectable extends Mutation {
   }
 }
 
-/** Replicas that still stream do not keep anybody from calling their primary dead. */
+/** Streaming replicas do not veto a failover. */
 class NoVeto extends Mutation {
   override view(view: View): View {
     const members = Object.fromEntries(
@@ -197,12 +199,12 @@ class NoVeto extends Mutation {
   }
 }
 
-/** PostgreSQL is changed while the outcome of a change of the store is not known. */
+/** Synchronous names are changed while the outcome of a compare-and-swap is unknown. */
 class ActsUnsettled extends Mutation {
   override readonly settlesFirst: boolean = false;
 }
 
-/** A member answers the recruit with its promise alone: it still streams, or still is a primary. */
+/** A member votes as soon as it has promised, while it is still streaming. */
 class AnswersBeforeIsolation extends Mutation {
   override report(report: MemberReport): MemberReport {
     const { server } = report;
@@ -221,12 +223,12 @@ class AnswersBeforeIsolation extends Mutation {
   }
 }
 
-/** A commit whose wait for replicas was cancelled is told to the client as done. */
+/** A commit whose wait for replicas was cancelled is acknowledged to the client. */
 class CancelledWaitAcknowledged extends Mutation {
   override readonly cancelledCountsAsAcknowledged: boolean = true;
 }
 
-/** Without acks nothing but the lease keeps a second primary away, and it is not heeded. */
+/** A primary with acks 0 is not fenced when its lease expires. */
 class NoLeaseFence extends Mutation {
   override decisions(decisions: readonly Decision[], view: View): readonly Decision[] {
     return view.state.rule?.acks === 0 ? decisions.filter(({ action }) => action.kind !== 'fence') : decisions;
@@ -244,21 +246,21 @@ const withSights = (view: View, change: (sight: Sight, others: readonly string[]
   ),
 });
 
-/** Replicas that hear nothing of their primary have lost it, whether they have a way to it or not. */
+/** Replicas that receive nothing from the primary count as partitioned, even if they can reach it. */
 class SilenceIsEnough extends Mutation {
   override view(view: View): View {
     return withSights(view, (sight, others) => ({ ...sight, lost: others }));
   }
 }
 
-/** Who takes over from a primary that is not heard need not be reached by anybody. */
+/** The successor of a partitioned primary need not be reachable. */
 export class NobodyReachesIt extends Mutation {
   override view(view: View): View {
     return withSights(view, (sight, others) => ({ ...sight, reached: others }));
   }
 }
 
-/** A primary that is not heard is replaced however often it happens. */
+/** Partitioned primaries are replaced without a cooldown. */
 export class HandsOverAgain extends Mutation {
   override view(view: View): View {
     const history = view.state.history.map(record =>
@@ -268,7 +270,7 @@ export class HandsOverAgain extends Mutation {
   }
 }
 
-/** A promoted cluster takes each of its members for one that holds all that the standby leader has received. */
+/** A promoted standby cluster assumes that every member has all the WAL of the standby leader. */
 export class AnyMemberHoldsAll extends Mutation {
   override promotion(state: ClusterState): ClusterState {
     const cohort = Object.keys(state.members).filter(id => id !== state.rule!.primary);
@@ -276,7 +278,7 @@ export class AnyMemberHoldsAll extends Mutation {
   }
 }
 
-/** The next primary has given the ID of a lost commit to somebody else, and is asked for it all the same. */
+/** The next primary is asked about a transaction ID that it may have reassigned. */
 class NoXidBoundary extends Mutation {
   override readonly boundaryWhen = 'never';
 
@@ -285,12 +287,12 @@ class NoXidBoundary extends Mutation {
   }
 }
 
-/** The boundary is read when the new primary has given out IDs already. */
+/** The boundary is read after the new primary has already assigned transaction IDs. */
 class LateXidBoundary extends Mutation {
   override readonly boundaryWhen = 'when-it-is-open';
 }
 
-/** What had no answer was not done. */
+/** A commit that had no response is assumed to be rolled back. */
 class RepeatsBlindly extends Mutation {
   override look(look: CommitLook): CommitLook {
     return look.kind === 'wait' ? look : { kind: 'rolled-back' };

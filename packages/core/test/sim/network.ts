@@ -1,8 +1,10 @@
+// The simulated network between the members and the store.
+
 import type { MemberId } from '../../src/cluster/index.ts';
 
 export const STORE = 'store';
 
-/** Which directions are cut, and how slow the rest is. Members and the store are nodes alike. */
+/** Tracks which directions are cut, and the added latency of the others. The store is a node like any member. */
 export class Network {
   readonly #now: () => number;
   readonly #cut = new Set<string>();
@@ -38,7 +40,7 @@ export class Network {
     return this.passes(a, b) && this.passes(b, a);
   }
 
-  /** For how long these two have been as they are now, connected or not. */
+  /** Returns how long the link between two nodes has been in its current state, whether connected or cut. */
   unchangedMs(a: MemberId, b: MemberId): number {
     const changedAtMs = (from: MemberId, to: MemberId): number => this.#changedAtMs.get(`${from}>${to}`) ?? Number.NEGATIVE_INFINITY;
     return this.#now() - Math.max(changedAtMs(a, b), changedAtMs(b, a));

@@ -1,3 +1,5 @@
+// The simulated PostgreSQL server: WAL, timelines, synchronous commit, startup, shutdown and promotion.
+
 import type { MemberId, ServerReport, TimelineHistory } from '../../src/cluster/index.ts';
 import { commonLsn } from '../../src/cluster/index.ts';
 import { parseStreamName } from '../../src/cluster/index.ts';
@@ -12,12 +14,12 @@ export interface WaitingCommit {
   readonly acknowledged: () => void;
 }
 
-/** The names of a replica, which is never to acknowledge a commit before it leads a term. */
+/** A replica's synchronous names. No standby matches them, so the server acknowledges no commit until it is the primary of a term. */
 export const NOBODY = 'ANY 1 (nobody)';
 
 const ANY_TERM = /^ANY (\d+) \(([^)]*)\)$/;
 
-/** The set in PostgreSQL's own words: names of standbys, whatever they mean. */
+/** A parsed synchronous_standby_names, with the names uninterpreted as in PostgreSQL. */
 export interface NameSet {
   readonly names: readonly string[];
   readonly acks: number;
@@ -28,18 +30,18 @@ export function readNames(text: string): NameSet {
   return match ? { names: match[2]!.split(', '), acks: Number(match[1]) } : { names: [], acks: 0 };
 }
 
-/** The little of PostgreSQL that failover depends on. It knows nothing of terms. */
+/** The parts of PostgreSQL that failover depends on. It has no notion of terms. */
 export class SimPostgres {
   readonly id: MemberId;
   readonly #world: World;
   data: 'none' | 'partial' | 'whole' = 'none';
   systemId: string | null = null;
   wal: WalRecord[] = [];
-  /** How many records are on disk. */
+  /** Number of records on disk. */
   flushed = 0;
   timeline = 1;
   history: TimelineHistory = [];
-  /** pg_control's timeline: follows with the next checkpoint. */
+  /** The timeline in pg_control, which is updated by the next checkpoint. */
   controlTimeline = 1;
   process: 'down' | 'starting' | 'up' = 'down';
   role: 'primary' | 'replica' = 'replica';
@@ -50,13 +52,13 @@ export class SimPostgres {
   crashed = false;
   cleanShutdown = false;
   startedAtMs = 0;
-  /** The first transaction ID that it may give out since its start, and since its promotion. */
+  /** The next transaction ID at the last start, and at the last promotion. */
   xidAtStart = 0;
   xidAtPromotion = 0;
-  /** Grows with each start and each kill: what was under way for an older life is void. */
+  /** Incremented at each start and each kill, to invalidate events that were scheduled earlier. */
   life = 0;
   namesText = '';
-  /** What new commits are checked against (shared memory, set by the checkpointer). */
+  /** The quorum that new commits wait for (in shared memory, set by the checkpointer). */
   waitsFor: NameSet = { names: [], acks: 0 };
   shuttingDown = false;
   readonly connections = new Map<MemberId, Connection>();
@@ -64,7 +66,7 @@ export class SimPostgres {
   upstream: MemberId | null = null;
   receiver: Connection | null = null;
   lastMessageAtMs = 0;
-  /** Until then a restarted replica replays what it has, and its end is not certain. */
+  /** Until this time, a restarted replica replays local WAL and its end of WAL is uncertain. */
   replayedAtMs = 0;
   waiting: WaitingCommit[] = [];
   hasSlotsFor = new Set<string>();
@@ -143,7 +145,7 @@ export class SimPostgres {
     this.history = this.history.filter(end => end.timeline < timeline);
   }
 
-  /** SIGKILL, or a crash. With `host`, what was not flushed is gone; else the kernel still has it. */
+  /** SIGKILL or a crash. With `host`, unflushed WAL is lost; otherwise the kernel still writes it. */
   kill(crashed: boolean, host = false): void {
     if (this.process === 'down') return;
     if (!host && this.disk === 'well') this.flushed = this.wal.length;
@@ -166,7 +168,7 @@ export class SimPostgres {
     this.upstream = null;
   }
 
-  /** Clean shutdown: the last record is shipped to whoever streams, and only then the process ends. */
+  /** A clean shutdown. The server exits only after sending its last record to the connected replicas. */
   shutdown(deadlineMs: number): void {
     if (this.process !== 'up' || this.shuttingDown) return;
     if (this.role === 'replica') {
@@ -195,7 +197,7 @@ export class SimPostgres {
     this.#world.poke(this.id);
   }
 
-  /** The promotion itself, once it was asked for. Nothing stops it but the end of the process. */
+  /** Promotes the server. Once requested, only the exit of the server can prevent a promotion. */
   promote(timeline: number): void {
     if (this.process !== 'up' || this.role !== 'replica') return;
     if (this.frozen || this.disk === 'frozen' || this.disk === 'full') {
@@ -221,7 +223,7 @@ export class SimPostgres {
     this.#world.poke(this.id);
   }
 
-  /** A configuration that was written is read by each process in its own time. */
+  /** Changes synchronous_standby_names. Each PostgreSQL process reloads it after its own delay. */
   setNames(text: string): void {
     if (this.namesText === text) return;
     this.namesText = text;
@@ -253,7 +255,7 @@ export class SimPostgres {
     return sameNames(this.waitsFor, now) && [...this.connections.values()].every(connection => sameNames(connection.set, now));
   }
 
-  /** A client's commit. False when the server takes no writes now. Without a size it is now and then a large one: lengths of logs then say little about what is in them. */
+  /** Commits a client's write. Returns false if the server accepts no writes now. Without `size`, the record is occasionally large, so that the length of a WAL says little about its contents. */
   commit(acknowledged: () => void, size?: bigint): boolean {
     if (!this.alive || this.role !== 'primary' || this.shuttingDown || this.disk === 'full' || this.disk === 'frozen') return false;
     const bytes = size ?? (this.#world.random.chance(0.01) ? 2_000_000n : 100n);
@@ -262,7 +264,7 @@ export class SimPostgres {
     return true;
   }
 
-  /** pg_xact_status(): null when the ID lies ahead. All that write here commit. */
+  /** pg_xact_status(). Returns null for a future ID; every simulated write commits. */
   hasCommitted(xid: number): boolean | null {
     return xid >= nextXid(this.wal) ? null : true;
   }
@@ -291,7 +293,7 @@ export class SimPostgres {
     for (const commit of released) commit.acknowledged();
   }
 
-  /** SyncRepReleaseWaiters: the walsender that had an answer counts by its own configuration, each candidate stands by its own. */
+  /** SyncRepReleaseWaiters: the walsender that received the reply uses its own count, and each candidate is judged by its own walsender's names. */
   replied(by: Connection): void {
     if (this.waiting.length === 0 || !by.set.names.includes(by.applicationName)) return;
     const flushed: number[] = [];
@@ -313,12 +315,12 @@ export class SimPostgres {
     this.diskSinceMs = this.#world.now;
   }
 
-  /** See MemberReport. */
+  /** The disk fields of a `MemberReport`. */
   get room(): { readonly diskFullForMs?: number } {
     return this.disk === 'full' ? { diskFullForMs: this.#world.now - this.diskSinceMs } : {};
   }
 
-  /** What its own agent sees. */
+  /** Returns the server's state as its agent would observe it. */
   observe(): ServerReport {
     const { now } = this.#world;
     if (this.data !== 'whole') return { kind: 'absent' };
@@ -373,7 +375,7 @@ export class SimPostgres {
     return count === 0 ? FIRST_LSN : this.wal[count - 1]!.endLsn;
   }
 
-  /** Whether PostgreSQL itself would stream to this replica: by the numbers of timelines, as it does. */
+  /** Returns true if PostgreSQL would stream to this replica, judging by timeline numbers as PostgreSQL does. */
   wouldServe(replica: SimPostgres): boolean {
     const own = positionOf(this.wal, this.history, this.timeline);
     const other = positionOf(replica.wal, replica.history, replica.timeline);
@@ -385,12 +387,12 @@ function sameNames(a: NameSet, b: NameSet): boolean {
   return a.acks === b.acks && a.names.length === b.names.length && a.names.every((name, i) => name === b.names[i]);
 }
 
-/** The members behind the names; a name that is not ours counts as nobody. */
+/** Converts standby names to member IDs. A name that is not a stream name is kept as it is, and matches no member. */
 export function ackSetOf(set: NameSet): AckSet {
   return { cohort: set.names.map(name => parseStreamName(name)?.id ?? name).sort(), acks: set.acks };
 }
 
-/** Nobody answers to this name: a process that goes by it lets no commit through. */
+/** Returns true for the names that no standby matches, under which no commit is acknowledged. */
 export function isNobody(set: NameSet): boolean {
   return set.names.length === 1 && set.names[0] === 'nobody';
 }

@@ -1,3 +1,5 @@
+// The simulator's only source of randomness.
+
 /** A seeded generator (sfc32): the same seed gives the same run on every machine. */
 export class Random {
   #a: number;

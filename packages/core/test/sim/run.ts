@@ -1,3 +1,5 @@
+// Runs one simulation: derives a cluster and a fault schedule from a seed, injects the faults, ends them, and requires the cluster to recover.
+
 import type { Durability, MemberSpec } from '../../src/cluster/index.ts';
 import { Violation } from './checks.ts';
 import { drawFaults, type Fault, healAll, planFaults } from './faults.ts';
@@ -6,7 +8,7 @@ import { Random } from './random.ts';
 import { World, type WorldOptions } from './world.ts';
 
 const FAULTS_MS = 10_000;
-/** After everything is mended, the cluster must be healthy within this time. */
+/** After all faults have ended, the cluster must be healthy within this time. */
 const HEALING_MS = 60_000;
 
 export interface Outcome {
@@ -23,7 +25,7 @@ export interface Scenario {
   readonly faults: readonly Fault[];
 }
 
-/** All that a seed stands for: the cluster and what befalls it. */
+/** Derives the cluster configuration and the fault schedule from a seed. */
 export function scenarioOf(seed: number): Scenario {
   const random = new Random(seed, 0);
   const members = random.pick([2, 3, 3, 3, 3, 4, 5, 7]);
@@ -89,7 +91,7 @@ export function runSeed(seed: number, mutation: Mutation = NO_MUTATION, trace = 
   return runScenario(scenarioOf(seed), mutation, trace);
 }
 
-/** Leaves out faults as long as the same invariant is still broken: what remains is the story. */
+/** Minimizes a failing scenario by removing faults for as long as the same invariant is still violated. */
 export function shrink(seed: number, mutation: Mutation = NO_MUTATION): Scenario {
   let scenario = scenarioOf(seed);
   const { code } = runScenario(scenario, mutation).violation ?? { code: null };

@@ -1,3 +1,5 @@
+// A step-by-step interface to the simulator, for the hand-written scenarios.
+
 import { expect } from 'vitest';
 import type { ClusterState, Durability, MemberId } from '../../src/cluster/index.ts';
 import type { SimAgent } from './agent.ts';
@@ -7,7 +9,7 @@ import { World, type WorldOptions } from './world.ts';
 
 const QUORUM: Durability = { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 1 << 20 };
 
-/** A cluster with a story: what happens to it is told step by step, and each invariant is checked on the way. */
+/** A simulated cluster that a test drives step by step. All invariants are checked throughout. */
 export class Story {
   readonly world: World;
 
@@ -40,7 +42,7 @@ export class Story {
     return [...this.world.agents.values()].flatMap(agent => (agent.well ? agent.alarms : []));
   }
 
-  /** One fault to one member, mended after `forMs`. */
+  /** Injects a fault into one member, and ends it after `forMs`. */
   befalls(id: MemberId, kind: FaultKind, forMs = 1e9, other: MemberId = id): void {
     const index = (member: MemberId): number => [...this.world.agents.keys()].indexOf(member);
     strike(this.world, { atMs: 0, kind, target: index(id), other: index(other), forMs });
@@ -50,7 +52,7 @@ export class Story {
     this.world.run(ms);
   }
 
-  /** Waits until this is so, and returns how long it took. */
+  /** Runs until the condition holds, and returns the virtual time that this took. */
   awaits(what: string, condition: () => boolean, withinMs = 10_000): number {
     const fromMs = this.world.now;
     expect(this.world.runUntil(condition, withinMs), `${what} within ${withinMs} ms`).toBe(true);
@@ -66,7 +68,7 @@ export class Story {
     this.heals();
   }
 
-  /** Waits for a new primary that is open; returns how long it took. */
+  /** Runs until a new primary accepts writes, and returns the virtual time that this took. */
   failsOver(withinMs = 10_000): number {
     const { term } = this;
     return this.awaits('a new primary', () => this.term > term && this.isOpen, withinMs);
@@ -78,7 +80,7 @@ export class Story {
     );
   }
 
-  /** Commits one write on this server; the answer comes later, if ever. */
+  /** Commits one write on the given server. The result's `acknowledged` is set later, if ever. */
   writes(id: MemberId): { acknowledged: boolean } {
     const write = { acknowledged: false };
     const server = this.server(id);
@@ -104,7 +106,7 @@ export class Story {
     this.awaits('a write is acknowledged', () => this.world.checks.acknowledgements > before, withinMs);
   }
 
-  /** No write is acknowledged for so long. */
+  /** Asserts that no write is acknowledged during `forMs`. */
   acknowledgesNothing(forMs: number): void {
     const before = this.world.checks.acknowledgements;
     this.world.run(forMs);

@@ -3,8 +3,8 @@ import { Story } from './scenario.ts';
 
 const TWO_ACKS = { mode: 'quorum', acks: 2, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
 
-describe('a primary that loses its replicas, while all of them reach the store', () => {
-  it('is replaced by one that the others reach, and follows it once there is a way again', () => {
+describe('a primary that is partitioned from its replicas while all reach the store', () => {
+  it('is replaced by a reachable member, and follows it when the partition ends', () => {
     const story = new Story();
     story.befalls('n1', 'cut-members');
     expect(story.failsOver()).toBeLessThan(3000);
@@ -16,8 +16,8 @@ describe('a primary that loses its replicas, while all of them reach the store',
     story.mends();
   });
 
-  it('is replaced when what it sends arrives and what it is sent does not, too, and the other way round', () => {
-    // Which way is cut goes by the last digits of the time.
+  it('is replaced in a one-way partition, in either direction', () => {
+    // The parity of the duration selects the direction that is cut.
     for (const forMs of [1e6, 1e6 + 1]) {
       const story = new Story({ config: { replicaTimeoutMs: 5000 } });
       story.befalls('n1', 'cut-pair-one-way', forMs, 'n2');
@@ -28,7 +28,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     }
   });
 
-  it('stays while enough of them acknowledge', () => {
+  it('stays while enough replicas acknowledge', () => {
     const story = new Story();
     story.befalls('n1', 'cut-pair', 1e9, 'n2');
     story.passes(10_000);
@@ -37,7 +37,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     story.mends();
   });
 
-  it('is replaced when fewer of them hear it than commits wait for, by one that reaches enough', () => {
+  it('is replaced when fewer than acks replicas reach it and another member is reached by enough', () => {
     const story = new Story({ members: 4, durability: TWO_ACKS });
     story.befalls('n1', 'cut-pair', 1e9, 'n2');
     story.befalls('n1', 'cut-pair', 1e9, 'n3');
@@ -46,7 +46,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     story.mends();
   });
 
-  it('and stays where nobody else would reach as many', () => {
+  it('stays when no other member would be reached by enough replicas', () => {
     const story = new Story({ durability: TWO_ACKS });
     story.befalls('n1', 'cut-pair', 1e9, 'n2');
     story.passes(10_000);
@@ -54,7 +54,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     story.mends();
   });
 
-  it('is replaced while a machine more is gone, once that has left the cohort', () => {
+  it('is replaced while another machine is down, once that member has left the cohort', () => {
     const story = new Story({ members: 4 });
     story.befalls('n4', 'crash-host');
     story.awaits('n4 has left', () => story.state.rule?.cohort.join() === 'n2,n3' && story.world.leader!.namesInForce());
@@ -64,7 +64,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     story.mends();
   });
 
-  it('stays, and goes on alone, where the replicas do not reach each other either', () => {
+  it('continues alone when the replicas cannot reach each other either', () => {
     const story = new Story();
     story.befalls('n1', 'cut-all');
     story.awaits('the cohort is empty', () => story.state.rule?.acks === 0, 6000);
@@ -74,7 +74,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     story.mends();
   });
 
-  it('stays while its replicas only stand still or start: there is a way to it', () => {
+  it('stays while its replicas are only frozen or starting', () => {
     for (const kind of ['disk-frozen', 'crash-both', 'stop-postgres'] as const) {
       const story = new Story();
       story.befalls('n2', kind, 6000);
@@ -85,7 +85,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     }
   });
 
-  it('is not replaced a second time while the network goes to and fro', () => {
+  it('is not replaced a second time on a flapping network', () => {
     const story = new Story();
     story.befalls('n1', 'cut-members', 4000);
     story.failsOver();
@@ -100,7 +100,7 @@ describe('a primary that loses its replicas, while all of them reach the store',
     story.mends();
   });
 
-  it('is replaced by the only one that may lead, though the other would not be', () => {
+  it('is replaced by the only electable member', () => {
     const story = new Story({ specs: { n3: { nofailover: true } } });
     story.befalls('n1', 'cut-members');
     expect(story.failsOver()).toBeLessThan(3000);

@@ -1,11 +1,11 @@
 import { describe, expect, it } from 'vitest';
 import { Story } from './scenario.ts';
 
-/** Room for a large write, which may be among those that are lost. */
+/** The limit allows for a large write among the lost ones. */
 const ASYNC = { mode: 'async', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 10_000_000 } as const;
 
-describe('what loses data elsewhere', () => {
-  it('1. an asynchronous failover loses no more than its bound, and says how much to the byte', () => {
+describe('known causes of data loss in failover systems', () => {
+  it('1. an asynchronous failover loses at most maxLossBytes, and records the exact loss', () => {
     const story = new Story({ durability: ASYNC });
     story.befalls('n1', 'cut-pair', 1e9, 'n2');
     story.befalls('n1', 'cut-pair', 1e9, 'n3');
@@ -19,7 +19,7 @@ describe('what loses data elsewhere', () => {
     expect(story.state.history.find(record => record.term === 2)?.lostBytes).toBe(lost);
   });
 
-  it('1a. a primary that was cut off in a pause is not replaced by itself when that ends: it may still take writes', () => {
+  it('1a. a primary that was isolated during a pause is not replaced automatically, because it may still accept writes', () => {
     const story = new Story({ durability: ASYNC });
     story.befalls('n1', 'pause', 3000);
     story.passes(1000);
@@ -30,7 +30,7 @@ describe('what loses data elsewhere', () => {
     story.mends();
   });
 
-  it('1b. beyond the bound nobody is elected, and the decision that a person must take is named', () => {
+  it('1b. beyond maxLossBytes no member is elected, and an alarm asks the operator to decide', () => {
     const story = new Story({ durability: { ...ASYNC, maxLossBytes: 500 } });
     story.befalls('n1', 'cut-pair', 1e9, 'n2');
     story.befalls('n1', 'cut-pair', 1e9, 'n3');
@@ -57,7 +57,7 @@ describe('what loses data elsewhere', () => {
     story.mends();
   });
 
-  it('3. a primary that restarts while commits wait shows nothing before its replicas hold it', () => {
+  it('3. a primary that restarts while commits wait is not confirmed until its replicas have them', () => {
     const story = new Story({ members: 2 });
     story.befalls('n2', 'stop-both');
     story.passes(1200);
@@ -70,7 +70,7 @@ describe('what loses data elsewhere', () => {
     story.mends();
   });
 
-  it('4. an isolated primary acknowledges nothing more, without any clock', () => {
+  it('4. an isolated primary acknowledges nothing, without relying on a clock', () => {
     const story = new Story();
     story.befalls('n1', 'isolate');
     expect(story.failsOver()).toBeLessThan(4000);
@@ -82,7 +82,7 @@ describe('what loses data elsewhere', () => {
     expect(story.server('n1').leads).toBe(false);
   });
 
-  it('5. a returning old primary is fenced before it is anything else, and never called open', () => {
+  it('5. a returning old primary is fenced first, and never reported as writable', () => {
     const story = new Story();
     story.befalls('n1', 'isolate');
     story.failsOver();
@@ -118,7 +118,7 @@ describe('what loses data elsewhere', () => {
     story.mends();
   });
 
-  it('8. a restarted replica that still replays does not understate what it holds', () => {
+  it('8. a restarted replica that is still replaying does not understate its end of WAL', () => {
     for (let seed = 0; seed < 30; seed++) {
       const story = new Story({ seed });
       story.befalls('n2', 'cut-pair', 1e9, 'n1');
@@ -130,7 +130,7 @@ describe('what loses data elsewhere', () => {
     }
   });
 
-  it('9. the WAL switch of a clean shutdown keeps nobody from taking over', () => {
+  it('9. the WAL switch of a clean shutdown does not prevent a failover', () => {
     const story = new Story();
     story.befalls('n1', 'crash-agent');
     story.server('n1').shutdown(3000);
@@ -139,7 +139,7 @@ describe('what loses data elsewhere', () => {
     story.mends();
   });
 
-  it('9b. not even when no replica has received it', () => {
+  it('9b. the failover also succeeds when no replica received that WAL switch', () => {
     const story = new Story();
     story.befalls('n1', 'isolate');
     story.server('n1').shutdown(500);
@@ -148,7 +148,7 @@ describe('what loses data elsewhere', () => {
     expect(story.primary).not.toBe('n1');
   });
 
-  it('10. a rewind that misses WAL ends in a clone', () => {
+  it('10. a rewind that lacks WAL falls back to a clone', () => {
     const story = new Story();
     story.world.rewindFailure = 1;
     story.befalls('n1', 'isolate');
@@ -157,7 +157,7 @@ describe('what loses data elsewhere', () => {
     expect(story.server('n1').wal.length).toBeGreaterThan(0);
   });
 
-  it('11. no timeline is given out twice, even to winners that never met', () => {
+  it('11. no timeline is allocated twice, even to winners that never communicated', () => {
     const story = new Story({
       members: 5,
       durability: { mode: 'quorum', acks: 2, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 },
@@ -171,7 +171,7 @@ describe('what loses data elsewhere', () => {
     story.mends();
   });
 
-  it('12. every member keeps a slot for every other, before and after a failover (the copies of logical slots are PostgreSQL’s own)', () => {
+  it('12. every member keeps a slot for every other, before and after a failover (PostgreSQL itself copies logical slots)', () => {
     const story = new Story();
     const slots = (): readonly string[] => [...story.world.agents.values()].map(agent => agent.slots.join());
     const all = ['understudy_n2,understudy_n3', 'understudy_n1,understudy_n3', 'understudy_n1,understudy_n2'];
@@ -183,7 +183,7 @@ describe('what loses data elsewhere', () => {
     expect(slots()).toEqual(all);
   });
 
-  it('13. a store that is down demotes nobody', () => {
+  it('13. a store outage does not demote the primary', () => {
     const story = new Story();
     story.befalls('n1', 'store-down', 30_000);
     for (let i = 0; i < 10; i++) {

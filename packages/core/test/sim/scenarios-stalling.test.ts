@@ -2,8 +2,8 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { describe, expect, it } from 'vitest';
 import { Story } from './scenario.ts';
 
-describe('what stalls or strikes without need elsewhere', () => {
-  it('14. an agent that restarts causes no election: its PostgreSQL streams on', () => {
+describe('known causes of stalls and needless failovers', () => {
+  it('14. an agent restart causes no election while its PostgreSQL keeps streaming', () => {
     const story = new Story();
     for (let i = 0; i < 5; i++) {
       story.befalls('n1', 'crash-agent', 3000);
@@ -13,7 +13,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.acknowledges();
   });
 
-  it('15. a full disk leads to a failover, once', () => {
+  it('15. a full disk causes exactly one failover', () => {
     const story = new Story();
     story.befalls('n1', 'disk-full');
     expect(story.failsOver()).toBeLessThan(4000);
@@ -23,7 +23,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('15b. but no second one while the primary still answers, soon after another', () => {
+  it('15b. a full disk causes no failover soon after another while the primary still responds', () => {
     const story = new Story();
     story.befalls('n1', 'crash-host', 1500);
     story.failsOver();
@@ -44,7 +44,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('16b. and so is a whole machine that stands still, which has nothing to say when it wakes', () => {
+  it('16b. a frozen machine is replaced, and is no longer a primary when it resumes', () => {
     const story = new Story();
     story.befalls('n1', 'stop-both', 8000);
     expect(story.failsOver()).toBeLessThan(3500);
@@ -53,14 +53,14 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('17. a frozen disk leads to a failover, though the agent there still reports', () => {
+  it('17. a frozen disk causes a failover although its agent still reports', () => {
     const story = new Story();
     story.befalls('n1', 'disk-frozen');
     expect(story.failsOver()).toBeLessThan(4000);
     story.mends();
   });
 
-  it('18. a frozen agent over a PostgreSQL that is well causes none', () => {
+  it('18. a frozen agent with a healthy PostgreSQL causes no failover', () => {
     const story = new Story();
     story.befalls('n1', 'stop-agent', 20_000);
     for (let i = 0; i < 6; i++) {
@@ -70,7 +70,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     expect(story.term).toBe(1);
   });
 
-  it('19. a shutdown that does not end is cut off at its deadline', () => {
+  it('19. a shutdown that hangs is aborted at its timeout', () => {
     const story = new Story();
     story.world.routersDrained = true;
     story.befalls('n3', 'stop-postgres');
@@ -80,7 +80,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('20. a coordinator that dies half-way is replaced by any other, from the state of the store alone', () => {
+  it('20. any member finishes the election of a proposer that dies, using only the store', () => {
     const story = new Story({
       members: 5,
       durability: { mode: 'quorum', acks: 2, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 },
@@ -104,7 +104,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('20c. and so is one whose agent dies before it promotes, though replicas have connected to its server', () => {
+  it('20c. a winner whose agent dies before the promotion is replaced, even if replicas have connected to it', () => {
     const story = new Story({
       members: 5,
       durability: { mode: 'quorum', acks: 2, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 },
@@ -120,7 +120,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('21. a primary and a replica that lose each other but both see the store go on after the replica timeout', () => {
+  it('21. a primary that is partitioned from its only replica continues alone after the replica timeout', () => {
     const story = new Story({ members: 2 });
     story.befalls('n1', 'cut-pair', 1e9, 'n2');
     story.awaits('the cohort is empty', () => story.state.rule?.acks === 0, 6000);
@@ -130,7 +130,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     expect(story.state.rule?.cohort).toEqual(['n2']);
   });
 
-  it('21b. or wait, where that was chosen, and say so', () => {
+  it('21b. with whenAlone: block it blocks writes instead, and raises an alarm', () => {
     const story = new Story({
       members: 2,
       durability: { mode: 'quorum', acks: 1, whenAlone: 'block', acksFrom: 'any-zone', maxLossBytes: 0 },
@@ -142,7 +142,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('22. an old primary that boots serves nobody', () => {
+  it('22. an old primary that reboots never runs as a primary', () => {
     const story = new Story();
     story.befalls('n1', 'crash-host', 6000);
     story.failsOver();
@@ -155,7 +155,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     story.mends();
   });
 
-  it('23. the open term of a demoted primary is withdrawn, so no router has a reason to stay (dropping its connections is the proxy’s part)', () => {
+  it('23. a demoted primary withdraws its open term, so that routers leave it (the proxy closes the connections)', () => {
     const story = new Story();
     story.world.routersDrained = true;
     story.orders('switchover', 'n3');
@@ -166,7 +166,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     expect(story.world.store.reports.get('n3')?.report.openTerm).toBe(story.term);
   });
 
-  it('24. forty-three seconds of partition: one side goes on, the other joins it again by itself', () => {
+  it('24. during a 43-second partition one side continues, and the other rejoins automatically', () => {
     const story = new Story({
       members: 5,
       durability: { mode: 'quorum', acks: 2, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 },
@@ -181,7 +181,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     expect(story.primary).not.toBe('n1');
   });
 
-  it('25. hijacked superuser probes and open control ports cannot be replayed here: the brain opens no connection, reads no clock and draws no lots', () => {
+  it('25. the failover logic has no attack surface of its own: it opens no connection, reads no clock and uses no randomness', () => {
     const folder = new URL('../../src/failover/', import.meta.url);
     const names = readdirSync(folder, { recursive: true, encoding: 'utf8' }).filter(name => name.endsWith('.ts'));
     const sources = names.map(name => readFileSync(new URL(name, folder), 'utf8'));
@@ -189,7 +189,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     for (const source of sources) expect(source).not.toMatch(/from 'node:|\bDate\b|Math\.random|setTimeout|Promise<|process\.|fetch\(/);
   });
 
-  it('a refused switchover touches nobody', () => {
+  it('a refused switchover affects no member', () => {
     const story = new Story();
     story.befalls('n2', 'stop-agent', 10_000);
     story.passes(1500);
@@ -198,7 +198,7 @@ describe('what stalls or strikes without need elsewhere', () => {
     expect([story.term, story.server('n1').leads, story.server('n1').shuttingDown]).toEqual([1, true, false]);
   });
 
-  it('a pause holds everything back, and its end lets it go', () => {
+  it('a pause defers the failover until the cluster is resumed', () => {
     const story = new Story();
     story.befalls('n1', 'pause', 10_000);
     story.passes(1000);

@@ -7,7 +7,7 @@ import { Story } from './scenario.ts';
 const SEEDS = 300;
 const FAULTS_MS = 5000;
 
-/** A standby cluster of three whose leader alone holds what it received last: the others are cut off from it. */
+/** Returns a standby cluster of three in which only the leader has the newest WAL, because the others are partitioned from it. */
 function ledAhead(mutation?: Mutation): Story {
   const story = new Story({ standby: true, ...(mutation ? { mutation } : {}) });
   for (const other of ['n2', 'n3']) story.befalls('n1', 'cut-pair', 1e9, other);
@@ -16,7 +16,7 @@ function ledAhead(mutation?: Mutation): Story {
 }
 
 describe('a standby cluster', () => {
-  it('promotes nobody and acknowledges nothing by itself, and its members follow the leader', () => {
+  it('promotes no server and acknowledges nothing, while its members follow the leader', () => {
     const story = new Story({ standby: true });
     story.passes(5000);
     expect([story.term, story.primary]).toEqual([1, 'n1']);
@@ -25,7 +25,7 @@ describe('a standby cluster', () => {
     expect(story.world.checks.acknowledgements).toBe(0);
   });
 
-  it('is promoted to a cluster whose commits are protected, with all that its leader has received', () => {
+  it("is promoted to a cluster with synchronous replication and all of its leader's WAL", () => {
     const story = ledAhead();
     story.world.promote();
     story.passes(500);
@@ -36,7 +36,7 @@ describe('a standby cluster', () => {
     story.acknowledges();
   });
 
-  it('elects nobody in the place of a leader that dies in the middle, and goes on when that is back', () => {
+  it('does not replace a leader that dies during the promotion, and continues when it returns', () => {
     const story = ledAhead();
     story.world.promote();
     story.befalls('n1', 'crash-host');
@@ -47,14 +47,14 @@ describe('a standby cluster', () => {
     story.acknowledges();
   });
 
-  it('would lose what only that leader held, were any member taken for one that holds all', () => {
+  it("would lose the leader's newest WAL if any member could be elected", () => {
     const story = ledAhead(new AnyMemberHoldsAll());
     story.world.promote();
     story.befalls('n1', 'crash-host');
     expect(() => story.passes(8000)).toThrow('S4');
   });
 
-  it(`is promoted under ${SEEDS} rows of faults, and no invariant is broken`, () => {
+  it(`is promoted under ${SEEDS} random fault schedules without violating an invariant`, () => {
     for (let seed = 1; seed <= SEEDS; seed++) {
       const random = new Random(seed, 0);
       const members = random.pick([2, 3, 3, 5]);

@@ -6,7 +6,7 @@ import { runSeed } from './run.ts';
 
 const PROGRAM = ['--min-semi-space-size=64', '--import', 'tsx', '--conditions=source', fileURLToPath(new URL('cli.ts', import.meta.url))];
 
-/** What `npm run sim` prints; the first seed that breaks an invariant is shrunk and told. A process of its own, with room for garbage, is quicker than one of vitest's. */
+/** Returns the output of `npm run sim` for a range of seeds, including the minimized trace of the first violation. A separate process with a larger young generation is faster than a vitest worker. */
 async function simulate(first: number, count: number): Promise<string> {
   const running = promisify(execFile)(process.execPath, [...PROGRAM, '--seed', String(first), '--seeds', String(count)]);
   const { stdout, stderr } = await running.catch((failed: { stdout: string; stderr: string }) => failed);
@@ -20,9 +20,9 @@ it.each([
   { seed: 117_288, what: 'a replica that has lost the primary does not hear the store either' },
   { seed: 133_847, what: 'the old primary of an asynchronous failover does not start, and is copied' },
   { seed: 176_129, what: 'the primary is cut off from the store while it starts again, and reuses the ID of a lost commit' },
-])('a seed that once broke an invariant: $what', ({ seed }) => expect(runSeed(seed).violation).toBeNull());
+])('regression seed: $what', ({ seed }) => expect(runSeed(seed).violation).toBeNull());
 
-it('10,000 clusters under faults break no invariant', async () => {
+it('10,000 clusters under random faults violate no invariant', async () => {
   for (const said of await Promise.all([simulate(1, 5000), simulate(5001, 5000)])) {
     const [, elections, acknowledgements] = / 0 with a violation; (\d+) elections, (\d+) acknowledged/.exec(said) ?? expect.fail(said);
     expect(Number(elections)).toBeGreaterThan(2000);

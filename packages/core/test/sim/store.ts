@@ -1,21 +1,23 @@
+// The simulated store, with compare-and-swap, member reports and watches.
+
 import type { ClusterState, MemberId, MemberReport } from '../../src/cluster/index.ts';
 import { STORE } from './network.ts';
 import type { World } from './world.ts';
 
 export interface StoredReport {
   readonly report: MemberReport;
-  /** Order of arrival at the store. */
+  /** Sequence number of the report's arrival at the store. */
   readonly put: number;
 }
 
-/** What one answer of the store shows: all of it, as of one moment. */
+/** The contents of the store at one instant, as a response carries them. */
 export interface Snapshot {
   readonly revision: number;
   readonly state: ClusterState;
   readonly reports: readonly StoredReport[];
 }
 
-/** A linearizable store at the end of a bad line: requests and answers are lost or late, watches are late, doubled or lost. */
+/** A linearizable store behind an unreliable network. Requests and responses can be lost or delayed, and watch events can also be duplicated. */
 export class SimStore {
   readonly #world: World;
   revision = 1;
@@ -29,7 +31,7 @@ export class SimStore {
     this.state = state;
   }
 
-  /** Sends a request; `answered` runs if request and answer both get through. */
+  /** Sends a request. `onResponse` runs only if both the request and the response arrive. */
   request<T>(from: MemberId, execute: () => T, answered: (result: T) => void): void {
     const { random, network, events } = this.#world;
     if (!network.passes(from, STORE)) return;
@@ -64,7 +66,7 @@ export class SimStore {
     return { ...this.snapshot(), swapped };
   }
 
-  /** A change by an operator's command. */
+  /** Applies an operator's change to the state. */
   change(f: (state: ClusterState) => ClusterState): void {
     const before = this.state;
     this.state = f(before);

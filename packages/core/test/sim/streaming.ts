@@ -1,3 +1,5 @@
+// Simulated streaming replication between two servers.
+
 import type { MemberId, ReplicationSender } from '../../src/cluster/index.ts';
 import { type NameSet, readNames, type SimPostgres } from './postgres.ts';
 import { isPrefix } from './wal.ts';
@@ -6,19 +8,19 @@ import type { World } from './world.ts';
 const KEEPALIVE_MS = 250;
 const TIMEOUT_MS = 2000;
 
-/** One walsender with its walreceiver. */
+/** One walsender and its walreceiver. */
 export class Connection {
   readonly #world: World;
   readonly primary: SimPostgres;
   readonly replica: SimPostgres;
   readonly applicationName: string;
   readonly #lives: readonly [number, number];
-  /** The synchronous names that this walsender has read. */
+  /** The synchronous names that this walsender has loaded. */
   set: NameSet;
-  /** As the primary knows it. */
+  /** The replica's flush position as last reported to the primary. */
   replicaFlushed = 0;
   repliedAtMs: number;
-  /** Since when messages have come without a gap. */
+  /** Since when messages have arrived without interruption. */
   steadySinceMs: number;
   #flying = false;
   #senderOpen = true;
@@ -45,7 +47,7 @@ export class Connection {
     return this.#receiverOpen && this.replica.life === this.#lives[1];
   }
 
-  /** One end goes. The other learns it at once if the network lets it, else by its timeout. */
+  /** Closes one end. The other end notices immediately if the network allows, and otherwise by timeout. */
   close(by: MemberId): void {
     const other = by === this.primary.id ? this.replica.id : this.primary.id;
     const told = this.#world.network.passes(by, other);
@@ -58,7 +60,7 @@ export class Connection {
     if (this.primary.connections.get(this.replica.id) === this) this.primary.connections.delete(this.replica.id);
   }
 
-  /** A walreceiver flushes what it has written before it ends. */
+  /** A walreceiver flushes what it has written before it exits. */
   #dropReceiver(): void {
     if (this.#replicaAlive && (this.replica.disk === 'well' || this.replica.disk === 'slow'))
       this.replica.flushed = this.replica.wal.length;
@@ -75,7 +77,7 @@ export class Connection {
     this.#world.events.after(KEEPALIVE_MS, () => this.#keepalive());
   }
 
-  /** There may be something to send. */
+  /** Sends new WAL or a keepalive, unless a message is already in flight. */
   wake(): void {
     if (this.#flying || !this.#primaryAlive || this.primary.frozen) return;
     this.#flying = true;
@@ -152,7 +154,7 @@ export class Connection {
   }
 }
 
-/** The walreceiver's endless attempts to connect. */
+/** Retries the walreceiver's connection to its upstream, forever. */
 export function keepConnecting(world: World, replica: SimPostgres): void {
   world.events.after(world.random.between(60, 120), () => keepConnecting(world, replica));
   const { upstream, followsAs } = replica;

@@ -1,13 +1,15 @@
+// The simulated write-ahead log: an array of records.
+
 import type { TimelineHistory, WalPosition } from '../../src/cluster/index.ts';
 
-/** One record. Its identity is the truth that the brain cannot see: two logs agree as far as they hold the same objects. */
+/** One WAL record. Object identity is the ground truth, which `decide` cannot see: two logs agree as far as they contain the same objects. */
 export interface WalRecord {
   readonly index: number;
   readonly timeline: number;
-  /** Where it ends. */
+  /** The LSN at which the record ends. */
   readonly endLsn: bigint;
   readonly kind: 'write' | 'promotion' | 'shutdown' | 'start';
-  /** Of a write: its transaction's ID. Of any other: the one that the next write gets. */
+  /** For a write, its transaction ID. For any other record, the ID that the next write will get. */
   readonly xid: number;
 }
 
@@ -20,7 +22,7 @@ export function endOf(wal: readonly WalRecord[]): bigint {
   return wal.at(-1)?.endLsn ?? FIRST_LSN;
 }
 
-/** The transaction ID that a server with this log gives out next. What it gave to records that it lost, it gives again. */
+/** Returns the next transaction ID of a server with this WAL. The IDs of lost records are reused. */
 export function nextXid(wal: readonly WalRecord[]): number {
   const last = wal.at(-1);
   return last === undefined ? FIRST_XID : last.xid + (last.kind === 'write' ? 1 : 0);

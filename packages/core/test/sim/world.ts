@@ -1,3 +1,5 @@
+// The deterministic simulation of a whole cluster: servers, agents, store, network and clients in virtual time.
+
 import type { ClusterState, Durability, FailoverConfig, MemberId, MemberSpec, Rule } from '../../src/cluster/index.ts';
 import { DEFAULT_FAILOVER, isSynchronous } from '../../src/cluster/index.ts';
 import { countedByZone, decide, promotedState, synchronousNames, upstreamOf } from '../../src/failover/index.ts';
@@ -24,7 +26,7 @@ export interface WorldOptions {
   readonly mutation?: Mutation;
   readonly trace?: boolean;
   readonly registered?: number;
-  /** It begins as a standby cluster whose leader has received more than the others; what that holds was acknowledged by the source. */
+  /** Start as a standby cluster whose leader has more WAL than the others. All of the leader's WAL counts as acknowledged by the source. */
   readonly standby?: true;
 }
 
@@ -44,15 +46,15 @@ export class World {
   readonly lines: string[] = [];
   readonly #trace: boolean;
   routersDrained = false;
-  /** How often a rewind finds that the WAL it needs is gone. */
+  /** Probability that a rewind fails because the WAL that it needs is gone. */
   rewindFailure = 0.2;
-  /** When something was last broken or mended about a node. */
+  /** When a fault last began or ended on each node. */
   readonly #disturbedMs = new Map<string, number>();
-  /** Faults that wait for their occasion. */
+  /** Faults that wait for their trigger. */
   armed: { readonly on: Occasion; readonly strike: () => void }[] = [];
-  /** The time of faults is over. */
+  /** True once all faults have ended. */
   healed = false;
-  /** An operator accepted the loss of data at some time in this run. */
+  /** True if an operator has accepted data loss at any time in this run. */
   accepted = false;
 
   constructor(options: WorldOptions) {
@@ -79,7 +81,7 @@ export class World {
     return this.events.nowMs;
   }
 
-  /** A cluster that has been running: as bootstrap and the first cohort changes leave it. */
+  /** Sets up a running cluster, in the state after bootstrap and the first cohort changes. */
   #ready(ids: readonly MemberId[], durability: Durability): void {
     const [primary, ...others] = ids as [MemberId, ...MemberId[]];
     const first = this.servers.get(primary)!;
@@ -109,7 +111,7 @@ export class World {
     this.store.state = { ...this.store.state, systemId: 'sys', rule, proposal };
   }
 
-  /** n1 leads, and has received what nobody else has yet. */
+  /** Sets up a standby cluster whose leader, n1, has WAL that the others lack. */
   #readyAsStandby(ids: readonly MemberId[]): void {
     const [leader] = ids as [MemberId, ...MemberId[]];
     const wal: WalRecord[] = [];
@@ -129,7 +131,7 @@ export class World {
     this.store.state = { ...this.store.state, systemId: 'sys', rule, proposal, standby: { source, sinceMs: 0 } };
   }
 
-  /** An operator promotes the standby cluster. */
+  /** Promotes the standby cluster, as an operator would. */
   promote(): void {
     this.store.change(state => this.mutation.promotion(promotedState(state, new Map(), 0)));
   }
@@ -160,7 +162,7 @@ export class World {
     for (const node of nodes) this.#disturbedMs.set(node, this.now);
   }
 
-  /** The store changed in this way: what was armed for it strikes. */
+  /** Injects the faults that were armed for this kind of state change. */
   occasion(on: Occasion): void {
     const due = this.armed.filter(fault => fault.on === on);
     if (due.length === 0) return;
@@ -168,7 +170,7 @@ export class World {
     for (const fault of due) fault.strike();
   }
 
-  /** Nothing hampers this node on its way to the store, and none of its parts is broken. */
+  /** Returns true if the node is running and reaches the store, and no fault has affected either recently. */
   calmFor(id: string): boolean {
     const agent = this.agents.get(id);
     const disturbedMs = Math.max(this.#disturbedMs.get(id) ?? 0, this.#disturbedMs.get(STORE) ?? 0);
@@ -180,7 +182,7 @@ export class World {
     while (this.events.step(untilMs));
   }
 
-  /** Runs until the condition holds; false when it does not within the time. */
+  /** Runs until the condition holds. Returns false on timeout. */
   runUntil(condition: () => boolean, withinMs: number): boolean {
     const untilMs = this.now + withinMs;
     while (this.now < untilMs) {
@@ -200,7 +202,7 @@ export class World {
     return [...this.agents.values()].some(agent => agent.alarms.includes(alarm));
   }
 
-  /** Why the cluster is not healthy; null when it is. */
+  /** Returns why the cluster is not healthy, or null if it is. */
   illness(): string | null {
     const { rule, members, durability, proposal } = this.store.state;
     if (rule === null) return this.#asksForPerson('several-data-directories') ? null : 'no rule';

@@ -1,3 +1,5 @@
+// The simulated write workload.
+
 import type { ClusterState, MemberId, MemberReport } from '../../src/cluster/index.ts';
 import { drainingIntent } from '../../src/routing/index.ts';
 import { LostCommits } from './lost-commits.ts';
@@ -6,7 +8,7 @@ import type { StoredReport } from './store.ts';
 import type { WalRecord } from './wal.ts';
 import type { World } from './world.ts';
 
-/** A router that sends writes where the rule says, and clients that go past it to whatever primary they find. */
+/** Writes through a router that follows the rule, and from clients that bypass it and write to any server that acts as a primary. */
 export class SimWriters {
   readonly #world: World;
   #revision = 0;
@@ -56,7 +58,7 @@ export class SimWriters {
     events.after(random.between(10, 120), () => this.#write());
   }
 
-  /** S9: only an established term whose primary is open gets a write, and only an answer in the same term is passed on. */
+  /** S9: the router sends writes only to the confirmed primary of an established term, and forwards a response only within the same term. */
   #throughRouter(): void {
     const rule = this.#state?.rule;
     if (!rule?.established || (this.#state && drainingIntent(this.#state))) return;
@@ -71,7 +73,7 @@ export class SimWriters {
     this.#commit(server, server.waitsFor.acks > 0, () => true);
   }
 
-  /** Null: the server takes no writes now. */
+  /** Returns null if the server accepts no writes now. */
   #commit(server: SimPostgres, guarded: boolean, passOn: (record: WalRecord) => boolean): WalRecord | null {
     const world = this.#world;
     let told = false;
@@ -88,7 +90,7 @@ export class SimWriters {
     return record;
   }
 
-  /** The client cancels its wait. PostgreSQL then says COMMIT, with a warning that the replicas do not have it. */
+  /** The client cancels its wait. PostgreSQL then reports COMMIT, with a warning that the commit may not be replicated. */
   #cancel(server: SimPostgres, index: number, acknowledged: () => void): void {
     const waits = server.waiting.find(commit => commit.record.index === index);
     if (waits === undefined || !server.alive) return;

@@ -36,7 +36,7 @@ describe('SqlClassifier', () => {
     expect(classifier.stats).toEqual({ size: 1, hits: 2, misses: 1 });
   });
 
-  it('sends what the parser throws at to the primary, and what is too long', () => {
+  it('sends unparsable and overlong queries to the primary', () => {
     const broken = new SqlClassifier({
       parser: {
         parse: () => {
@@ -52,7 +52,7 @@ describe('SqlClassifier', () => {
     expect(broken.stats.size).toBe(1);
   });
 
-  it('survives trees as deep as the parser makes them', () => {
+  it('handles the deepest trees that the parser produces', () => {
     const classifier = new SqlClassifier({ parser });
     for (const depth of [100, 1000, 20_000]) {
       const { unit } = classifier.classifyText(`select ${'a + '.repeat(depth)}nextval('s')`);
@@ -61,7 +61,7 @@ describe('SqlClassifier', () => {
     expect(classifier.classifyText('select 1').unit.demand).toBe('replica');
   });
 
-  it('judges anew when the facts about functions change', () => {
+  it('reclassifies when the function facts change', () => {
     const known = new Map<string, Outcome>();
     const facts = { ...NO_FACTS, function: ({ name }: FunctionCall): Outcome | null => known.get(name) ?? null };
     const classifier = new SqlClassifier({ parser, facts });
@@ -84,7 +84,7 @@ describe('SqlClassifier', () => {
     });
   });
 
-  it('remembers that a replica refused a statement, until the definitions change', () => {
+  it('remembers that a replica refused a statement until the catalog changes', () => {
     const classifier = new SqlClassifier({ parser });
     const statement = classifier.classifyText('select * from view_that_writes');
     classifier.learnRefusedReadOnly(statement);
@@ -115,7 +115,7 @@ describe('SqlClassifier', () => {
     expect(new SqlClassifier({ parser }).classifyText(sql).unit.plainRead).toBe(expected);
   });
 
-  it('tells reasons in a sentence', () => {
+  it('describes reasons in words', () => {
     const { reason } = new SqlClassifier({ parser }).classifyText("select nextval('s')").unit;
     expect(describeReason(reason)).toBe('calls a function that writes: nextval');
     expect(describeReason({ code: 'insert', detail: '' })).toBe('INSERT writes');
@@ -147,7 +147,7 @@ describe('StatementCache', () => {
     return cache.find(bytes, bytes.length, hash);
   };
 
-  it('tells fingerprints of one hash apart', () => {
+  it('distinguishes fingerprints with the same hash', () => {
     const cache = new StatementCache(10);
     const [a, b] = [entry('a', 7), entry('b', 7)];
     cache.add(a);
@@ -158,7 +158,7 @@ describe('StatementCache', () => {
     expect(find(cache, 'aa', 7)).toBeNull();
   });
 
-  it('never grows past its capacity, and keeps what is used', () => {
+  it('never exceeds its capacity, and keeps entries that are in use', () => {
     const cache = new StatementCache(4);
     const hot = entry('hot', 1);
     cache.add(hot);
@@ -171,7 +171,7 @@ describe('StatementCache', () => {
     expect(find(cache, 'cold 99', 199)).not.toBeNull();
   });
 
-  it('does not keep long texts without end', () => {
+  it('limits the total size of its fingerprints', () => {
     const cache = new StatementCache(10_000);
     const hot = entry('hot', 1);
     cache.add(hot);
@@ -182,7 +182,7 @@ describe('StatementCache', () => {
     expect(cache.size).toBeLessThan(1000);
   });
 
-  it('bounds the entries of one hash, whoever chooses the texts', () => {
+  it('limits the number of entries per hash, even for crafted collisions', () => {
     const cache = new StatementCache(100);
     for (let i = 0; i < 1000; i++) cache.add(entry(`same ${i}`, 5));
     const kept = Array.from({ length: 1000 }, (_, i) => find(cache, `same ${i}`, 5)).filter(found => found !== null);
@@ -193,12 +193,12 @@ describe('StatementCache', () => {
     expect(find(cache, 'same 999', 5)).toBeNull();
   });
 
-  it('refuses a capacity that holds nothing', () => {
+  it('rejects a capacity of 0', () => {
     expect(() => new StatementCache(0)).toThrow(RangeError);
   });
 });
 
-describe('what counts as a write', () => {
+describe('queries that count as writes', () => {
   let classifier: SqlClassifier;
   beforeAll(() => {
     classifier = new SqlClassifier({ parser });
@@ -214,7 +214,7 @@ describe('what counts as a write', () => {
     expect(groupWrites(statement.unit)).toBe(true);
   });
 
-  it('a hint does not take a statement out of a transaction that is done again', () => {
+  it('a replica hint does not exempt a statement from transaction replay', () => {
     const { unit } = classifier.classifyText('/* understudy:replica */ select f()');
     expect(showsRowsOnly({ ...unit, leaves: 'nothing' })).toBe(false);
   });

@@ -92,7 +92,7 @@ describe('effects on the session', () => {
     ["do $$ begin set a.b = 'x'; perform set_config('C.d', 'x', false); end $$", ['a.b', 'c.d']],
     ["prepare p as select set_config('a.b', $1, false)", [null]],
     ["prepare p as select set_config('a.b', $1, true)", []],
-  ])('names the settings that code in the text changes: %s', (sql, names) => {
+  ])('reports the settings changed by embedded code: %s', (sql, names) => {
     expect(unit(sql).effects.flatMap(effect => (effect.kind === 'set-config' ? [effect.name] : []))).toEqual(names);
   });
 
@@ -131,7 +131,7 @@ describe('transaction control', () => {
     expect(control(sql)).toEqual(expected);
   });
 
-  it('lets only a read-only transaction begin on a replica, and no serializable one', () => {
+  it('allows only read-only, non-serializable transactions on a replica', () => {
     const begin = (sql: string, defaults = NO_MODES): boolean =>
       mayRunOnReplica((control(sql) as { modes: typeof NO_MODES }).modes, defaults);
     expect(begin('begin')).toBe(false);
@@ -144,7 +144,7 @@ describe('transaction control', () => {
   });
 });
 
-describe('what the router answers by itself', () => {
+describe('router commands', () => {
   const command = (sql: string): RouterCommand => (unit(sql).statements[0] as Statement & { kind: 'router' }).command;
 
   it.each([

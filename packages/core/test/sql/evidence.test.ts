@@ -23,7 +23,7 @@ const NOTHING: Catalog = {
 
 const plpgsql = (source: string) => readSource(source, 'plpgsql');
 
-/** A shop: what is read and written there, and what code it has. */
+/** The catalog of a sample shop database, with tables, views and functions. */
 const SHOP: Catalog = {
   ...NOTHING,
   relations: [
@@ -84,7 +84,7 @@ const SHOP: Catalog = {
   ]),
 };
 
-describe('what a statement leads to', () => {
+describe('the transitive effects of a statement', () => {
   it.each([
     ['select * from item', 'read', ''],
     ['select * from shop.shelf', 'read', ''],
@@ -146,7 +146,7 @@ describe('what a statement leads to', () => {
     ["do $$ begin execute 'select 1 from ' || quote_ident(t) || ' where tenant() > 0'; end $$", 'state'],
     ['create index on item (a)', 'state'],
     ['in no grammar', 'state'],
-  ])('%s leaves %s', (sql, leaves) => {
+  ])('%s has the side effect %s', (sql, leaves) => {
     expect(new SqlClassifier({ parser, facts: new DatabaseEvidence(SHOP) }).classifyText(sql).unit.leaves).toBe(leaves);
   });
 
@@ -160,7 +160,7 @@ describe('what a statement leads to', () => {
     ['select is_due(1)', true],
     ['copy (select * from offer) to stdout', true],
     ['select who()', false],
-  ])('the answer to %s depends on the time: %s', (sql, asksTime) => {
+  ])('the result of %s depends on the time: %s', (sql, asksTime) => {
     const facts = new DatabaseEvidence({
       ...SHOP,
       relations: [...SHOP.relations, ['shop', '', 'offer\u0001best_offer']],
@@ -173,11 +173,11 @@ describe('what a statement leads to', () => {
     expect(new SqlClassifier({ parser, facts }).classifyText(sql).unit.asksTime).toBe(asksTime);
   });
 
-  it('knows the settings that code sets by name', () => {
+  it('lists the custom settings that code sets', () => {
     expect([...new DatabaseEvidence(SHOP).settings]).toEqual(['shop.tenant']);
   });
 
-  it('does not trust a connection with variables that outlive the call', () => {
+  it('treats variables that outlive the call as an unknown side effect', () => {
     const functions = [...SHOP.functions, [30, 'shop', 'remember', 'keeping', '1', false, 'plperl', false] as const];
     const facts = new DatabaseEvidence({ ...SHOP, functions });
     expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").unit.leaves).toBe('unknown');
@@ -190,20 +190,20 @@ describe('what a statement leads to', () => {
     ['select extract(year from $1)', true, false],
     ['select lower($1)', true, false],
     ["select $1 >= 'today'::date", false, true],
-  ])('knows whether plans hold the past: %s, immutable: %s', (source, isImmutable, keepsPast) => {
+  ])('detects session-dependent plans: %s, immutable: %s', (source, isImmutable, keepsPast) => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'sql', isImmutable] as const];
     const catalog = { ...SHOP, functions, sources: new Map([[30, readSource(source, 'sql')]]) };
     expect(new DatabaseEvidence(catalog).keepsPast).toBe(keepsPast);
   });
 
-  it('counts casts that nobody writes for every statement', () => {
+  it('applies implicit casts to every statement', () => {
     const facts = new DatabaseEvidence({ ...SHOP, edges: [['*', 'f1']] });
     const { reason } = new SqlClassifier({ parser, facts }).classifyText('select 1').unit;
     expect(describeReason(reason)).toBe('may use a cast that leads to something only the primary can do: shop.note() → INSERT');
   });
 });
 
-describe('the source of a function', () => {
+describe('function source analysis', () => {
   it.each([
     ["begin return upper(x) || 'insert into t'; end", null, 'nothing'],
     ['begin -- delete from t\n return 1; /* update t */ end', null, 'nothing'],
@@ -220,7 +220,7 @@ describe('the source of a function', () => {
     ['begin return (select count(*) from pg_stat_activity); end', 'pg_stat_activity', 'nothing'],
     ["begin perform set_config('a.b', x, true); end", null, 'transaction'],
     ["begin perform set_config('a.b', x, 'on'); end", null, 'transaction'],
-    // An argument of the function may be called so.
+    // `t` could be the name of a function argument.
     ["begin perform set_config('a.b', x, t); end", 'sets a.b', 'state'],
     ['begin open c for select 1; return c; end', null, 'transaction'],
     ["begin perform pg_catalog.set_config('a.b', f(x, 1), false); end", 'sets a.b', 'state'],
@@ -254,23 +254,23 @@ describe('the source of a function', () => {
     ["execute format('select %s from t', what)", true],
     ["execute 'select ' || what", true],
     ["execute 'select ' || quote_ident(name) || '()'", true],
-  ])('%s: may call what it does not name: %s', (statement, callsAnything) => {
+  ])('%s may call any function: %s', (statement, callsAnything) => {
     expect(readSource(`begin ${statement}; end`, 'plpgsql')).toMatchObject({ usesAnything: true, callsAnything });
   });
 
-  it('knows what all parts of a statement name that is put together', () => {
+  it('collects the names in all fragments of dynamic SQL', () => {
     const { calls, words } = plpgsql(
       "begin execute 'select $1::code from ' || quote_ident(t) || ' where a = ''' || quote_ident(a) || ''' and mine(a)'; end",
     );
     expect([calls.has('mine'), words.has('code')]).toEqual([true, true]);
   });
 
-  it('cuts names as PostgreSQL does', () => {
+  it('truncates identifiers as PostgreSQL does', () => {
     const { calls } = readSource(`begin perform ${'n'.repeat(70)}(); perform "${'é'.repeat(32)}"(); end`, 'plpgsql');
     expect([...calls]).toEqual(['n'.repeat(63), 'é'.repeat(31)]);
   });
 
-  it('knows a cursor that outlives its transaction, which only SQL declares', () => {
+  it('detects a WITH HOLD cursor, which only a SQL function can declare', () => {
     const source = 'declare c no scroll cursor with hold for select 1';
     expect([readSource(source, 'sql').leaves, readSource(source, 'plpgsql').leaves]).toEqual(['state', 'transaction']);
   });
@@ -282,20 +282,20 @@ it.each([
   ["copy (select (')') -- c\n) to stdout (format csv)", "SELECT * FROM (select (')')) AS shown"],
   ['copy shop."to" (a, b) to stdout', 'SELECT FROM ONLY shop."to"'],
   ['copy binary item to stdout', 'SELECT FROM ONLY item'],
-])('the rows of %s are those of %s', (sql, query) => {
+])('rewrites %s as %s', (sql, query) => {
   expect(Buffer.concat(rowsQuery(Buffer.from(sql))).toString()).toBe(query);
 });
 
-describe('code that executes strings', () => {
-  it('has no command in a message', () => {
+describe('dynamic SQL', () => {
+  it('does not mistake the text of a RAISE message for a command', () => {
     const executing = "execute format('select 1 from %I', t);";
     expect(plpgsql(`begin raise notice 'it is empty; do not ask again'; ${executing} end`).leaves).toBe('nothing');
     expect(plpgsql(`begin raise notice 'x'; q := 'select 1; reset all'; ${executing} end`).leaves).toBe('unknown');
   });
 });
 
-describe('code that takes a role for its transaction', () => {
-  it('does not put the plans of the whole database in doubt', () => {
+describe('code that sets a role for its transaction', () => {
+  it('does not make the plans of the whole database session-dependent', () => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'plpgsql', false] as const];
     const sources = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
     expect(new DatabaseEvidence({ ...SHOP, functions, sources })).toMatchObject({ keepsPast: false, leavesPlans: true });

@@ -84,26 +84,26 @@ describe('fingerprint', () => {
     expect(fingerprint(sql)).toBe(`select '',"表",été from t where a = 1`);
   });
 
-  it('folds a bulk insert to a handful of bytes', () => {
+  it('collapses a bulk insert to a few bytes', () => {
     const rows = Array.from({ length: 5000 }, (_, i) => `(${i}, 'name ${i}', null)`).join(', ');
     expect(fingerprint(`insert into t values ${rows}`)).toBe('insert into t values(1)');
   });
 
-  it('gives up on texts over its limits', () => {
+  it('returns null for texts over its limits', () => {
     expect(fingerprint(`select '${'x'.repeat(MAX_SCAN_BYTES)}'`)).toBeNull();
     expect(fingerprint(utf8.encode(`select '${'x'.repeat(MAX_SCAN_BYTES)}'`))).toBeNull();
     expect(fingerprint(`select ${'a+'.repeat(MAX_FINGERPRINT_BYTES / 2)}a`)).toBeNull();
     expect(fingerprint(`select '${'x'.repeat(MAX_SCAN_BYTES - 100)}'`)).toBe("select ''");
   });
 
-  it('is only for sessions whose bytes can be told apart', () => {
+  it('requires an ASCII-safe encoding and standard_conforming_strings', () => {
     expect(['UTF8', 'LATIN1', 'EUC_JP', 'SQL_ASCII', 'SJIS', 'Shift_JIS_2004', 'big5', 'GBK'].map(name => isScannable(name, 'on'))).toEqual(
       [true, true, true, true, false, false, false, false],
     );
     expect(isScannable('UTF8', 'off')).toBe(false);
   });
 
-  it('takes any bytes at all', () => {
+  it('accepts arbitrary bytes', () => {
     const soup = fc.array(fc.constantFrom(...`'"$-/*;()[],.:\\abeExXuU&nN019_ \n\u00ff{}`), { maxLength: 60 }).map(chars => chars.join(''));
     fc.assert(
       fc.property(fc.oneof(soup, fc.uint8Array({ maxLength: 80 }), fc.string({ unit: 'binary', maxLength: 40 })), text => {
@@ -115,7 +115,7 @@ describe('fingerprint', () => {
   });
 });
 
-/** A text with every literal, comment, space and letter case of it made anew: the fingerprint must not tell the two apart. */
+/** Random literals, comments and spacing for a template. All variants must produce the same fingerprint. */
 const VARIANT = fc.record({
   number: fc.oneof(fc.nat().map(String), fc.constantFrom('0x1F', '1.5', '2e5', '.25')),
   string: fc.constantFrom("'a'", "''", "'it''s; drop'", "E'\\''", '$$ -- $$', "$q$ ' $q$", "'x'\n'y'"),
@@ -150,13 +150,13 @@ function fill(template: string, { number, string, gap, end }: Variant): string {
   return template.replaceAll(/[ #@]/g, mark => (mark === ' ' ? gap : mark === '#' ? number : string)) + end;
 }
 
-describe('what the fingerprint merges', () => {
+describe('fingerprinting preserves classification', () => {
   let parser: SqlParser;
   beforeAll(async () => {
     parser = await loadParser();
   });
 
-  /** The class of the text itself, without its fingerprint; null when it is not SQL. */
+  /** Classifies the original text without fingerprinting it. Returns null if it does not parse. */
   function classOf(sql: string): Unit | null {
     try {
       return unitOf(sql === '' ? {} : parser.parse(sql), NO_HINTS, { facts: FACTS, overrides: OVERRIDES });
@@ -165,15 +165,15 @@ describe('what the fingerprint merges', () => {
     }
   }
 
-  it.each(TABLE)('has one class with its fingerprint: %s', sql => {
+  it.each(TABLE)('classifies a text and its fingerprint alike: %s', sql => {
     const folded = fingerprint(sql) as string;
     expect(fingerprint(folded)).toBe(folded);
-    // `select 1into t` is SQL up to PostgreSQL 14: the fingerprint sees more than today's grammar does.
+    // `select 1into t` is valid up to PostgreSQL 14, so the fingerprint accepts more than the current grammar.
     if (classOf(sql) !== null || sql.includes('1into'))
       expect(classOf(folded)).toEqual(classOf(sql) ?? classOf(sql.replace('1into', '1 into')));
   });
 
-  it('has one class in all its variants, and they are merged', () => {
+  it('gives all variants of a template the same fingerprint and classification', () => {
     fc.assert(
       fc.property(fc.constantFrom(...TEMPLATES), VARIANT, VARIANT, (template, one, other) => {
         const [a, b] = [fill(template, one), fill(template, other)];
@@ -187,7 +187,7 @@ describe('what the fingerprint merges', () => {
     );
   });
 
-  it('is SQL of the same class whenever the text was SQL, put together from any pieces', () => {
+  it('classifies any valid combination of fragments like its fingerprint', () => {
     const pieces = [
       ...TABLE.filter(sql => sql.length < 60),
       'select',

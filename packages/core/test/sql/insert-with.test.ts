@@ -22,7 +22,7 @@ test.each([
   expect(rewritten(sql, id('7'))).toBe(expected);
 });
 
-test('several rows get one each, as many as there are', () => {
+test('gives each row one value, and requires as many values as rows', () => {
   const sql = 'insert into t(a) values (1), (2) on conflict do nothing returning id';
   expect(rewritten(sql, id('7', '9'))).toBe(
     `insert into t(a, "id") OVERRIDING SYSTEM VALUE values (1, '7'), (2, '9') on conflict do nothing returning id`,
@@ -36,6 +36,6 @@ test.each([
   'insert into t (select 1)',
   'with x as (select 1) insert into t(a) values (1)',
   'insert into t(a[1]) values (2)',
-])('leaves %s alone', sql => {
+])('does not rewrite %s', sql => {
   expect(rewritten(sql, id('7'))).toBeNull();
 });

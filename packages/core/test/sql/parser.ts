@@ -1,3 +1,5 @@
+// Loads PostgreSQL's real parser, and provides sample catalog facts for the SQL tests.
+
 import { createRequire } from 'node:module';
 import { type DatabaseFacts, NO_FACTS, type Outcome, type ParseTree, type SqlParser } from '../../src/sql/index.ts';
 
@@ -6,10 +8,10 @@ interface LibPgQuery {
   parseSync(sql: string): ParseTree;
 }
 
-// Its ES module build has no types that this compiler resolves; the CommonJS one loads everywhere.
+// The compiler cannot resolve types for the library's ES module build, and the CommonJS build loads everywhere.
 const library = createRequire(import.meta.url)('libpg-query') as LibPgQuery;
 
-/** The real grammar. */
+/** Loads libpg-query. */
 export async function loadParser(): Promise<SqlParser> {
   await library.loadModule();
   return { parse: sql => library.parseSync(sql) };
@@ -18,7 +20,7 @@ export async function loadParser(): Promise<SqlParser> {
 const writes = (name: string): Outcome => ({ harm: name, leaves: 'nothing' });
 const HARMLESS = { harm: null, leaves: 'nothing' } as const;
 
-/** A database with a few functions of its own. */
+/** The facts of a database with a few user-defined functions. */
 export const FACTS: DatabaseFacts = {
   ...NO_FACTS,
   function({ schema, name }) {

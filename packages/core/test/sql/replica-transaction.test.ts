@@ -17,7 +17,7 @@ import { loadParser } from './parser.ts';
 const classifier = new SqlClassifier({ parser: await loadParser() });
 const unit = (sql: string): Unit => classifier.classifyText(sql).unit;
 
-/** What a transaction is after these texts, as a router reads them one by one. */
+/** Returns the transaction's modes after the router has processed these queries in order. */
 function modesAfter(...texts: readonly string[]): TransactionModes {
   return texts.reduce((modes, sql) => {
     const control = loneControl(unit(sql));
@@ -47,7 +47,7 @@ describe('a transaction that a replica can run', () => {
     expect(mayRunOnReplica(modesAfter(...texts))).toBe(false);
   });
 
-  test("follows the session's defaults where nothing else is said", () => {
+  test('uses the session defaults for unspecified modes', () => {
     const may = (begin: string, defaults: Record<string, string>): boolean =>
       mayRunOnReplica(modesAfter(begin), transactionDefaults(new Map(Object.entries(defaults))));
     const readOnly = { default_transaction_read_only: 'on' };
@@ -65,7 +65,7 @@ test.each([
   expect(beginStatements(modesAfter(text), NO_MODES)).toEqual([statement]);
 });
 
-test('what a transaction has from the one before it cannot be told from what was chained', () => {
+test('reproduces inherited modes with AND CHAIN', () => {
   const [inherited, modes] = [modesAfter('BEGIN READ ONLY'), modesAfter('BEGIN READ WRITE, DEFERRABLE')];
   expect(beginStatements(inherited, inherited)).toEqual(['BEGIN READ ONLY', 'ROLLBACK AND CHAIN']);
   expect(beginStatements(modes, inherited)).toEqual(['BEGIN READ ONLY', 'ROLLBACK AND CHAIN', 'SET TRANSACTION READ WRITE, DEFERRABLE']);
@@ -83,7 +83,7 @@ describe('within a read-only transaction on a replica', () => {
     'DECLARE c CURSOR FOR SELECT * FROM t',
     'FETCH 10 FROM c',
     'COPY t TO STDOUT',
-  ])('%s may stay', sql => {
+  ])('%s can run', sql => {
     expect(fitsReplicaTransaction(unit(sql))).toBe(true);
   });
 

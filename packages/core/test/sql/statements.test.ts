@@ -28,7 +28,7 @@ describe('the table of statements', () => {
     parser = await loadParser();
   });
 
-  it('has at least 300 rows, each text once', () => {
+  it('has at least 300 rows and no duplicates', () => {
     expect(ROWS.length).toBeGreaterThanOrEqual(300);
     expect(new Set(ROWS.map(row => row.sql)).size).toBe(ROWS.length);
   });

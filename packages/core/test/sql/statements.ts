@@ -1,7 +1,6 @@
-/**
- * The table of statements: one a line, `demand  reason[:detail]  kinds | SQL`. `kinds` are the kinds of the statements in the text, joined by `+`.
- * `¶` stands for a newline. Lines that begin with `#` say what a group is about; several groups are statements that other routers sent to the wrong server.
- */
+// A table of statements with their expected classification.
+
+/** One statement per line, in the form `demand reason[:detail] kinds | SQL`. `kinds` lists the kinds of the statements in the text, joined by `+`, and `¶` stands for a newline. Lines that start with `#` are group headings. Several groups hold statements that other routers have sent to the wrong server. */
 export const STATEMENTS: string = String.raw`
 # Plain reads
 replica read read | select 1

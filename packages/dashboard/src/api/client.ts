@@ -1,3 +1,5 @@
+// The dashboard's client for the cluster's HTTP API.
+
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type {
   ErrorAnswer,
@@ -12,12 +14,12 @@ import type {
 import { type Operation, planPathOf, requestOf } from './operation.ts';
 import { type SseMessage, SseParser } from './sse.ts';
 
-/** Why a request failed, in the words of the API's catalogue of errors. */
+/** A failed request, with the code and message from the API's error catalogue. */
 export class ApiError extends Error {
-  /** 0 when there was no answer at all. */
+  /** The HTTP status, or 0 if there was no response. */
   readonly status: number;
   readonly code: string;
-  /** What the reader can do about it; may be empty. */
+  /** What the user can do about the error. May be empty. */
   readonly action: string;
 
   constructor(status: number, code: string, message: string, action: string) {
@@ -29,16 +31,16 @@ export class ApiError extends Error {
   }
 }
 
-/** What an operation led to. */
+/** The result of a successful operation. */
 export interface OperationOutcome {
   readonly message: string;
 }
 
-/** How long an answer to a question is waited for. Operations wait as long as the API does. */
+/** Timeout for read requests. Operations have none, and wait as long as the API does. */
 const ANSWER_MAX_MS = 5000;
-/** The stream says something at least every 15 s; after so much silence it is taken for dead. */
+/** The server sends something at least every 15 s, so a stream that is idle for this long is considered dead. */
 const SILENCE_MAX_MS = 40_000;
-/** How many of the events before now are asked for. */
+/** Number of past events to request when the page opens. */
 const EVENTS_BEFORE = 1000;
 
 export async function fetchStatus(): Promise<StatusDocument> {
@@ -67,10 +69,7 @@ export async function perform(operation: Operation, token: string): Promise<Oper
   return (await answerOf(await send(path, { method, headers, body: JSON.stringify(body) }))) as OperationOutcome;
 }
 
-/**
- * Events behind `afterId`, as they happen; null begins with the newest that are kept. Ends when the connection does, by
- * throwing.
- */
+/** Streams the events after `afterId`, or starts with the latest ones if it is null. Throws when the connection ends. */
 export async function readEvents(afterId: number | null, onEvents: (events: readonly ClusterEvent[]) => void): Promise<never> {
   const silence = new AbortController();
   const headers: Record<string, string> = { accept: 'text/event-stream' };
@@ -81,7 +80,7 @@ export async function readEvents(afterId: number | null, onEvents: (events: read
   });
 }
 
-/** Samples of what the router routes, until the signal or the connection ends it, by throwing. */
+/** Streams samples of routed statements. Throws when the signal aborts or the connection ends. */
 export async function readStatements(token: string, signal: AbortSignal, onSample: (sample: StatementSample) => void): Promise<never> {
   const silence = new AbortController();
   signal.addEventListener('abort', () => silence.abort(), { once: true });
@@ -95,7 +94,7 @@ export async function fetchTour(): Promise<TourDocument> {
   return (await ask('tour')) as TourDocument;
 }
 
-/** Begins, plays or ends; the answer comes when it is done. */
+/** Starts the tour, plays a chapter, or stops the tour. Resolves when that has finished. */
 export async function askTour(method: 'POST' | 'DELETE', path: string, token: string): Promise<void> {
   await answerOf(await send(path, { method, headers: { authorization: `Bearer ${token}` } }));
 }

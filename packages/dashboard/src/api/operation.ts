@@ -1,4 +1,6 @@
-/** What an operator can ask for from this page. */
+// The operations that the dashboard offers, and their mapping to HTTP requests.
+
+/** An operation that the user can request from the dashboard. */
 export type Operation =
   | { readonly kind: 'switchover'; readonly to: string }
   | { readonly kind: 'failover'; readonly acceptDataLoss: boolean }
@@ -7,7 +9,7 @@ export type Operation =
   | { readonly kind: 'pause' }
   | { readonly kind: 'resume' };
 
-/** A request of the HTTP API. */
+/** A request to the HTTP API. */
 export interface ApiRequest {
   readonly method: 'POST' | 'DELETE';
   readonly path: string;
@@ -32,7 +34,7 @@ export function requestOf(operation: Operation): ApiRequest {
   }
 }
 
-/** Where the API tells what an operation would do. */
+/** Returns the path of the dry run for an operation. */
 export function planPathOf(operation: Operation): string {
   switch (operation.kind) {
     case 'switchover':

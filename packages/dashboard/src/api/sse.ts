@@ -1,21 +1,20 @@
-/** One message of a stream of server-sent events (HTML Standard, section 9.2.6). */
+// An incremental parser for server-sent events.
+
+/** One message in a stream of server-sent events (HTML Standard, section 9.2.6). */
 export interface SseMessage {
   readonly id: string | null;
   readonly event: string;
   readonly data: string;
 }
 
-/** A message longer than this is a defect of the sender; it ends the stream. Characters. */
+/** In characters. A longer message indicates a bug in the sender and ends the stream. */
 const MESSAGE_MAX = 1_000_000;
 
-/**
- * Takes the text of a stream as it comes, in pieces of any size. The browser's own EventSource cannot be asked to begin further back than
- * now, nor does it tell why a connection failed.
- */
+/** Parses a stream from chunks of any size. The browser's EventSource is not used, because it cannot start at an earlier event and does not report why a connection failed. */
 export class SseParser {
   #rest = '';
 
-  /** The messages that are complete with this piece. Throws RangeError when one is too long. */
+  /** Returns the messages that this chunk completes. Throws `RangeError` if a message is too long. */
   push(text: string): readonly SseMessage[] {
     const blocks = (this.#rest + text).replaceAll('\r\n', '\n').split('\n\n');
     this.#rest = blocks.pop() ?? '';

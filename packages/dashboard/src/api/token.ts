@@ -1,6 +1,8 @@
+// Keeps the operator's API token in the tab's session storage.
+
 const KEY = 'understudy.token';
 
-/** The operator's token, for as long as the tab is open; null: this page may only look. */
+/** Returns the token, which lasts until the tab is closed. Null means that the page is read-only. */
 export function storedToken(): string | null {
   return sessionStorage.getItem(KEY);
 }
@@ -10,7 +12,7 @@ export function storeToken(token: string | null): void {
   else sessionStorage.setItem(KEY, token);
 }
 
-/** Takes the token out of the address (`#token=…`), so that it is neither seen nor kept in the history nor copied with a link. */
+/** Moves the token from the URL fragment (`#token=…`) into storage, so that it is not visible, kept in the history, or copied with a link. Returns null if the URL has none. */
 export function takeTokenFromAddress(): string | null {
   const token = new URLSearchParams(location.hash.slice(1)).get('token');
   if (token === null || token === '') return null;

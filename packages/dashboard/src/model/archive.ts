@@ -1,7 +1,9 @@
+// Formats the archive's status for the health banner.
+
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import { formatClock, formatDuration } from './format.ts';
 
-/** How far back one can go, in few words, and what is known of it. */
+/** Returns a short description of the recovery window, and a note on its end and the last test restore. */
 export function archiveFact(
   { oldestAtMs, newestAtMs, provenAtMs, state }: ArchiveStatus,
   nowMs: number,

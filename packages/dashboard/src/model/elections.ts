@@ -1,6 +1,8 @@
+// Reconstructs each change of primary, with the duration of its phases, from the event log and the term history.
+
 import type { ClusterEvent, EventKind, TermRecord } from '@understudy/core/cluster';
 
-/** The steps of a change of the primary, in the order in which they happen. */
+/** The phases of a change of primary, in order. */
 const PHASES = ['detect', 'recruit', 'choose', 'promote', 'establish', 'switch'] as const;
 export type PhaseName = (typeof PHASES)[number];
 
@@ -9,31 +11,31 @@ export interface Phase {
   readonly ms: number;
 }
 
-/** How a term came to be. */
+/** The change of primary that began a term. */
 export interface Election {
   readonly term: number;
   readonly cause: 'failover' | 'switchover' | 'first';
   readonly outcome: 'complete' | 'under-way' | 'superseded';
   readonly from: string | null;
   readonly to: string | null;
-  /** Wall clock of the first sign, and of the last milestone that was reached. */
+  /** Wall clock times of the first sign of a failure, and of the last milestone reached. */
   readonly startedAtMs: number;
   readonly endedAtMs: number;
   readonly phases: readonly Phase[];
-  /** Why there was an election, and why this member won it; sentences of the events. */
+  /** The event messages that explain why the election started (`reason`) and why this member won (`choice`). */
   readonly reason: string;
   readonly choice: string | null;
   readonly lostBytes: number;
-  /** What became of the work that it interrupted: sentences of the routers. */
+  /** The routers' messages about the client work that the change interrupted. */
   readonly interrupted: readonly string[];
 }
 
-/** When each phase ended, as far as it has. */
+/** The end time of each completed phase. */
 type Milestones = Readonly<Partial<Record<PhaseName, number>>>;
 
-/** Trouble further before the election than this did not cause it. */
+/** A failure longer than this before an election is not considered its cause. */
 const NOTICE_MAX_MS = 120_000;
-/** The most elections that are shown. */
+/** Maximum number of elections to show. */
 const ELECTIONS_MAX = 50;
 
 const TROUBLES: ReadonlySet<EventKind> = new Set([
@@ -45,7 +47,7 @@ const TROUBLES: ReadonlySet<EventKind> = new Set([
 ]);
 const REQUESTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
 
-/** Every change of the primary that events or history tell of, newest first. Events know more phases; history reaches further back. */
+/** Returns all known changes of primary, newest first. The events provide more phases, and the history reaches further back. */
 export function electionsOf(events: readonly ClusterEvent[], history: readonly TermRecord[] = []): readonly Election[] {
   const heard = heardElections(events, history);
   const recorded = new Map(history.map((record, i) => [record.term, recordedElection(record, history[i - 1]?.primary ?? null)]));
@@ -53,7 +55,7 @@ export function electionsOf(events: readonly ClusterEvent[], history: readonly T
   return terms.map(term => fuller(heard.get(term), recorded.get(term))).filter(election => election !== undefined);
 }
 
-/** How long it took, from the first sign to the last milestone. */
+/** Returns the time from the first sign of a failure to the last milestone. */
 export function totalMsOf(election: Election): number {
   return election.phases.reduce((sum, phase) => sum + phase.ms, 0);
 }
@@ -89,7 +91,7 @@ function heardElection(
   const elected = first('primary-elected');
   const established = first('primary-established');
   const promised = events.findLast(e => e.kind === 'promised' && termOf(e) === term && elected !== undefined && e.id < elected.id);
-  // A router that held statements before says that it goes on; one that held none only that it has switched.
+  // A router that held statements reports releasing them. One that held none only reports the switch.
   const switched =
     first('router-switched') ?? events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
   const sign = signOf(events, start, from);
@@ -116,13 +118,13 @@ function heardElection(
   };
 }
 
-/** The term that an event belongs to. Who promises a term still is in the one before. */
+/** Returns the term that an event belongs to. A member that promises a term is still in the previous one. */
 function termOf(event: ClusterEvent): number | null {
   const { askedTerm } = event.inputs;
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
 }
 
-/** What made somebody raise the term: an operator's wish, or the first trouble of the primary since the election before. */
+/** Finds what started the election: an operator's request, or the primary's first failure since the previous election. */
 function signOf(events: readonly ClusterEvent[], start: ClusterEvent, primary: string | null): { cause: Election['cause']; atMs: number } {
   const settled = events.findLast(e => e.id < start.id && (e.kind === 'primary-established' || e.kind === 'primary-confirmed'))?.id ?? -1;
   const recent = events.filter(e => e.id > settled && e.id < start.id && start.atMs - e.atMs <= NOTICE_MAX_MS);
@@ -157,7 +159,7 @@ function recordedElection(record: TermRecord, from: string | null): Election {
   };
 }
 
-/** Differences between milestones. Members' clocks may disagree a little: a phase is never shorter than nothing. */
+/** Converts milestones into phase durations. Members' clocks may differ slightly, so durations are clamped at zero. */
 function timed(startedAtMs: number, milestones: Milestones): Pick<Election, 'startedAtMs' | 'endedAtMs' | 'phases'> {
   const phases: Phase[] = [];
   let reachedMs = startedAtMs;

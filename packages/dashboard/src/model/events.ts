@@ -1,21 +1,23 @@
+// Stores, classifies and filters the cluster's events for the event list.
+
 import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
 import type { Tone } from './notices.ts';
 
-/** The most events that the page keeps. */
+/** Maximum number of events that the page keeps. */
 export const EVENTS_MAX = 1000;
 
-/** Events in order of their numbers with these among them; a number seen before is not taken twice. */
+/** Appends the incoming events, skipping IDs that were already seen and dropping the oldest beyond the limit. */
 export function withEvents(events: readonly ClusterEvent[], news: readonly ClusterEvent[]): readonly ClusterEvent[] {
   const last = events.at(-1)?.id ?? -1;
   const fresh = news.filter(event => event.id > last);
   return fresh.length === 0 ? events : [...events, ...fresh].slice(-EVENTS_MAX);
 }
 
-/** What the list of events can be narrowed to. */
+/** The categories by which the event list can be filtered. */
 export const EVENT_GROUPS = ['all', 'elections', 'members', 'router', 'operator'] as const;
 export type EventGroup = (typeof EVENT_GROUPS)[number];
 
-/** The part of the cluster that an event is about. Kinds that are not listed are about a member. */
+/** The category of each event kind. Unlisted kinds belong to `members`. */
 const GROUPS: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
   'term-raised': 'elections',
   promised: 'elections',
@@ -74,13 +76,13 @@ export function toneOf(kind: EventKind): Tone {
   return TONES[kind] ?? 'note';
 }
 
-/** What the reader asked to see. `text` is looked for, without case, in kind, member, term and message; all of its words must be there. */
+/** The user's filter. Every word of `text` must occur in the event's kind, member, term or message, ignoring case. */
 export interface EventFilter {
   readonly group: EventGroup;
   readonly text: string;
 }
 
-/** Newest first. */
+/** Returns the matching events, newest first. */
 export function filterEvents(events: readonly ClusterEvent[], filter: EventFilter): readonly ClusterEvent[] {
   const words = filter.text.toLowerCase().split(/\s+/).filter(Boolean);
   return events.filter(event => matches(event, filter.group, words)).reverse();

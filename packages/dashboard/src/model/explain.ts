@@ -1,15 +1,17 @@
-/** An INSERT of constants is left out: its list of values was cut to one, and its plan shows nothing. */
+// Builds an EXPLAIN command for a sampled statement, which the user can copy into psql.
+
+/** INSERT … VALUES is excluded, because its list of values was shortened to one and its plan shows nothing useful. */
 const PLANNED = /^(select|with|update|delete|merge|table)\b|^insert\b(?!.*\bvalues\()/;
-/** Any client can write these texts, and an operator pastes them: no second statement, no psql command, no control character, nothing cut off. */
+/** Any client can produce these texts, and an operator will paste them. Reject second statements, psql commands, control characters and truncated text. */
 const UNSAFE = /[;\\…\p{C}]/u;
-/** Quoted names and kept strings, which stay; then what replaced a value. A bare 1 may also be a column's position or a type's length, so it counts only where it is compared or limits. */
+/** Matches quoted identifiers and retained strings, which stay unchanged, and the placeholders of removed values. A bare 1 could also be a column position or a type length, so it matches only in comparisons and limits. */
 const TOKEN =
   /("[^"]*"|'[^']+')|(?:\b(interval|date|time|timestamp|timestamptz) |\b[bx]|\bu&)?''|(?<![\w$])\$1\b|(?<=(?:[=<>]|\b(?:limit|offset|between|and)) |\bin\()1\b/g;
 
 /**
- * The command that shows the plan of a sampled statement, with parameters in place of its removed values. Null: there is no safe one.
+ * Returns an EXPLAIN command with parameters in place of the removed values, or null if there is no safe one.
  *
- * The user runs it, not the server. Planning can run functions, and Understudy could only act as the statement's role from a superuser's session, which such a function could get back.
+ * The user runs the command, not the server. Planning can execute functions, and Understudy could only assume the statement's role from a superuser session, whose privileges such a function could regain.
  */
 export function explainCommand(text: string): string | null {
   const statement = text.replace(/^\/\* ?understudy:[\w= -]*\*\/ ?/, '').replace(/;$/, '');

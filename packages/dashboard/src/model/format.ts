@@ -1,6 +1,8 @@
+// Formats sizes, durations, rates and times for display.
+
 const BYTE_UNITS = ['B', 'kB', 'MB', 'GB', 'TB'] as const;
 
-/** A number of bytes in powers of 1024, as PostgreSQL's pg_size_pretty counts them: `0 B`, `1.5 kB`, `23 MB`. */
+/** Formats a size in powers of 1024, like PostgreSQL's pg_size_pretty: `0 B`, `1.5 kB`, `23 MB`. */
 export function formatBytes(bytes: number): string {
   let value = bytes;
   let unit = 0;
@@ -11,7 +13,7 @@ export function formatBytes(bytes: number): string {
   return `${short(value)} ${BYTE_UNITS[unit]}`;
 }
 
-/** A duration: `7 ms`, `1.25 s`, `2 min 5 s`, `3 h 20 min`. */
+/** Formats a duration: `7 ms`, `1.25 s`, `2 min 5 s`, `3 h 20 min`. */
 export function formatDuration(ms: number): string {
   if (ms < 1000) return `${Math.round(ms)} ms`;
   if (ms < 60_000) return `${(ms / 1000).toFixed(ms < 10_000 ? 2 : 1)} s`;
@@ -23,25 +25,25 @@ export function formatDuration(ms: number): string {
     : `${Math.floor(minutes / 1440)} d ${Math.floor((minutes % 1440) / 60)} h`;
 }
 
-/** Events per second; null when it is not known yet. */
+/** Formats a rate per second. Null, for an unknown rate, becomes a dash. */
 export function formatRate(perSecond: number | null): string {
   if (perSecond === null) return '–';
   if (perSecond > 0 && perSecond < 10) return perSecond.toFixed(1).replace('.0', '');
   return formatCount(perSecond);
 }
 
-/** A whole number with thousands apart: `12,345`. */
+/** Formats an integer with thousands separators: `12,345`. */
 export function formatCount(count: number): string {
   return Math.round(count).toLocaleString('en-US');
 }
 
-/** A share between 0 and 1 as a percentage that says 100 % only when it is all. */
+/** Formats a fraction between 0 and 1 as a percentage, and never rounds up to 100 %. */
 export function formatShare(share: number): string {
   if (share > 0.99 && share < 1) return `${(Math.floor(share * 1000) / 10).toFixed(1)} %`;
   return `${Math.round(share * 100)} %`;
 }
 
-/** Wall clock in the reader's own time zone: `14:03:07`, with milliseconds when asked. */
+/** Formats a time of day in the user's time zone: `14:03:07`, optionally with milliseconds. */
 export function formatClock(atMs: number, precision: 'seconds' | 'milliseconds' = 'seconds'): string {
   const at = new Date(atMs);
   const time = [at.getHours(), at.getMinutes(), at.getSeconds()].map(part => String(part).padStart(2, '0')).join(':');

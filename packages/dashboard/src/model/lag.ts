@@ -1,29 +1,31 @@
+// Breaks a replica's lag down by replication stage and finds the bottleneck.
+
 import type { MemberStatus } from '../../../server/src/api/types.ts';
 
-/** The way of WAL to a replica. */
+/** The stages that WAL passes on its way to a replica. */
 const STAGES = ['sent', 'written', 'flushed', 'replayed'] as const;
 export type StageName = (typeof STAGES)[number];
 
-/** How far behind the primary a stage is; null: not known. */
+/** How far a stage is behind the primary. Null means unknown. */
 export interface Stage {
   readonly name: StageName;
   readonly bytes: number | null;
   readonly ms: number | null;
 }
 
-/** A replica further behind than this is marked. Bytes and milliseconds. */
+/** A replica with more lag than either threshold is highlighted. */
 const LAG_NOTABLE_BYTES = 16_777_216;
 const LAG_NOTABLE_MS = 1000;
 
 const LSN_TEXT = /^([0-9A-F]{1,8})\/([0-9A-F]{1,8})$/i;
 
-/** PostgreSQL's text form of a WAL position as a number of bytes; null when it is none. */
+/** Parses an LSN in PostgreSQL's text format. Returns null if the text is not an LSN. */
 export function lsnOf(text: string | null): bigint | null {
   const match = text === null ? null : LSN_TEXT.exec(text);
   return match ? (BigInt(`0x${match[1]}`) << 32n) | BigInt(`0x${match[2]}`) : null;
 }
 
-/** As the primary sees them; where it does not, what the replica itself says that it has received and replayed. */
+/** Returns the lag of each stage as the primary reports it. Falls back to the replica's own receive and replay LSNs. */
 export function stagesOf(primary: MemberStatus | undefined, replica: MemberStatus): readonly Stage[] {
   const { lagStages } = replica;
   if (lagStages) return STAGES.map(name => ({ name, bytes: lagStages[name]?.bytes ?? null, ms: lagStages[name]?.ms ?? null }));
@@ -32,7 +34,7 @@ export function stagesOf(primary: MemberStatus | undefined, replica: MemberStatu
   return STAGES.map(name => ({ name, bytes: own[name], ms: null }));
 }
 
-/** The stage before which most of the WAL waits that the replica lacks; null while it lacks nothing to speak of. */
+/** Returns the stage at which the most WAL is queued, or null if the replica is not lagging. */
 export function slowStageOf(stages: readonly Stage[], member: MemberStatus): StageName | null {
   if (!isLagging(member)) return null;
   let before = 0;
@@ -45,7 +47,7 @@ export function slowStageOf(stages: readonly Stage[], member: MemberStatus): Sta
   return slow?.name ?? null;
 }
 
-/** A delayed replica is behind on purpose: only by more than its delay it lags. */
+/** True if the lag exceeds a threshold. For a delayed replica, only lag beyond its configured delay counts. */
 export function isLagging({ lagBytes, lagMs, applyDelayMs }: MemberStatus): boolean {
   if (applyDelayMs !== undefined) return (lagMs ?? 0) > applyDelayMs + LAG_NOTABLE_MS;
   return (lagBytes ?? 0) > LAG_NOTABLE_BYTES || (lagMs ?? 0) > LAG_NOTABLE_MS;

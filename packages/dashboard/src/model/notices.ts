@@ -1,22 +1,24 @@
+// Derives the notices of the health banner from the cluster's status.
+
 import type { StatusDocument, Warning } from '../../../server/src/api/types.ts';
 import { formatClock, plural } from './format.ts';
 
 export type Tone = 'good' | 'note' | 'warning' | 'danger';
 
-/** Something that the operator must not overlook. */
+/** A message that the operator must not overlook. */
 export interface Notice {
   readonly tone: Tone;
   readonly title: string;
   readonly text: string;
 }
 
-/** Whether the page hears the supervisor. */
+/** The state of the page's connection to the supervisor. */
 export type Contact =
   | { readonly kind: 'connecting' }
   | { readonly kind: 'live' }
   | { readonly kind: 'lost'; readonly sinceMs: number; readonly why: string };
 
-/** What to say about this cluster, the gravest first; the first is the headline. Never empty. */
+/** Returns at least one notice, the most severe first. The first one is the headline. */
 export function noticesOf(
   status: StatusDocument | null,
   contact: Contact,
@@ -34,7 +36,7 @@ export function noticesOf(
     verdict(status),
   ];
   const [first, ...rest] = others.filter(notice => notice !== null);
-  // They are of what may come, so they are never the headline.
+  // Warnings are about future problems, so they are never the headline.
   return [first ?? { tone: 'good', title: 'Healthy', text: status.summary }, ...rest, ...warnings.map(toNotice)];
 }
 
@@ -71,7 +73,7 @@ function withoutPrimary(status: StatusDocument): Notice | null {
   return { tone: 'danger', title: 'No primary', text: `${sentence(status.summary.replace(/^No primary: /, ''), status)}${held}` };
 }
 
-/** With a capital letter, unless it begins with the name of a member. */
+/** Capitalizes the text unless it starts with a member's name. */
 function sentence(text: string, { members }: StatusDocument): string {
   return members.some(member => text.startsWith(`${member.id} `)) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }

@@ -1,17 +1,19 @@
+// Builds the content of the dialog that confirms an operation.
+
 import type { PlanAnswer } from '../../../server/src/api/types.ts';
 import type { Operation } from '../api/operation.ts';
 
-/** What a dialog says before an operation is confirmed. */
+/** The texts that the confirmation dialog shows. */
 export interface Preview {
   readonly title: string;
   readonly steps: readonly string[];
-  /** Why it would be refused now, and what to do about it; null when it would not. */
+  /** Why the operation would be refused, and what to do about it. Null if it is allowed. */
   readonly refusal: { readonly message: string; readonly action: string } | null;
   readonly confirm: string;
   readonly tone: 'plain' | 'danger';
 }
 
-/** `plan` is the API's own answer; null while it has not come. */
+/** Combines the operation's labels with the API's dry run. `plan` is null until that has arrived. */
 export function previewOf(operation: Operation, plan: PlanAnswer | null): Preview {
   return { ...wordsOf(operation), steps: plan?.steps ?? [], refusal: plan?.refusal ?? null };
 }

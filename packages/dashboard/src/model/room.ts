@@ -1,19 +1,21 @@
+// Summarizes the cluster's resource usage for the capacity panel.
+
 import type { LoadAnswer, MemberLoad } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration } from './format.ts';
 
-/** One thing that can run out or grow old. */
+/** A resource that can run out or expire. */
 export interface Supply {
   readonly name: string;
   readonly text: string;
-  /** How much of it is used, 0 to 1; null: it has no limit of its own. */
+  /** The used fraction from 0 to 1, or null if the resource has no fixed limit. */
   readonly used: number | null;
 }
 
-/** PostgreSQL takes no more writes shortly before. */
+/** PostgreSQL stops accepting writes shortly before this transaction ID age. */
 const TRANSACTION_IDS = 2 ** 31;
 const DAY_MS = 86_400_000;
 
-/** Of each thing the member that is worst off, since one is enough to stop the cluster. */
+/** Returns one entry per resource. Each shows the worst member, since one is enough to stop the cluster. */
 export function suppliesOf({ disk, members, certificates, etcd }: LoadAnswer, nowMs: number): readonly Supply[] {
   const supplies: Supply[] = [];
   const add = (name: string, text: string, used: number | null = null): void => void supplies.push({ name, text, used });

@@ -1,6 +1,8 @@
+// Keeps a sliding window of status samples, and computes statement rates from their counters for the charts.
+
 import type { StatusDocument, StatusSample } from '../../../server/src/api/types.ts';
 
-/** What is kept of one status document for the charts and the rates. */
+/** The part of one status document that the charts need, with the rates derived from it. */
 export interface Sample extends StatusSample {
   readonly rates: Rates | null;
 }
@@ -10,20 +12,20 @@ export interface Rates {
   readonly writes: number;
   readonly reads: Readonly<Record<string, number>>;
   readonly readsTotal: number;
-  /** The share of the reads that replicas answered, 0 to 1; null when there were none, or when the primary has changed meanwhile. */
+  /** The fraction of reads that replicas served. Null if there were no reads or the primary changed during the interval. */
   readonly onReplicas: number | null;
 }
 
 /** How long samples are kept. */
 export const SAMPLE_WINDOW_MS = 300_000;
-/** And how many at most, should the page be asked to poll faster. */
+/** Caps the number of samples if the page polls faster than usual. */
 export const SAMPLES_MAX = 900;
-/** Rates are taken over at least this long: over less, the moment of the poll shows more than the traffic does. */
+/** Minimum interval for computing a rate. Over a shorter one, polling jitter would dominate. */
 const RATE_SPAN_MS = 1900;
-/** A gap longer than this (a page asleep, a supervisor away) says nothing about the rate in it. */
+/** No rate is computed over a longer gap, as after a suspended tab or an unreachable supervisor. */
 const RATE_GAP_MAX_MS = 10_000;
 
-/** The samples with one more behind them, those that are too old or too many left out. */
+/** Appends a sample, and drops those that are too old or exceed the limit. */
 export function withSample(samples: readonly Sample[], status: StatusDocument, atMs: number): readonly Sample[] {
   const next = sampleOf(samples, status, atMs);
   const kept = samples.filter(sample => sample.atMs >= atMs - SAMPLE_WINDOW_MS && sample.atMs < atMs);
@@ -45,7 +47,7 @@ function sampleOf(earlier: readonly Sample[], status: StatusDocument, atMs: numb
   return rated(earlier, bare);
 }
 
-/** What was seen before the page was opened, in front of what it has seen itself. */
+/** Prepends the server's samples from before the page was opened. */
 export function withPast(samples: readonly Sample[], past: readonly StatusSample[]): readonly Sample[] {
   const since = samples[0]?.atMs ?? Number.POSITIVE_INFINITY;
   const earlier: Sample[] = [];
@@ -58,7 +60,7 @@ function rated(earlier: readonly Sample[], bare: Sample): Sample {
   return base ? { ...bare, rates: ratesBetween(base, bare) } : bare;
 }
 
-/** Rates from the differences of two samples' counters; null when they do not tell: too close, too far apart, or a router that began anew. */
+/** Computes rates from two samples' counters. Returns null if the samples are too close or too far apart, or if the router was restarted. */
 function ratesBetween(from: Sample, to: Sample): Rates | null {
   const elapsedMs = to.atMs - from.atMs;
   const restarted = from.routerPid !== to.routerPid || to.writes < from.writes;
@@ -78,7 +80,7 @@ function sumOf(rates: Readonly<Record<string, number>>): number {
   return Object.values(rates).reduce((sum, rate) => sum + rate, 0);
 }
 
-/** One line of a chart for each name: aligned columns, as uPlot wants them, with x in seconds. */
+/** Returns aligned columns for uPlot: the times in seconds, then one series per name. */
 export function columnsOf(
   samples: readonly Sample[],
   names: readonly string[],

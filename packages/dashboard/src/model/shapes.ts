@@ -1,25 +1,27 @@
+// Aggregates sampled statements by their normalized text, similar to pg_stat_statements.
+
 import type { RoutedStatement, StatementSample } from '../../../server/src/api/types.ts';
 
-/** All statements of one text, literals apart, since somebody looks. */
+/** Statistics for all statements with the same text, ignoring literals, since the user started watching. */
 export interface Shape {
   readonly text: string;
   readonly kind: RoutedStatement['kind'];
-  /** As sampled, counted up to what there was. */
+  /** Estimated total, extrapolated from the sample. */
   readonly count: number;
   readonly sumMs: number;
   readonly maxMs: number;
-  /** Where they ran. */
+  /** The members that ran the statement. */
   readonly members: readonly string[];
-  /** Why the last one on each of these ran there. */
+  /** The latest routing reason for each of those members. */
   readonly reasons: Readonly<Record<string, string>>;
 }
 
 export type ShapeOrder = 'slowest' | 'busiest';
 
-/** More than anybody looks through; the rarest go first. */
+/** The least frequent entries are dropped beyond this limit. */
 const KEPT_MAX = 500;
 
-/** Adds a sample. A busy router tells a part of its statements, so each of them stands for several. */
+/** Adds a sample to the statistics. A busy router reports only some of its statements, so each is weighted accordingly. */
 export function withShapes(known: ReadonlyMap<string, Shape>, { statements, seen }: StatementSample): ReadonlyMap<string, Shape> {
   const shapes = new Map(known);
   const weight = statements.length === 0 ? 0 : Math.max(1, seen / statements.length);
@@ -39,7 +41,7 @@ export function withShapes(known: ReadonlyMap<string, Shape>, { statements, seen
   return new Map([...shapes].sort(([, a], [, b]) => b.count - a.count).slice(0, KEPT_MAX));
 }
 
-/** The worst first: by the mean time of one, or by how many there were. */
+/** Sorts in descending order of mean duration (`slowest`) or count (`busiest`). */
 export function sortedShapes(shapes: Iterable<Shape>, order: ShapeOrder): readonly Shape[] {
   const measure = ({ count, sumMs }: Shape): number => (order === 'slowest' ? sumMs / count : count);
   return [...shapes].sort((a, b) => measure(b) - measure(a));

@@ -1,7 +1,9 @@
+// Describes delayed and cascading replicas.
+
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatDuration } from './format.ts';
 
-/** What sets a replica apart from one that simply follows the primary: `1 h delayed · streams from n2`. Null: nothing. */
+/** Describes how a replica differs from a plain one, such as `1 h delayed · streams from n2`. Returns null for a plain replica. */
 export function standingOf({ applyDelayMs, cascade }: MemberStatus): string | null {
   const delay = applyDelayMs === undefined ? [] : [`${formatDuration(applyDelayMs).replace(/ 0 (?:s|min|h)$/, '')} delayed`];
   const way = cascade === undefined ? [] : [wayOf(cascade)];
@@ -13,7 +15,7 @@ function wayOf({ upstream, from }: NonNullable<MemberStatus['cascade']>): string
   return from === null ? `waits for ${upstream}` : `streams from ${from} instead of ${upstream}`;
 }
 
-/** From whom a member takes its WAL, or is to. */
+/** Returns the member that this one streams from, or is configured to stream from. */
 export function sourceOf({ cascade }: MemberStatus, { primary }: StatusDocument): string | null {
   return cascade === undefined ? primary : (cascade.from ?? cascade.upstream);
 }

@@ -1,8 +1,10 @@
+// Keeps and filters the list of recently routed statements.
+
 import type { RoutedStatement, StatementSample } from '../../../server/src/api/types.ts';
 
-/** One statement as it is shown. */
+/** A statement in the live list. */
 export interface ShownStatement extends RoutedStatement {
-  /** Its place in all that was shown, for the view. */
+  /** A unique, increasing key for rendering. */
   readonly key: number;
   readonly atMs: number;
 }
@@ -12,17 +14,17 @@ export interface StatementFilter {
   readonly text: string;
 }
 
-/** Kept for looking through; a busy router fills this in seconds. */
+/** Number of statements kept for filtering. A busy router fills this within seconds. */
 const KEPT_MAX = 400;
 
-/** The newest first. */
+/** Adds a sample's statements to the list, which is ordered newest first. */
 export function withStatements(kept: readonly ShownStatement[], { atMs, statements }: StatementSample): readonly ShownStatement[] {
   const next = (kept[0]?.key ?? 0) + 1;
   const news = statements.map((statement, i) => ({ ...statement, key: next + i, atMs }));
   return [...news.reverse(), ...kept].slice(0, KEPT_MAX);
 }
 
-/** Every word must occur in the text, the member or the reason. */
+/** Every word of the filter must occur in the statement's text, member or reason. */
 export function filterStatements(statements: readonly ShownStatement[], filter: StatementFilter): readonly ShownStatement[] {
   return statements.filter(({ kind, text, member, reason }) => fits(filter, kind, `${text} ${member} ${reason}`));
 }

@@ -1,4 +1,6 @@
-/** Where the parts of the picture lie, in CSS pixels. The cards are HTML, the arrows SVG over the same coordinates. */
+// Computes the geometry of the topology diagram. Cards are HTML elements and arrows are SVG paths, in the same coordinates.
+
+/** A rectangle in the diagram, in CSS pixels. */
 export interface Rect {
   readonly x: number;
   readonly y: number;
@@ -7,9 +9,9 @@ export interface Rect {
 }
 
 export interface Arrow {
-  /** Path data; the arrow's head is at its end. */
+  /** SVG path data. The arrowhead is at the end of the path. */
   readonly path: string;
-  /** The middle of its label. */
+  /** The centre of the label. */
   readonly label: Point;
 }
 
@@ -18,7 +20,7 @@ export interface Point {
   readonly y: number;
 }
 
-/** Side by side where there is room, else one below the other with the arrows in the margins. */
+/** Members are side by side if they fit. Otherwise they are stacked, with the arrows in the margins. */
 export interface Layout {
   readonly kind: 'columns' | 'stack';
   readonly width: number;
@@ -31,15 +33,15 @@ const CARD_WIDTH = { min: 168, compact: 252, max: 380 } as const;
 const CARD_HEIGHT = 208;
 const COLUMN_GAP = 14;
 const ROUTER = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
-/** Room for the arrows from the router down to the cards, and for the WAL's way below them. */
+/** Vertical space for the arrows from the router to the cards, and for the WAL arrows below the cards. */
 const FAN_HEIGHT = 72;
 const WAL_HEIGHT = 56;
 const WAL_DEPTH = 32;
-/** So far beside the common way goes what is not as it should be, so that both can be seen. */
+/** Offset of an unusual WAL arrow from the shared path, so that both stay visible. */
 const APART_OFFSET = 9;
 const STACK = { left: 26, right: 22, fan: 40, gap: 34, maxWidth: 560 } as const;
 
-/** Whether a card is too narrow for words on all of its buttons. */
+/** True if a card is too narrow for text labels on all its buttons. */
 export function isCompact(card: Rect): boolean {
   return card.width < CARD_WIDTH.compact;
 }
@@ -75,7 +77,7 @@ function stackLayout(width: number, count: number): Layout {
   return { kind: 'stack', width, height: top + count * (CARD_HEIGHT + STACK.gap) - STACK.gap + 4, router, cards };
 }
 
-/** From the router to a member: its writes, or its share of the reads. */
+/** Returns the arrow from the router to a member, for writes or reads. */
 export function statementArrow(layout: Layout, index: number, carries: 'writes' | 'reads'): Arrow {
   const card = layout.cards[index]!;
   const { router } = layout;
@@ -93,7 +95,7 @@ export function statementArrow(layout: Layout, index: number, carries: 'writes' 
   return { path, label: { x: round(to.x), y: to.y - 28 } };
 }
 
-/** From whom a replica follows. The streams of WAL leave the primary on one common way; one from a replica, a copy, or one in trouble, goes apart from it. */
+/** Returns the arrow from a replica's upstream to the replica. Healthy streams from the primary share one path (`common`). Cascading, cloning and unhealthy ones are drawn beside it (`apart`). */
 export function walArrow(layout: Layout, source: number, replica: number, way: 'common' | 'apart'): Arrow {
   const from = layout.cards[source]!;
   const to = layout.cards[replica]!;

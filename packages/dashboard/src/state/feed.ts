@@ -1,3 +1,5 @@
+// Keeps the dashboard's state up to date by polling the status and following the event stream.
+
 import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
 import { batch } from '@preact/signals';
 import { ApiError, fetchHistory, fetchLoad, fetchSamples, fetchStatus, readEvents } from '../api/client.ts';
@@ -6,20 +8,20 @@ import { withPast, withSample } from '../model/samples.ts';
 import * as store from './store.ts';
 
 const POLL_MS = 1000;
-/** A page that nobody sees asks seldom. */
+/** A hidden page polls less often. */
 const POLL_HIDDEN_MS = 5000;
-/** An event means that the status has changed; a burst of events asks once. */
+/** An event implies a status change. This delay merges a burst of events into one request. */
 const POLL_AFTER_EVENT_MS = 40;
 const RECONNECT_MS = { first: 250, most: 4000 } as const;
 
-/** How full the servers are changes slowly, and telling it costs them some questions. */
+/** Resource usage changes slowly, and each request costs the servers several queries. */
 const LOAD_MS = 15_000;
 const LOAD_FIRST_MS = 2000;
 
-/** After these the history of terms has changed. */
+/** Events after which the term history has changed. */
 const CHANGES_HISTORY: ReadonlySet<EventKind> = new Set(['primary-elected', 'primary-promoted', 'primary-established', 'cluster-created']);
 
-/** Keeps the store up to date for as long as the page is open. */
+/** Keeps the state up to date for as long as the page is open. */
 export function startFeed(): void {
   const poller = new Poller();
   void poller.run();
@@ -34,7 +36,7 @@ export function startFeed(): void {
   document.addEventListener('visibilitychange', () => poller.hurry());
 }
 
-/** Asks for the status at regular intervals, one request at a time, and sooner when it is told to hurry. */
+/** Polls the status at regular intervals, one request at a time, and earlier after `pollSoon`. */
 class Poller {
   #wake: (() => void) | null = null;
   #hurried = false;
@@ -84,13 +86,13 @@ function lose(error: unknown): void {
   store.contact.value = { kind: 'lost', sinceMs: known.kind === 'lost' ? known.sinceMs : Date.now(), why };
 }
 
-/** The history only adds what the events no longer tell; without it the page works on. */
+/** Failures are ignored, because the history only adds elections that are no longer in the event log. */
 async function refreshHistory(): Promise<void> {
   const answer = await fetchHistory().catch(() => null);
   if (answer) store.history.value = answer.terms;
 }
 
-/** The charts begin with what was before the page was opened; without it they begin empty. */
+/** Fills the charts with samples from before the page was opened. On failure they start empty. */
 async function fetchPast(): Promise<void> {
   const answer = await fetchSamples().catch(() => null);
   if (answer) store.samples.value = withPast(store.samples.value, answer.samples);
@@ -111,7 +113,7 @@ async function followEvents(onEvents: (events: readonly ClusterEvent[]) => void)
     onEvents(news);
   };
   for (;;) {
-    // Whether the supervisor can be reached is told by the poller; here it is only tried again.
+    // The poller reports a lost connection, so this loop only reconnects.
     await readEvents(store.events.value.at(-1)?.id ?? null, take).catch(() => null);
     await pause(waitMs);
     waitMs = Math.min(waitMs * 2, RECONNECT_MS.most);

@@ -1,3 +1,5 @@
+// The dashboard's global state, as signals. The live updates and the user's actions write them, and the views read them.
+
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
 import type { ClusterEvent, TermRecord } from '@understudy/core/cluster';
 import type { LoadAnswer, StatusDocument } from '../../../server/src/api/types.ts';
@@ -7,16 +9,16 @@ import type { EventFilter } from '../model/events.ts';
 import type { Contact } from '../model/notices.ts';
 import type { Sample } from '../model/samples.ts';
 
-/** The dialog that is open, one at a time. `next` is what the reader wanted before the page had to ask for the token. */
+/** The open dialog; there is at most one. `next` is the operation to continue with once the user has entered the token. */
 export type OpenDialog =
   | { readonly kind: 'none' }
   | { readonly kind: 'unlock'; readonly next: Operation | null; readonly why: string | null }
   | { readonly kind: 'confirm'; readonly operation: Operation }
   | { readonly kind: 'member'; readonly id: string };
 
-/** All that the page knows. Written by the feed and by what the reader does; read by the views. */
+/** The latest status document, or null before the first one. */
 export const status: Signal<StatusDocument | null> = signal(null);
-/** Null until it is known, and where the supervisor is of a release that does not tell it. */
+/** Null until it has loaded, and if the supervisor's version does not provide it. */
 export const load: Signal<LoadAnswer | null> = signal(null);
 export const contact: Signal<Contact> = signal<Contact>({ kind: 'connecting' });
 export const samples: Signal<readonly Sample[]> = signal<readonly Sample[]>([]);
@@ -29,7 +31,7 @@ export const eventFilter: Signal<EventFilter> = signal<EventFilter>({ group: 'al
 export const elections: ReadonlySignal<readonly Election[]> = computed(() => electionsOf(events.value, history.value));
 export const latest: ReadonlySignal<Sample | null> = computed(() => samples.value.at(-1) ?? null);
 
-/** Asks for confirmation of an operation, after the token if there is none yet. */
+/** Opens the confirmation dialog for an operation, after asking for the token if there is none. */
 export function request(operation: Operation): void {
   dialog.value = token.value === null ? { kind: 'unlock', next: operation, why: null } : { kind: 'confirm', operation };
 }

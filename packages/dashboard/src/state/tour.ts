@@ -1,17 +1,19 @@
+// The state of the guided tour, and the actions that control it.
+
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
 import type { TourChapter, TourDocument } from '../../../server/src/api/types.ts';
 import { ApiError, askTour, fetchTour } from '../api/client.ts';
 
-/** Null: the tour is closed. */
+/** Null while the tour is closed. */
 export const tour: Signal<TourDocument | null> = signal(null);
-/** The chapter that is read. */
+/** The ID of the chapter that the user has selected. */
 export const chosen: Signal<string | null> = signal(null);
-/** Why the last wish was refused. */
+/** The error message of the last request, if it failed. */
 export const tourFailure: Signal<string | null> = signal(null);
-/** A wish is under way, whose answer comes when it is done. */
+/** True while a request is running. Its response arrives only when the action has finished. */
 export const tourBusy: Signal<boolean> = signal(false);
 
-/** What the reader has answered, by chapter. */
+/** The user's answers, by chapter ID. */
 export const answers: Signal<Readonly<Record<string, number>>> = signal({});
 
 export function answer(id: string, choice: number): void {
@@ -24,10 +26,10 @@ export const chapter: ReadonlySignal<TourChapter | null> = computed(() => {
 });
 
 const POLL_MS = 400;
-/** Counts the times the tour was opened: whoever still polls for an earlier time stops. */
+/** Counts how often the tour was opened, so that the polling loop of an earlier opening stops. */
 const opened: Signal<number> = signal(0);
 
-/** Shows the tour, and keeps it up to date until it is closed. An answer that comes after that does not open it again. */
+/** Opens the tour and polls its state until it is closed. A late response does not reopen it. */
 export async function openTour(): Promise<void> {
   const time = opened.value + 1;
   opened.value = time;
@@ -48,7 +50,7 @@ export async function playChapter(id: string, token: string): Promise<void> {
   await wish('POST', `tour/chapters/${id}`, token);
 }
 
-/** Ends the work of the blog, if it works, and closes the tour. Stays open once to say why the work could not be ended cleanly. */
+/** Stops the blog's workload if it is running, and closes the tour. If stopping fails, the tour stays open once to show the error. */
 export async function closeTour(token: string | null): Promise<void> {
   tourFailure.value = null;
   if (tour.value?.state === 'on' && token !== null) await wish('DELETE', 'tour', token);

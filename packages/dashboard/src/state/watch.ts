@@ -1,15 +1,17 @@
+// The state of the statements panel, fed by the stream of statement samples.
+
 import { type Signal, signal } from '@preact/signals';
 import { readStatements } from '../api/client.ts';
 import { type Shape, type ShapeOrder, withShapes } from '../model/shapes.ts';
 import { type ShownStatement, type StatementFilter, withStatements } from '../model/statements.ts';
 
-/** What the router routes, as long as the reader looks at it. */
+/** The recently routed statements, collected while the user is watching. */
 export const statements: Signal<readonly ShownStatement[]> = signal<readonly ShownStatement[]>([]);
 export const statementFilter: Signal<StatementFilter> = signal<StatementFilter>({ kind: 'all', text: '' });
-/** The same by their texts, since the reader looks. */
+/** Statistics by statement text since the user started watching. */
 export const shapes: Signal<ReadonlyMap<string, Shape>> = signal<ReadonlyMap<string, Shape>>(new Map());
 export const statementView: Signal<'each' | ShapeOrder> = signal<'each' | ShapeOrder>('each');
-/** Null: nobody looks. `seen` counts all statements since then, `why` says what broke the stream. */
+/** Null while not watching. `seen` counts all statements since the start, and `why` is the error that ended the stream. */
 export const watching: Signal<{ readonly seen: number; readonly why: string | null } | null> = signal(null);
 
 let stop: AbortController | null = null;

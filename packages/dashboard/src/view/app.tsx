@@ -1,3 +1,5 @@
+// The root component, which lays out the panels and shows the open dialog.
+
 import type { JSX } from 'preact';
 import { status } from '../state/store.ts';
 import { LagChart, TrafficChart } from './charts.tsx';
@@ -11,7 +13,7 @@ import { Topology } from './topology.tsx';
 import { Tour } from './tour.tsx';
 import { Verdict } from './verdict.tsx';
 
-/** So many members have room for their picture beside what happened. */
+/** With up to this many members, the diagram fits beside the event column. */
 const BESIDE_MAX = 4;
 
 export function App(): JSX.Element {

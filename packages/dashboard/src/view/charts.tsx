@@ -1,3 +1,5 @@
+// The panels with the charts of replication lag and traffic.
+
 import type { JSX } from 'preact';
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration, formatRate } from '../model/format.ts';
@@ -5,10 +7,10 @@ import { columnsOf, type Sample } from '../model/samples.ts';
 import { samples, status } from '../state/store.ts';
 import { type Line, LineChart } from './line-chart.tsx';
 
-/** CSS pixels. Reads and writes have a plot each, since there are a hundred of the ones to one of the others. */
+/** In CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold. */
 const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
 
-/** How many colours there are for members; the next ones begin again. */
+/** Number of member colours. They repeat for further members. */
 const MEMBER_COLORS = 8;
 
 const LAG_UNITS = {
@@ -17,7 +19,7 @@ const LAG_UNITS = {
 } as const;
 type LagUnit = keyof typeof LAG_UNITS;
 
-/** How far each replica is behind, over time. */
+/** Plots each replica's lag over time. */
 export function LagChart(): JSX.Element {
   const [unit, setUnit] = useState<LagUnit>('time');
   const { atLeast, format, of } = LAG_UNITS[unit];
@@ -67,7 +69,7 @@ function UnitSwitch({ unit, onChange }: { readonly unit: LagUnit; readonly onCha
 const READS: readonly Line[] = [{ name: 'reads/s', color: '--reads' }];
 const WRITES: readonly Line[] = [{ name: 'writes/s', color: '--writes' }];
 
-/** Statements per second through the router. */
+/** Plots the statements per second that pass through the router. */
 export function TrafficChart(): JSX.Element {
   const reads = useMemo(() => columnsOf(samples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null), [samples.value]);
   const writes = useMemo(() => columnsOf(samples.value, ['writes'], ({ rates }) => rates?.writes ?? null), [samples.value]);

@@ -1,3 +1,5 @@
+// The dialog that previews an operation, runs it, and shows the result.
+
 import type { JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import type { PlanAnswer, StatusDocument } from '../../../server/src/api/types.ts';
@@ -11,14 +13,14 @@ import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
 import { Prose } from './prose.tsx';
 
-/** Where the operation stands. */
+/** The progress of the operation. */
 type Progress =
   | { readonly kind: 'asked' }
   | { readonly kind: 'running' }
   | { readonly kind: 'done'; readonly message: string; readonly tookMs: number }
   | { readonly kind: 'failed'; readonly message: string; readonly action: string };
 
-/** Says what will happen, then does it, then says what became of it. */
+/** Shows the operation's plan, runs the operation on confirmation, and shows its result. */
 export function ConfirmDialog({ operation, status }: { readonly operation: Operation; readonly status: StatusDocument }): JSX.Element {
   const plan = usePlan(operation, status);
   const [progress, setProgress] = useState<Progress>({ kind: 'asked' });
@@ -56,7 +58,7 @@ export function ConfirmDialog({ operation, status }: { readonly operation: Opera
   );
 }
 
-/** The API's plan, asked for again when the cluster has changed. `unknown`: not answered yet, or not to be had. */
+/** Fetches the dry run, and again whenever the cluster changes. Returns `unknown` while it is loading or unavailable. */
 function usePlan(operation: Operation, status: StatusDocument): PlanAnswer | 'unknown' {
   const [plan, setPlan] = useState<PlanAnswer | 'unknown'>('unknown');
   const { primary, term, verdict, paused, members } = status;
@@ -80,7 +82,7 @@ function usePlan(operation: Operation, status: StatusDocument): PlanAnswer | 'un
   return plan;
 }
 
-/** Null when the token was wrong: the page asks for another one. */
+/** Returns null if the token was rejected, in which case the unlock dialog opens. */
 async function performed(operation: Operation): Promise<Progress | null> {
   const startedAt = performance.now();
   try {
@@ -138,7 +140,7 @@ function WhatHappened({ progress }: { readonly progress: Extract<Progress, { kin
   );
 }
 
-/** The one decision that only a person may take. */
+/** Accepting data loss always takes a separate, explicit decision by the operator. */
 function AcceptLoss(): JSX.Element {
   return (
     <button

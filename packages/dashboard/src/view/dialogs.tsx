@@ -4,7 +4,7 @@ import { ConfirmDialog } from './confirm-dialog.tsx';
 import { MemberDialog } from './member-dialog.tsx';
 import { UnlockDialog } from './unlock-dialog.tsx';
 
-/** The dialog that is open, if any. */
+/** Renders the open dialog, if any. */
 export function Dialogs(): JSX.Element | null {
   const open = dialog.value;
   const known = status.value;

@@ -1,9 +1,11 @@
+// The panel that lists recent changes of primary.
+
 import type { JSX } from 'preact';
 import { type Election, type Phase, type PhaseName, totalMsOf } from '../model/elections.ts';
 import { formatBytes, formatClock, formatDuration } from '../model/format.ts';
 import { elections } from '../state/store.ts';
 
-/** What each phase is called, and what happens in it. */
+/** The label and description of each phase. */
 const PHASE_WORDS: Readonly<Record<PhaseName, readonly [label: string, meaning: string]>> = {
   detect: ['Detect', 'from the first sign of trouble until an election starts'],
   recruit: ['Recruit', 'members promise to take no more WAL from the old primary'],
@@ -15,7 +17,7 @@ const PHASE_WORDS: Readonly<Record<PhaseName, readonly [label: string, meaning: 
 
 const SHOWN = 8;
 
-/** Each change of the primary, its phases to scale. */
+/** Lists the changes of primary, with their phases drawn to scale. */
 export function Elections(): JSX.Element {
   const shown = elections.value.slice(0, SHOWN);
   const longestMs = Math.max(1, ...shown.map(totalMsOf));
@@ -78,7 +80,7 @@ function titleOf({ cause, from, to }: Election): string {
   return `${name}: ${from ?? '?'} → ${to ?? '…'}`;
 }
 
-/** A bar to the scale of the slowest election, and the same in figures. */
+/** Shows the phases as a bar, scaled to the slowest election, and as numbers. */
 function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Element {
   const { phases } = election;
   const width = `${Math.max(4, (totalMsOf(election) / longestMs) * 100)}%`;
@@ -107,7 +109,7 @@ function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Elem
   );
 }
 
-/** Before a planned change nothing is detected: sessions are drained, and the primary shut down. */
+/** A switchover has no detection phase. In that time, sessions are drained and the primary shuts down. */
 function labelOf(name: PhaseName, { cause }: Election): string {
   return name === 'detect' && cause === 'switchover' ? 'Drain' : PHASE_WORDS[name][0];
 }

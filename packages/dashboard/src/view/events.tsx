@@ -1,10 +1,12 @@
+// The panel with the filterable event log.
+
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import { EVENT_GROUPS, type EventGroup, filterEvents, toneOf } from '../model/events.ts';
 import { formatClock, plural } from '../model/format.ts';
 import { eventFilter, events } from '../state/store.ts';
 
-/** More than anybody reads; the filter looks through all that are kept. */
+/** Maximum number of rows. The filter still searches all retained events. */
 const SHOWN_MAX = 250;
 
 const GROUP_LABELS: Readonly<Record<EventGroup, string>> = {
@@ -15,7 +17,7 @@ const GROUP_LABELS: Readonly<Record<EventGroup, string>> = {
   operator: 'Operator',
 };
 
-/** What happened, newest first. */
+/** Lists the cluster's events, newest first. */
 export function Events(): JSX.Element {
   const filter = eventFilter.value;
   const found = filterEvents(events.value, filter);

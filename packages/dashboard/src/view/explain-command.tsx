@@ -1,7 +1,9 @@
+// Shows the EXPLAIN command for a sampled statement.
+
 import type { JSX } from 'preact';
 import { explainCommand } from '../model/explain.ts';
 
-/** The EXPLAIN for a statement. One click selects all of it, which also works where the page may not use the clipboard. */
+/** One click selects the whole command, which works even where the page has no clipboard access. */
 export function ExplainCommand({ text }: { readonly text: string }): JSX.Element | null {
   const command = explainCommand(text);
   if (command === null) return null;

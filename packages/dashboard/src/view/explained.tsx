@@ -1,16 +1,18 @@
+// Tooltips that explain glossary terms.
+
 import { explained, type Word, WORDS } from '@understudy/core/cluster';
 import type { JSX, TargetedEvent } from 'preact';
 import { useId, useRef } from 'preact/hooks';
 
-/** Room between the explanation and the edge of the window. */
+/** Minimum distance between a tooltip and the edge of the window. */
 const MARGIN = 8;
 const WIDTH = 260;
 
-/** A word that says what it means to whoever points at it, touches it or comes to it by keyboard. */
+/** A term that shows its definition on hover, touch or keyboard focus. */
 export function Explain({ word, children }: { readonly word: Word; readonly children: string }): JSX.Element {
   const id = useId();
   const tip = useRef<HTMLSpanElement>(null);
-  // Cards cut off what sticks out of them, but nothing that is placed in the window.
+  // Position the tooltip relative to the window, because cards clip their overflow.
   const place = ({ currentTarget }: TargetedEvent<HTMLElement>): void => {
     const { left, bottom } = currentTarget.getBoundingClientRect();
     tip.current!.style.left = `${Math.max(MARGIN, Math.min(left, window.innerWidth - WIDTH - MARGIN))}px`;
@@ -28,7 +30,7 @@ export function Explain({ word, children }: { readonly word: Word; readonly chil
   );
 }
 
-/** A text whose words are explained where they stand for the first time. */
+/** Renders a text with a tooltip on the first occurrence of each glossary term. */
 export function Explained({ text }: { readonly text: string }): JSX.Element {
   return (
     <>

@@ -1,10 +1,12 @@
+// The bar at the top of the page.
+
 import type { JSX } from 'preact';
 import { storeToken } from '../api/token.ts';
 import { contact, dialog, request, status, token } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { TourButton } from './tour.tsx';
 
-/** Which cluster this is, whether the page hears it, and what can be done to it as a whole. */
+/** Shows the cluster's name, the connection state, and the cluster-wide actions. */
 export function Header(): JSX.Element {
   return (
     <header class="top">

@@ -1,6 +1,8 @@
+// The dashboard's inline SVG icons.
+
 import type { JSX } from 'preact';
 
-/** Line drawings on a grid of 16; they take the colour of the text. */
+/** Line drawings on a 16 by 16 grid, drawn in the current text colour. */
 const PATHS = {
   lock: 'M4.5 7V5a3.5 3.5 0 0 1 7 0v2M3.5 7h9v6.5h-9z',
   unlock: 'M4.5 7V5a3.5 3.5 0 0 1 6.8-1.2M3.5 7h9v6.5h-9z',

@@ -1,3 +1,5 @@
+// A time series chart, built on uPlot.
+
 import type { JSX } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import UPlot from 'uplot';
@@ -7,7 +9,7 @@ import { SAMPLE_WINDOW_MS } from '../model/samples.ts';
 import { useColorScheme } from './use-color-scheme.ts';
 import { useWidth } from './use-width.ts';
 
-/** A line of a chart. `color` is the name of a custom property, so that both colour schemes have their own. */
+/** One series of a chart. `color` names a CSS custom property, so that each colour scheme can define its own value. */
 export interface Line {
   readonly name: string;
   readonly color: string;
@@ -16,21 +18,21 @@ export interface Line {
 interface LineChartProps {
   readonly title: string;
   readonly lines: readonly Line[];
-  /** Times in seconds, then the values of each line. */
+  /** The times in seconds, followed by the values of each series. */
   readonly columns: readonly (readonly (number | null)[])[];
-  /** The axis reaches at least this far, so that noise around nothing looks like nothing. */
+  /** The y axis extends at least this far, so that noise near zero looks flat. */
   readonly atLeast: number;
   readonly format: (value: number) => string;
-  /** Powers of 1024 look odd at ticks of 1000. */
+  /** Puts ticks at powers of two, because byte sizes look odd at multiples of 1000. */
   readonly binary?: boolean;
-  /** CSS pixels, with the axis. */
+  /** In CSS pixels, including the axis. */
   readonly height: number;
 }
 
 const MINUTES: readonly number[] = [60, 120, 300];
 const BINARY_STEPS: readonly number[] = Array.from({ length: 45 }, (_, i) => 2 ** i);
 
-/** The last five minutes, newest at the right. */
+/** Plots the last five minutes, with the newest values on the right. */
 export function LineChart(props: LineChartProps): JSX.Element {
   const { title, lines, columns, format, height } = props;
   const [element, width] = useWidth<HTMLDivElement>();

@@ -1,3 +1,5 @@
+// The card that shows one member in the topology diagram.
+
 import type { Word } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
@@ -16,7 +18,7 @@ interface MemberCardProps {
   readonly status: StatusDocument;
 }
 
-/** One PostgreSQL server: what it is, where it stands, and what can be done with it. */
+/** Shows one PostgreSQL server: its role, WAL position and lag, and the available actions. */
 export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Element {
   const leads = member.id === status.primary;
   return (
@@ -99,7 +101,7 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
   );
 }
 
-/** How far each stage of replication is behind the primary, and which of them keeps the others waiting. */
+/** Shows how far each replication stage is behind the primary, and highlights the bottleneck. */
 function Stages({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
   const stages = stagesOf(primary, member);
@@ -121,7 +123,7 @@ function stageInWords({ name, bytes, ms }: Stage): string {
   return `${formatBytes(bytes)} of the primary's WAL ${ms === null ? 'are' : `and ${formatDuration(ms)} are`} not ${name} yet`;
 }
 
-/** An LSN and the timeline that it is on. */
+/** An LSN with its timeline. */
 function Position({ member, isExplained = false }: { readonly member: MemberStatus; readonly isExplained?: boolean }): JSX.Element {
   return (
     <>
@@ -177,7 +179,7 @@ function CohortMark({
 
 interface RowProps {
   readonly name: string;
-  /** What the name is explained by; none when everybody knows it. */
+  /** Glossary term that explains the row's name. Omitted if the name needs no explanation. */
   readonly word?: Word;
   readonly tint?: 'lagging' | undefined;
   readonly children: JSX.Element | string | number;

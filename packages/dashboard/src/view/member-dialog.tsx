@@ -1,3 +1,5 @@
+// The dialog that opens when the user clicks a member's name.
+
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
@@ -9,7 +11,7 @@ import { Modal } from './modal.tsx';
 
 const EVENTS_SHOWN = 12;
 
-/** All that is known of one member. */
+/** Shows all status details and the recent events of one member. */
 export function MemberDialog({ id, status }: { readonly id: string; readonly status: StatusDocument }): JSX.Element {
   const member = status.members.find(candidate => candidate.id === id);
   const recent = events.value.filter(event => event.member === id).slice(-EVENTS_SHOWN);

@@ -1,3 +1,5 @@
+// The modal frame that all dialogs share.
+
 import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useRef } from 'preact/hooks';
 
@@ -7,7 +9,7 @@ interface ModalProps {
   readonly children: ComponentChildren;
 }
 
-/** The browser's own dialog: it keeps the focus inside, closes with Escape, and gives the focus back. */
+/** Wraps the native `<dialog>` element, which traps the focus, closes on Escape, and restores the focus afterwards. */
 export function Modal({ title, onClose, children }: ModalProps): JSX.Element {
   const element = useRef<HTMLDialogElement>(null);
   useEffect(() => {
@@ -15,7 +17,7 @@ export function Modal({ title, onClose, children }: ModalProps): JSX.Element {
     opened.showModal();
     return () => opened.close();
   }, []);
-  // The event comes late: when this dialog has given way to another one, that one is not to be closed.
+  // The close event fires asynchronously. If another dialog has replaced this one by then, that one must stay open.
   const closed = (): void => {
     if (element.current) onClose();
   };

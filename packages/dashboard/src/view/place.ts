@@ -1,6 +1,8 @@
+// Converts coordinates of the topology layout into CSS.
+
 import type { Point, Rect } from '../model/topology.ts';
 
-/** The style of an element that lies at a place of the picture. */
+/** Returns the inline style that puts an element at a point or into a rectangle of the diagram. */
 export function placed(place: Point | Rect): Record<string, string> {
   const style: Record<string, string> = { left: `${place.x}px`, top: `${place.y}px` };
   if ('width' in place) {

@@ -1,11 +1,13 @@
+// The panel that shows resource usage: disk space, connections, transaction IDs and so on.
+
 import type { JSX } from 'preact';
 import { suppliesOf } from '../model/room.ts';
 import { load } from '../state/store.ts';
 
-/** From here on a bar has the colour of a warning. */
+/** Above this usage, a gauge has the warning colour. */
 const TIGHT = 0.9;
 
-/** What can run out, and how much of it there is. */
+/** Lists the resources that can run out, with their current usage. */
 export function Room(): JSX.Element {
   const supplies = load.value === null ? [] : suppliesOf(load.value, Date.now());
   return (

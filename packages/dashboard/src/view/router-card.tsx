@@ -1,3 +1,5 @@
+// The card that shows the router in the topology diagram.
+
 import type { ComponentChildren, JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import type { StatusDocument } from '../../../server/src/api/types.ts';
@@ -7,7 +9,7 @@ import type { Rect } from '../model/topology.ts';
 import { Icon } from './icons.tsx';
 import { placed } from './place.ts';
 
-/** The one address: who uses it, what goes through it, and what waits in it. */
+/** Shows the router's address, its clients, its statement rates and the number of held statements. */
 export function RouterCard({
   rect,
   status,

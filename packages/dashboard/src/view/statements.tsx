@@ -1,3 +1,5 @@
+// The panel with a live sample of routed statements, listed one by one or aggregated by query text.
+
 import type { JSX } from 'preact';
 import { formatCount, formatDuration } from '../model/format.ts';
 import { type ShapeOrder, sortedShapes } from '../model/shapes.ts';
@@ -7,13 +9,13 @@ import { shapes, statementFilter, statements, statementView, unwatchStatements, 
 import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
-/** More than anybody reads. */
+/** Maximum number of rows. */
 const SHOWN_MAX = 60;
 const KINDS: Readonly<Record<StatementFilter['kind'], string>> = { all: 'All', read: 'Reads', write: 'Writes', other: 'Other' };
 
 const VIEWS = { each: 'One by one', slowest: 'Slowest', busiest: 'Most frequent' } as const;
 
-/** Which statement went where, and why. The router tells it only while somebody looks. */
+/** Shows which server ran each statement, and why. The router samples statements only while a client is watching. */
 export function Statements(): JSX.Element {
   const state = watching.value;
   return (
@@ -86,7 +88,7 @@ function Each(): JSX.Element {
   );
 }
 
-/** What keeps the servers busy, and what is slow: statements that differ in their literals alone are one. */
+/** Lists the slowest or most frequent statements. Statements that differ only in their literals share a row. */
 function Shapes({ order }: { readonly order: ShapeOrder }): JSX.Element {
   const filter = statementFilter.value;
   const found = sortedShapes(shapes.value.values(), order)

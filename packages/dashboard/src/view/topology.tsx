@@ -1,3 +1,5 @@
+// The topology diagram: cards for the router and the members, and arrows for writes, reads and WAL.
+
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration, formatRate, plural } from '../model/format.ts';
@@ -11,20 +13,20 @@ import { placed } from './place.ts';
 import { RouterCard } from './router-card.tsx';
 import { useWidth } from './use-width.ts';
 
-/** One arrow of the picture and what is written on it. */
+/** One arrow of the diagram, with its label. */
 interface Flow {
   readonly key: string;
   readonly kind: 'writes' | 'reads' | 'wal' | 'copy';
   readonly arrow: Arrow;
-  /** Nothing flows, or it cannot: drawn faint, or broken. */
+  /** A `still` arrow has no traffic and is drawn faint. A `broken` one cannot carry any. */
   readonly state: 'flowing' | 'still' | 'lagging' | 'broken';
   readonly label: string | null;
 }
 
-/** Room is kept for so many before the first answer. */
+/** Space is reserved for this many members until the first status arrives. */
 const MEMBERS_EXPECTED = 3;
 
-/** The router above, the members below it in the order of their names: they keep their places when the roles change. */
+/** Draws the router above the members. Members are sorted by name, so they keep their positions when roles change. */
 export function Topology(): JSX.Element {
   const [element, width] = useWidth<HTMLDivElement>();
   const known = status.value;
@@ -82,7 +84,7 @@ function writesFlow(layout: Layout, index: number, open: boolean, rates: Rates |
   };
 }
 
-/** Where the writes went before there was nobody to take them. */
+/** A broken arrow to the former primary, shown while the cluster has no primary. */
 function lostWritesFlow(layout: Layout, index: number, held: number): Flow {
   const label = held > 0 ? `no writes · ${plural(held, 'statement')} held` : 'no writes';
   return { key: 'writes', kind: 'writes', arrow: statementArrow(layout, index, 'writes'), state: 'broken', label };
@@ -104,7 +106,7 @@ function walFlow(layout: Layout, source: number, index: number, member: MemberSt
   const copies = member.state === 'cloning' || member.state === 'rewinding';
   const isCommon = state === 'flowing' && !copies && member.cascade === undefined;
   const arrow = walArrow(layout, source, index, isCommon ? 'common' : 'apart');
-  // In a stack there is no room on the arrow; the card says the same.
+  // The stacked layout has no space for a label, and the card shows the same information.
   const label = layout.kind === 'columns' ? walLabel(member) : null;
   return { key: `wal-${member.id}`, kind: copies ? 'copy' : 'wal', arrow, state, label };
 }

@@ -1,3 +1,5 @@
+// The guided tour's panel: the list of chapters, the current chapter with its measurements, and a quiz question.
+
 import type { JSX } from 'preact';
 import { useEffect, useRef } from 'preact/hooks';
 import type { TourChapter } from '../../../server/src/api/types.ts';
@@ -8,7 +10,7 @@ import { Explained } from './explained.tsx';
 import { Icon } from './icons.tsx';
 import { Prose } from './prose.tsx';
 
-/** Opens the tour, which stands above the picture that it talks about. */
+/** Opens or closes the tour, which appears above the diagram that it explains. */
 export function TourButton(): JSX.Element {
   return (
     <button type="button" class="button button-primary" aria-expanded={tour.value !== null} onClick={() => toggle()}>
@@ -21,7 +23,7 @@ function toggle(): void {
   void (tour.value === null ? openTour() : closeTour(token.value));
 }
 
-/** Chapters that the reader starts one after the other; all that they show was measured on this cluster. */
+/** Shows the chapters, which the user plays one after another. All figures are measured on this cluster. */
 export function Tour(): JSX.Element | null {
   const known = tour.value;
   const now = chapter.value;
@@ -63,7 +65,7 @@ function Idea({ now }: { readonly now: TourChapter }): JSX.Element {
     if (token.value === null) dialog.value = { kind: 'unlock', next: null, why: null };
     else void playChapter(now.id, token.value);
   };
-  // Enter goes on: it plays the chapter that has just been opened.
+  // Focus the play button, so that Enter plays the chapter that was just opened.
   const first = useRef<HTMLButtonElement>(null);
   useEffect(() => first.current?.focus({ preventScroll: true }), [now.id]);
   return (
@@ -118,7 +120,7 @@ function Findings({ now }: { readonly now: TourChapter }): JSX.Element {
   );
 }
 
-/** One question with answers to choose from. After a choice it says which is right, and why. */
+/** A multiple-choice question. After a choice it shows the correct answer with an explanation. */
 function Question({ now }: { readonly now: TourChapter }): JSX.Element {
   const given = answers.value[now.id];
   const first = useRef<HTMLButtonElement>(null);

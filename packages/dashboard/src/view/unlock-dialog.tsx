@@ -1,3 +1,5 @@
+// The dialog that asks for the API token, which is needed for every operation.
+
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import type { Operation } from '../api/operation.ts';
@@ -6,7 +8,7 @@ import { closeDialog, dialog, token } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
 
-/** Asks for the operator's token. Whether it is the right one is told by the first operation. */
+/** Asks for the operator's token. The token is not validated until the first operation uses it. */
 export function UnlockDialog({ next, why }: { readonly next: Operation | null; readonly why: string | null }): JSX.Element {
   const [text, setText] = useState('');
   const unlock = (event: Event): void => {

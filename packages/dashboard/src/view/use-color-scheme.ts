@@ -1,8 +1,10 @@
+// Preact hooks that follow the browser's colour scheme and the size of an element.
+
 import { useEffect, useState } from 'preact/hooks';
 
 const DARK = '(prefers-color-scheme: dark)';
 
-/** What the reader's system prefers, as it changes. Canvases do not follow style sheets by themselves. */
+/** Returns the user's preferred colour scheme and follows changes. Canvases need this because style sheets do not apply to their content. */
 export function useColorScheme(): 'dark' | 'light' {
   const [dark, setDark] = useState(() => matchMedia(DARK).matches);
   useEffect(() => {

@@ -1,7 +1,7 @@
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { RefObject } from 'preact';
 
-/** The width of an element in CSS pixels, as it changes; 0 until it is known. */
+/** Returns a ref and the current width of its element in CSS pixels. The width is 0 until the first layout. */
 export function useWidth<T extends HTMLElement>(): readonly [RefObject<T | null>, number] {
   const element = useRef<T>(null);
   const [width, setWidth] = useState(0);

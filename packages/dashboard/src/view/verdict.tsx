@@ -1,3 +1,5 @@
+// The banner at the top of the page that summarizes the cluster's health.
+
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import type { JSX } from 'preact';
 import { archiveFact } from '../model/archive.ts';
@@ -9,7 +11,7 @@ import { Explain } from './explained.tsx';
 import { Icon } from './icons.tsx';
 import { Prose } from './prose.tsx';
 
-/** The state of the cluster in words, as loud as it is grave. */
+/** Shows the most severe notice as a headline, styled by its severity, and the other notices below it. */
 export function Verdict(): JSX.Element {
   const [headline, ...others] = noticesOf(status.value, contact.value, load.value?.warnings);
   return (
@@ -44,7 +46,7 @@ function ToneIcon({ tone }: { readonly tone: Notice['tone'] }): JSX.Element {
   return <Icon name={tone === 'good' ? 'check' : tone === 'note' ? 'info' : 'warning'} />;
 }
 
-/** Who leads since when and why, and what an acknowledged commit is worth. */
+/** Shows the primary, when and why it was elected, and how acknowledged commits are protected. */
 function Facts(): JSX.Element {
   const known = status.value;
   const last = elections.value.find(election => election.outcome === 'complete');

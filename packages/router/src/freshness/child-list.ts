@@ -1,8 +1,10 @@
+// Detects through Linux's /proc whether a process has started or reaped any child since a snapshot. `IdlePrimaryDetector` uses it to watch the postmaster.
+
 import { closeSync, openSync, readFileSync, readSync } from 'node:fs';
 
-/** One read of a file of proc(5) gives a page at most: a longer list may have been cut off. */
+/** One read of a proc(5) file returns at most a page, so a list of this length may be truncated. */
 const MAX_BYTES = 4000;
-/** Fields of /proc/PID/stat, counted from the one behind the program's name. */
+/** Field indexes in /proc/PID/stat, counted from the field after the command name. */
 const FIELD = { state: 0, parent: 1, faultsOfReaped: 8 } as const;
 
 type Files = readonly [children: number, stat: number];
@@ -10,8 +12,9 @@ type Files = readonly [children: number, stat: number];
 const buffer = Buffer.allocUnsafeSlow(MAX_BYTES);
 
 /**
- * The children that a single-threaded process had at one moment, and whether it has had any other since. One that lives is in the kernel's list. One that has come and gone
- * has added its page faults to a count of its parent's, before it left that list (wait_task_zombie in kernel/exit.c). A check is two reads, and wakes nobody.
+ * The children of a single-threaded process at one moment, and a check whether it has had any other child since.
+ *
+ * A live child appears in the kernel's list of children. A child that has already exited added its page faults to a counter of its parent before it left that list (wait_task_zombie in kernel/exit.c). A check costs two reads and wakes no other process.
  */
 export class ChildList {
   readonly #files: Files;
@@ -24,7 +27,7 @@ export class ChildList {
     this.#stat = read(files[1]);
   }
 
-  /** This process and its siblings; to be closed. Null where the system does not tell (it is not Linux, hides the processes of others, or counts no faults), or the parent is not asleep. */
+  /** Takes a snapshot of process `pid` and its siblings. The caller must close it. Returns null if the parent is not sleeping, or if the system does not provide the data (it is not Linux, hides other users' processes, or does not count page faults). */
   static around(pid: number): ChildList | null {
     const files: number[] = [];
     try {
@@ -35,7 +38,7 @@ export class ChildList {
       const isWhole = list.#children.length < MAX_BYTES && list.pids.includes(pid);
       if (isWhole && fields[FIELD.state] === 'S' && Number(fields[FIELD.faultsOfReaped]) > 0) return list;
     } catch {
-      // As if it did not tell.
+      // Treat any error as "not available".
     }
     for (const file of files) closeSync(file);
     return null;
@@ -45,10 +48,10 @@ export class ChildList {
     return this.#children.split(' ').filter(Boolean).map(Number);
   }
 
-  /** No child has begun or ended, and the parent still sleeps. It may be false for less, such as a signal. */
+  /** True if no child has started or exited and the parent is still sleeping. May also return false for harmless reasons, such as a signal. */
   isUnchanged(): boolean {
     try {
-      // In this order: a child that leaves the list while it is read has been counted by then.
+      // The order matters: a child that leaves the list during the first read is already counted in the second.
       return read(this.#files[0]) === this.#children && read(this.#files[1]) === this.#stat;
     } catch {
       return false;
@@ -62,5 +65,5 @@ export class ChildList {
 
 const read = (file: number): string => buffer.toString('latin1', 0, readSync(file, buffer, 0, MAX_BYTES, 0));
 
-/** The program's name may hold anything. */
+/** Splits after the last parenthesis, because the command name may contain any character. */
 const fieldsOf = (stat: string): readonly string[] => stat.slice(stat.lastIndexOf(')') + 2).split(' ');

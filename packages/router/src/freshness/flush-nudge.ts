@@ -1,29 +1,28 @@
+// Makes the primary flush WAL that reads are waiting for.
+
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import type { Monitor } from './monitor.ts';
 
-/** A replica gets what a commit has flushed much sooner than this. */
+/** WAL flushed by a commit reaches a replica much sooner than this. */
 const PATIENCE_MS = 5;
 
-/** An empty transaction with an ID: its commit has the WAL writer flush all before it (XLogSetAsyncXactLSN in xlog.c), and waits for nobody. */
+/** An empty transaction with an ID. Its asynchronous commit makes the WAL writer flush all earlier WAL (XLogSetAsyncXactLSN in xlog.c) and does not wait for standbys. */
 const nudge = (lsn: Lsn): string =>
   `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
 
-/**
- * Has the primary flush WAL that reads wait for. A floor may lie behind what an open transaction has written, and replicas are sent only what is flushed: on a quiet server that
- * takes until the next commit, or up to 15 seconds.
- */
+/** Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. A floor can include WAL written by an open transaction, but replicas receive only flushed WAL. On a quiet server, that WAL would stay unflushed until the next commit, or for up to 15 seconds. */
 export class FlushNudge {
   readonly #monitor: Monitor;
   readonly #wantedLsn: () => Lsn | null;
   #isWatching = false;
 
-  /** `wantedLsn`: the lowest position that a read waits for now. */
+  /** @param wantedLsn Returns the lowest position that a read is waiting for, or null. */
   constructor(monitor: Monitor, wantedLsn: () => Lsn | null) {
     this.#monitor = monitor;
     this.#wantedLsn = wantedLsn;
   }
 
-  /** To be called when a read has begun to wait. */
+  /** Call this when a read starts to wait. */
   watch(): void {
     const lsn = this.#wantedLsn();
     if (lsn === null || this.#isWatching) return;
@@ -33,7 +32,7 @@ export class FlushNudge {
 
   async #nudgeIfWanted(lsn: Lsn): Promise<void> {
     const isWanted = this.#wantedLsn() === lsn;
-    // If it fails, the reads go to the primary when their time is up.
+    // If this fails, the reads go to the primary when they time out.
     if (isWanted) await this.#monitor.ask(nudge(lsn)).catch(() => undefined);
     this.#isWatching = false;
     if (!isWanted) this.watch();

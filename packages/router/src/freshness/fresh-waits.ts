@@ -1,38 +1,40 @@
+// Wait queues for reads that cannot be routed yet. `FreshnessTracker` wakes them as the servers report their positions.
+
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
 import { WaitingList } from '@understudy/core/routing';
 
 type Wake = () => void;
 
-/** Reads that wait for a floor to be told or for a replica to reach it. An answer wakes those whom it serves, and nobody else. */
+/** Reads that wait for a probe of the primary to complete, or for a replica to reach their floor. A new position wakes only the reads that it satisfies. */
 export class FreshWaits {
   readonly #floors: WaitingList<number, Wake>;
   readonly #replays: WaitingList<Lsn, Wake>;
   #shared: { readonly mark: number; readonly over: Promise<void> } | null = null;
   #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
 
-  /** @param capacity how many may wait in each list; one more only waits for its time to be up */
+  /** @param capacity Maximum number of waiters in each queue. Further reads simply wait for their timeout. */
   constructor(capacity: number) {
     this.#floors = new WaitingList(capacity);
     this.#replays = new WaitingList(capacity);
   }
 
-  /** Reads that wait now. */
+  /** Number of waiting reads. */
   get size(): number {
     return this.#floors.size + this.#replays.size;
   }
 
-  /** The least demanding position that somebody waits for; null when nobody waits for a replica. */
+  /** The lowest position that a read is waiting for, or null if no read waits for a replica. */
   get wantedLsn(): Lsn | null {
     return this.#replays.first;
   }
 
-  /** Resolves when the primary has answered question `mark`, when all are woken, or when the time is up. */
+  /** Resolves when probe `probeId` has completed, on {@link wakeAll}, or on timeout. */
   floor(mark: number, timeoutMs: number): Promise<void> {
     return this.#wait(this.#floors, mark, timeoutMs);
   }
 
-  /** The same for the many reads of one mark that decide anew afterwards: they share the wait of the first. */
+  /** Like {@link waitForProbe}, but reads that wait for the same probe share the first read's promise and timeout. The callers must check their condition again afterwards. */
   floorTogether(mark: number, timeoutMs: number): Promise<void> {
     if (this.#shared?.mark === mark) return this.#shared.over;
     const over = this.floor(mark, timeoutMs);
@@ -43,7 +45,7 @@ export class FreshWaits {
     return over;
   }
 
-  /** Resolves when some replica has replayed so far, when all are woken, or when the time is up. */
+  /** Resolves when any replica has replayed up to `lsn`, on {@link wakeAll}, or on timeout. */
   replay(lsn: Lsn, timeoutMs: number): Promise<void> {
     return this.#wait(this.#replays, lsn, timeoutMs);
   }
@@ -56,7 +58,7 @@ export class FreshWaits {
     wake(this.#replays.advance(lsn));
   }
 
-  /** The topology has changed, or nobody will answer any more: everybody decides anew. */
+  /** Wakes all reads so that they are routed again. Called when the topology changes or the router stops. */
   wakeAll(): void {
     wake(this.#floors.drain());
     wake(this.#replays.drain());
@@ -70,11 +72,11 @@ export class FreshWaits {
     });
   }
 
-  /** One timer serves all: the earliest deadline's. */
+  /** A single timer, set to the earliest deadline, serves all waiters. */
   #watch(deadlineMs: number): void {
     if (this.#timer !== null && this.#timer.atMs <= deadlineMs) return;
     if (this.#timer !== null) clearTimeout(this.#timer.handle);
-    // Those who wait keep their process alive by their own connections; a timer that outlives them must not.
+    // Waiting clients keep the process alive through their own connections. A timer that outlives them must not.
     const handle = setTimeout(() => this.#expire(), Math.max(0, deadlineMs - performance.now())).unref();
     this.#timer = { atMs: deadlineMs, handle };
   }

@@ -1,3 +1,9 @@
+// Tracks how far each server is in the WAL, so that a read goes to a replica only if that replica has replayed everything the read must see. The routing decision itself is a pure function in core. This file supplies its inputs and does the waiting.
+//
+// When a strong read starts, it takes a read barrier: the ID of the next probe of the primary. A probe fetches the primary's current WAL insert position. Because the probe is sent after the read started, its result covers every commit acknowledged before the read. That result becomes the read's floor, the minimum position that a replica must have replayed. One probe serves all reads that started before it was sent, much like raft's read index. Replicas are polled for their replay positions, rapidly while reads wait and slowly otherwise. If no replica reaches the floor within `freshWaitMs`, the read goes to the primary or fails, as configured.
+//
+// Two optimizations hide the round trip to the primary. A speculative read is sent to a replica while the probe is still in flight, and its response is withheld until the probe confirms that the replica was fresh enough. And if the primary is on this machine and provably idle (`IdlePrimaryDetector`), the previous position is reused without a probe.
+
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import {
@@ -56,36 +62,33 @@ import { type PollHost, ReplicaPoll } from './replica-poll.ts';
 import { PrimaryProbe, type ProbeHost, type ProbePurpose } from './primary-probe.ts';
 import type { SharedCommits } from './shared-commits.ts';
 
-/** How often the servers are asked while nobody waits for them. */
+/** Polling interval while no read is waiting. */
 const SLOW_POLL_MS = 250;
-/** When nothing was read for so many polls, only one in so many is done: often enough for a replica to be taken for well. */
+/** After this many polls without a read, only every `IDLE_POLL_DIVISOR`th poll runs. That is still often enough for replicas to count as healthy. */
 const POLLS_TO_REST = 20;
 const POLLS_AT_REST = 4;
-/** After a commit that no read asks about, the floor is fetched all the same, so that it is known when the primary dies. */
+/** Delay after a commit before the primary is probed even though no read needs it, so that the floor is known if the primary dies. */
 const IDLE_PROBE_MS = 5;
-/** A bound in time is only as good as the samples of the primary: they are at most this share of it apart. */
+/** A lag bound is only as accurate as the samples of the primary's position, so at least this many are taken per `maxLagMs`. */
 const SAMPLES_PER_BOUND = 4;
-/** Outliers in latency are looked for this often, in slow polls: every second. */
+/** Latency outliers are checked every this many slow polls, which is once a second. */
 const POLLS_PER_OUTLIER_CHECK = 4;
 
-/** After a commit that a foreseen read had missed, reads wait for the primary's answer for so long. */
+/** After a speculative read has missed a commit, reads wait for the probe instead of speculating for this long. */
 const BUSY_MS = 50;
 
-/** A read that was sent before its need was known. */
+/** A read that was sent to a replica before its barrier was resolved. */
 export interface Foreseen {
   readonly server: RoutableServer;
-  /** Where the server was at least when it was chosen. */
+  /** The position that the replica was known to have reached when it was chosen. */
   readonly position: Position;
   readonly need: ReadNeed;
 }
 
-/** A choice that ends by itself when something is heard. */
+/** A routing decision to wait until a server reports its position. */
 type Wait = Extract<Choice, { readonly kind: 'wait-probe' | 'wait-replay' }>;
 
-/**
- * The effects around the pure core of routing: has the servers asked where they are, keeps the answers, and wakes those who wait for them.
- * The primary is asked only when a read needs it or shortly after a commit.
- */
+/** Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. The primary's floor is probed only when a read needs it or shortly after a commit. */
 export class Freshness implements ProbeHost, PollHost {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
@@ -103,14 +106,14 @@ export class Freshness implements ProbeHost, PollHost {
   #probeTimer: NodeJS.Timeout | null = null;
   #slowTimer: NodeJS.Timeout | null = null;
   #slowPolls = 0;
-  /** Polls since something was read. */
+  /** Number of slow polls since the last read. */
   #unreadPolls = 0;
   #stopped = false;
-  /** Somebody writes: reads are not sent ahead of what they must see. */
+  /** Speculative reads are suspended until this time, because writes are in progress. */
   #busyUntilMs = 0;
-  /** How long reads had to wait, by the reason. A read may wait for its floor and then for a replica. */
+  /** Histograms of wait times, by reason. One read may wait first for its floor and then for a replica. */
   readonly waits: Map<RouteReason, Histogram> = new Map();
-  /** pg_control's system identifier as decimal text, to which tokens are bound; null until a primary has told it. */
+  /** The system identifier from pg_control in decimal, to which tokens are bound. Null until a primary has reported it. */
   systemIdentifier: string | null = null;
 
   constructor(options: RouterOptions, topology: Topology, commits: SharedCommits, connectionsTo: ProbeHost['connectionsTo']) {
@@ -127,7 +130,7 @@ export class Freshness implements ProbeHost, PollHost {
     return this.#causality.probes;
   }
 
-  /** Begins to ask. Resolves when each server has been asked once, so that the first reads need not wait. */
+  /** Starts polling. Resolves when every server has been queried once, so that the first reads do not have to wait. */
   async start(): Promise<void> {
     this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_MS).unref();
     await Promise.all([this.#primary?.ask('floor'), ...[...this.#polls.values()].map(poll => poll.ask())]);
@@ -150,7 +153,7 @@ export class Freshness implements ProbeHost, PollHost {
     this.#waits.wakeAll();
   }
 
-  /** The options have changed. */
+  /** Applies changed options. */
   onOptions(): void {
     this.#policy = policyOf(this.#options);
     this.follow(this.#view.topology);
@@ -165,7 +168,7 @@ export class Freshness implements ProbeHost, PollHost {
     return routerView({ topology, replicas, primary, causality: this.#causality, policy: this.#policy });
   }
 
-  /** The primary among those who may be drawn for reads, if it is to share them. Its load is kept as long as it stays the primary of its timeline. */
+  /** Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. Its load statistics are kept while it remains the primary on the same timeline. */
   #sharingPrimary({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
     if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
     const before = this.#sharing;
@@ -191,9 +194,9 @@ export class Freshness implements ProbeHost, PollHost {
     }
   }
 
-  // ---- what sessions tell
+  // ---- Notifications from sessions
 
-  /** A commit is about to be acknowledged to a client. */
+  /** Must be called before a commit is acknowledged to a client. */
   noteCommit(session: SessionCausality): void {
     this.#commits.note();
     noteCommit(this.#causality, session);
@@ -232,9 +235,9 @@ export class Freshness implements ProbeHost, PollHost {
     if (state !== undefined) recordFailure(state, sent, performance.now(), this.#policy.balance);
   }
 
-  // ---- what sessions ask
+  // ---- Queries from sessions
 
-  /** The need of a read that begins now. Others may have committed a moment ago, which the primary's next answer tells, and no earlier one. */
+  /** Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is guaranteed to cover those commits. */
   needNow(): ReadNeed {
     this.#unreadPolls = 0;
     if (this.#commits.takeNews()) noteCommitElsewhere(this.#causality);
@@ -242,15 +245,12 @@ export class Freshness implements ProbeHost, PollHost {
     return { mark, floor: null };
   }
 
-  /** The primary has not said yet what the read must see. */
+  /** True if the barrier's probe has not completed, so its floor is still unknown. */
   isPending({ floor, mark }: ReadNeed): boolean {
     return floor === null && !isCovered(this.probes, mark);
   }
 
-  /**
-   * A replica for a strong read whose need the primary has yet to tell: most of the time nobody has written, and the read need not wait for the answer if
-   * its own is kept back until then. Null where that would be in vain.
-   */
+  /** Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last probe, so the read can run immediately as long as its response is withheld until validation. Returns null if speculation is not possible or unlikely to succeed. */
   foresee(request: ReadRequest, need: ReadNeed, session: SessionCausality): Foreseen | null {
     const now = performance.now();
     if (request.level.kind !== 'strong' || !this.isPending(need) || now < this.#busyUntilMs) return null;
@@ -261,26 +261,24 @@ export class Freshness implements ProbeHost, PollHost {
     return { server: choice.replica.server, position: choice.replica.position, need };
   }
 
-  /**
-   * A foreseen read is on its way: while its replica works, it is found out what it had to see. Where that takes no question and other reads are under way,
-   * it is left until an answer has come: then one proof serves more reads.
-   */
+  /** Starts resolving the barrier of a speculative read while the replica executes it. If the primary is idle and other reads are in flight, this is put off until a response arrives, so that one idle check covers more reads. */
   confirm({ need }: Foreseen): void {
     const canWait = this.#primary?.isStill === true && this.#view.candidates.some(isAtWork);
     if (!canWait) this.#primary?.want(need.mark);
   }
 
-  /** Whether the foreseen server had all that the read had to see; `unknown` until the primary has answered. */
+  /** Checks whether the replica had replayed everything that the speculative read had to see. Returns `unknown` while the barrier is pending. */
   judge({ position, need }: Foreseen): 'right' | 'wrong' | 'unknown' {
     if (this.isPending(need) && this.#primary?.isStill === true) this.#primary.prove();
     if (this.isPending(need)) return 'unknown';
     need.floor ??= this.#causality.floor;
     if (satisfies(position, need.floor, this.#view.topology)) return 'right';
-    // Where somebody writes, the next reads would be run in vain, too.
+    // While writes are in progress, the next speculative reads would be wasted too.
     this.#busyUntilMs = performance.now() + BUSY_MS;
     return 'wrong';
   }
 
+  /** Decides which server serves the read, or what the read must wait for. Starts the probes that the decision needs. */
   choose(request: ReadRequest, need: ReadNeed, session: SessionCausality): Choice {
     const now = performance.now();
     if (request.level.kind === 'bounded' && now - this.lag.sampledAtMs > request.level.maxLagMs / SAMPLES_PER_BOUND) {
@@ -292,7 +290,7 @@ export class Freshness implements ProbeHost, PollHost {
     return choice;
   }
 
-  /** Resolves when it is worth choosing again. */
+  /** Resolves when the caller should call {@link choose} again, and records the wait time. */
   async until(choice: Wait): Promise<void> {
     if (this.#stopped) return;
     const sinceMs = performance.now();
@@ -309,7 +307,7 @@ export class Freshness implements ProbeHost, PollHost {
     return over;
   }
 
-  /** Whether a read may be sent to this replica, on which other reads of the session are under way. */
+  /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */
   mayFollow(id: MemberId, level: ConsistencyLevel, need: ReadNeed, session: SessionCausality): boolean {
     const state = this.#states.get(id);
     if (state === undefined) return false;
@@ -324,7 +322,7 @@ export class Freshness implements ProbeHost, PollHost {
     );
   }
 
-  /** Resolves with true once the replica has replayed what was there when `need` was taken; false: not soon enough. Where nobody leads, nothing newer is known. */
+  /** Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true immediately if there is no primary to probe, since no newer position can be learned. */
   async hasReplayed(id: MemberId, need: ReadNeed): Promise<boolean> {
     const deadlineMs = performance.now() + this.#options.freshWaitMs;
     for (;;) {
@@ -342,17 +340,17 @@ export class Freshness implements ProbeHost, PollHost {
     }
   }
 
-  /** The view in which nothing is newer than what the read must see. */
+  /** Returns the routing view as of the barrier, so that commits made after the read started do not delay it. */
   #viewFor(need: ReadNeed): RouterView {
     const { probes, mark, floor } = this.#causality;
     if (need.floor === null && isCovered(probes, need.mark)) need.floor = floor;
-    // Without a primary nobody commits, and nobody can be asked: what this router was told is all that there is to know.
+    // Without a primary there are no new commits and nothing to probe, so the positions that this router has seen are the best available.
     if (need.floor === null && this.#view.topology.primary.kind === 'absent') return this.#view;
     if (need.mark === mark && (need.floor === null || need.floor === floor)) return this.#view;
     return withNeed(this.#view, need);
   }
 
-  /** The floor of everything that the session did, for its token; null while the primary is being asked: call again after {@link untilFloor}. */
+  /** Returns the floor that covers all of the session's reads and writes, for its token. Returns null while a probe is outstanding; call again after {@link waitForNextProbe}. */
   sessionFloor(session: SessionCausality): Floor | null {
     const needed = requirement({ kind: 'session' }, session, this.#view, performance.now());
     if (needed.kind === 'floor' && needed.onlyReplica === null && needed.floor.lsn > 0n) return needed.floor;
@@ -361,14 +359,14 @@ export class Freshness implements ProbeHost, PollHost {
     return null;
   }
 
-  /** Resolves when the primary has told what the read must see, or after `freshWaitMs`. */
+  /** Resolves when the barrier's probe has completed, or after `freshWaitMs`. */
   untilTold({ mark }: ReadNeed): Promise<void> {
     if (this.#stopped) return Promise.resolve();
     this.#primary?.want(mark);
     return this.#waits.floorTogether(mark, this.#policy.freshWaitMs);
   }
 
-  /** Resolves when a replica has come closer to what the read must see, or more is known of that, or after `freshWaitMs`. */
+  /** Resolves when a pending barrier is resolved or a replica reaches the barrier's floor, or after `freshWaitMs`. */
   untilCloser(need: ReadNeed): Promise<void> {
     if (this.#stopped || this.isPending(need)) return this.untilTold(need);
     const over = this.#waits.replay((need.floor ?? this.#causality.floor).lsn, this.#policy.freshWaitMs);
@@ -376,7 +374,7 @@ export class Freshness implements ProbeHost, PollHost {
     return over;
   }
 
-  /** Resolves when the primary has said where it is now, or after so long. */
+  /** Starts a new probe and resolves when it completes, or after `timeoutMs`. */
   untilFloor(timeoutMs: number): Promise<void> {
     if (this.#stopped) return Promise.resolve();
     const over = this.#waits.floor(this.probes.sent + 1, timeoutMs);
@@ -384,7 +382,7 @@ export class Freshness implements ProbeHost, PollHost {
     return over;
   }
 
-  /** Resolves when the servers have told all positions that the session's floor depends on, or after so long. */
+  /** Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`. */
   async settle(session: SessionCausality, timeoutMs: number): Promise<void> {
     const endMs = performance.now() + timeoutMs;
     for (;;) {
@@ -393,7 +391,7 @@ export class Freshness implements ProbeHost, PollHost {
       if ((session.primaryMark === 0 && session.replicaId === null) || leftMs <= 0 || this.#stopped) return;
       if (session.primaryMark > 0) await this.untilFloor(leftMs);
       else {
-        // Whatever it answers, be it that replica or another one, is a reason to look again.
+        // Check again after a response from any replica.
         const answered = this.#waits.replay(0n, Math.min(leftMs, SLOW_POLL_MS));
         this.#pollAll();
         await answered;
@@ -401,10 +399,7 @@ export class Freshness implements ProbeHost, PollHost {
     }
   }
 
-  /**
-   * How far the clocks of replicas on other machines may be behind the primary's, in milliseconds. A read there that asks for the time would not find what became due on the primary a
-   * moment ago.
-   */
+  /** Upper bound, in milliseconds, of how far the clocks of replicas on other machines are behind the primary's. A read that uses the current time on such a replica could miss rows that have just become due on the primary. */
   get clocksBehindMs(): number {
     const primary = this.#primary;
     if (primary === null) return 0;
@@ -412,17 +407,17 @@ export class Freshness implements ProbeHost, PollHost {
     return Math.max(0, ...others.map(({ clock }) => clockBehindMs(clock, primary.clock)));
   }
 
-  /** What is known of each replica, for people. */
+  /** The state of each replica, for display. */
   get replicas(): readonly ReplicaState[] {
     return this.#view.candidates;
   }
 
-  /** Reads that wait for a fresh replica now. */
+  /** Number of reads that are waiting for a fresh replica. */
   get waiting(): number {
     return this.#waits.size;
   }
 
-  // ---- what servers answer
+  // ---- Callbacks of the prober and the pollers
 
   get wantedLsn(): bigint | null {
     return this.#stopped ? null : this.#waits.wantedLsn;
@@ -441,7 +436,7 @@ export class Freshness implements ProbeHost, PollHost {
     const now = performance.now();
     const position = { timeline, lsn };
     const { topology } = this.#view;
-    // Past the fork a replica is astray: its numbers say nothing about the primary's history.
+    // A replica past the fork point has diverged, so its LSNs cannot be compared with the primary's.
     const isOnTheWay = satisfies(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
     const seen = {
       position,
@@ -451,11 +446,11 @@ export class Freshness implements ProbeHost, PollHost {
       probe,
     };
     observeReplay(state, seen, now, this.#policy.balance);
-    // A replica that may not serve helps nobody who waits.
+    // Progress of an unusable replica does not help any waiting read.
     if (isUsable(state, EVENTUAL, now, this.#policy.balance)) this.#waits.onReplay(lsn);
   }
 
-  // ---- asking
+  // ---- Polling
 
   #purpose(): ProbePurpose {
     return isCovered(this.probes, this.#causality.mark) ? 'sample' : 'floor';

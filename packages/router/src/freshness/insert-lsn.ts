@@ -1,14 +1,13 @@
+// Fetches the primary's WAL insert position through the protocol's fast-path function call.
+
 import type { Lsn } from '@understudy/core/cluster';
 import { Backend, HEADER_BYTES } from '@understudy/wire';
 import type { ServerConnection } from '../servers/server-connection.ts';
 
-/** FunctionCall of OID 2852, pg_current_wal_insert_lsn (pg_proc.dat), without arguments and with a binary result. */
+/** FunctionCall message for OID 2852, pg_current_wal_insert_lsn (pg_proc.dat), with no arguments and a binary result. */
 const CALL = Buffer.from(['46', '0000000e', '00000b24', '0000', '0000', '0001'].join(''), 'hex');
 
-/**
- * Where the primary writes its next WAL record. Every strong read waits for this, so it goes by the protocol's fast path, which needs neither a portal nor the executor. Rejects when the
- * server refuses, or the connection is lost.
- */
+/** Returns the position of the primary's next WAL record. Every strong read waits for this, so it uses the fast path, which needs neither a portal nor the executor. Rejects if the server returns an error or the connection is lost. */
 export function askInsertLsn(connection: ServerConnection): Promise<Lsn> {
   const { ending } = connection;
   if (ending.why !== null) return Promise.reject(ending.why);

@@ -1,3 +1,5 @@
+// The internal connection over which the router queries one server's WAL position and samples its clock.
+
 import { performance } from 'node:perf_hooks';
 import { ASK_IDENTITY, type Position, type RoutableServer, ServerClock } from '@understudy/core/routing';
 import { endOfLastRecord, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
@@ -8,7 +10,7 @@ import { StatementRefused } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { askInsertLsn } from './insert-lsn.ts';
 
-/** Each question has a form that asks for the time as well, in seconds and as its last column. */
+/** Each query has a `timed` variant that also returns the server's clock, in seconds, as its last column. */
 interface Question {
   readonly plain: OwnQuestion;
   readonly timed: OwnQuestion;
@@ -23,33 +25,33 @@ const PROBE_PRIMARY = question('l, pg_catalog.pg_walfile_name(l)', 'FROM pg_cata
 const POLL_REPLICA = question(
   "pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused'",
 );
-/** Clocks are compared this often. */
+/** Interval between samples of the server's clock. */
 const CLOCK_INTERVAL_MS = 200;
-/** First release with WAIT FOR LSN. */
+/** The first PostgreSQL version that supports WAIT FOR LSN. */
 const WAIT_FOR_LSN_VERSION = 19;
 const RECONNECT_MS = 200;
 
-/** What a replica says of its replay. */
+/** The replay position of a replica, and whether replay is paused. */
 export interface Replay {
   readonly lsn: Lsn;
   readonly paused: boolean;
 }
 
-/** One connection of the router role to one server, for positions; reconnects by itself, when asked. */
+/** A connection to one server, as the router's role, for position queries. It reconnects on demand. */
 export class Monitor {
   readonly server: RoutableServer;
   readonly clock: ServerClock = new ServerClock();
   readonly #options: RouterOptions;
   #connection: ServerConnection | null = null;
-  /** A primary stays on its timeline as long as a connection to it lasts. */
+  /** Cached per connection, because a primary cannot change its timeline while a connection to it stays open. */
   #timeline: { readonly on: ServerConnection; readonly timeline: number } | null = null;
-  /** A pooler on the way may not know it. */
+  /** A pooler between the router and the server may not support the fast path. */
   #fastPath: 'untried' | 'works' | 'refused' = 'untried';
   #opening: Promise<ServerConnection> | null = null;
   #closedForMs = Number.NEGATIVE_INFINITY;
   #ended = false;
   #clockAtMs = Number.NEGATIVE_INFINITY;
-  /** Questions that are not answered yet, and when the last one was asked. */
+  /** Number of unanswered queries, and the time at which the last one was sent. */
   #asking = 0;
   #askedAtMs = 0;
   #guard: NodeJS.Timeout | null = null;
@@ -59,17 +61,17 @@ export class Monitor {
     this.#options = options;
   }
 
-  /** Of the process that answers; null while there is no connection. */
+  /** PID of the backend, or null if there is no connection. */
   get processId(): number | null {
     return this.#connection?.key?.processId ?? null;
   }
 
-  /** Any other question; rows as text. Rejects when the server refuses, or does not answer in time. */
+  /** Runs any other query and returns its rows as text. Rejects on a server error or a timeout. */
   ask(sql: string): Promise<(string | null)[][]> {
     return this.#during(connection => connection.ask(sql));
   }
 
-  /** The primary's insert position. Rejects when the server is no primary or does not answer in time. */
+  /** Returns the primary's insert position. Rejects if the server is not a primary or does not respond in time. */
   probePrimary(): Promise<Position> {
     const known = this.#timeline;
     if (known?.on !== this.#connection || performance.now() - this.#clockAtMs >= CLOCK_INTERVAL_MS) return this.#probeFully();
@@ -90,23 +92,20 @@ export class Monitor {
     const on = this.#connection;
     const row = await this.#askWhere(PROBE_PRIMARY);
     if (!row) throw new Error('no position');
-    // A segment's name begins with its timeline, in eight hexadecimal digits.
+    // A WAL segment name starts with the timeline, as eight hexadecimal digits.
     const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
     if (on !== null && this.#fastPath !== 'refused') this.#timeline = { on, timeline };
     return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline };
   }
 
-  /** How far the replica has replayed, and whether an operator has paused it. Null: it is no replica. */
+  /** Returns the replica's replay status, or null if the server is not a replica. */
   async replay(): Promise<Replay | null> {
     const row = await this.#askWhere(POLL_REPLICA);
     const text = row?.[0];
     return text === null || text === undefined ? null : { lsn: parseLsn(text), paused: row?.[1] === 't' };
   }
 
-  /**
-   * From PostgreSQL 19 on the replica itself waits until it has replayed so far, at most so long, which spares polling. Timelines are not looked at by it,
-   * so what it says is not believed: ask {@link replay} afterwards. False: this release cannot, or the connection is not open yet.
-   */
+  /** On PostgreSQL 19 and later, waits on the replica until it has replayed up to `lsn` or `timeoutMs` has passed, which avoids polling. WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link fetchReplayStatus}. Returns false if the server is older or not connected yet. */
   async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<boolean> {
     const version = Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10);
     if (version < WAIT_FOR_LSN_VERSION) return false;
@@ -114,7 +113,7 @@ export class Monitor {
     return true;
   }
 
-  /** The cluster's identity, the same on all its servers. Null where the role may not ask: tokens are not bound to the cluster then. */
+  /** Returns the system identifier, which all servers of a cluster share. Returns null if the role may not read it, in which case tokens are not bound to the cluster. */
   async systemIdentifier(): Promise<string | null> {
     try {
       return (await this.ask(ASK_IDENTITY))[0]?.[0] ?? null;
@@ -130,9 +129,9 @@ export class Monitor {
     this.#connection = null;
   }
 
-  /** A question of one row, now and then with the time there. */
+  /** Runs a single-row query, and samples the server's clock if a sample is due. */
   async #askWhere({ plain, timed }: Question): Promise<(string | null)[] | undefined> {
-    // A connection that has yet to be made would make the answer look slow.
+    // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();
     const askedAtMs = performance.now();
     if (askedAtMs - this.#clockAtMs < CLOCK_INTERVAL_MS) return (await this.#during(connection => plain.ask(connection)))[0];
@@ -142,7 +141,7 @@ export class Monitor {
     return row;
   }
 
-  /** A server that hangs must not hang the probe: the connection is given up after the connect timeout. */
+  /** Runs a query, and destroys the connection if the server does not respond within the connect timeout. */
   async #during<T>(ask: (connection: ServerConnection) => Promise<T>): Promise<T> {
     const connection = this.#connection ?? (await this.#open());
     this.#asking += 1;
@@ -155,7 +154,7 @@ export class Monitor {
     }
   }
 
-  /** One timer watches over many questions: most are answered long before it is due. */
+  /** One timer covers many queries, since most complete long before it fires. */
   #endIfSilent(): void {
     this.#guard = null;
     if (this.#asking === 0) return;

@@ -1,3 +1,5 @@
+// Probes the primary for its WAL position on behalf of `FreshnessTracker`, batching the requests of concurrent reads.
+
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
 import { type LagClock, type Position, probeSent, type Probes, type RoutableServer, type ServerClock } from '@understudy/core/routing';
@@ -7,24 +9,24 @@ import type { RouterOptions } from '../options.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { StillPrimary } from './still-primary.ts';
 
-/** `floor`: somebody must know where the primary is now; `sample`: only for the lag of the replicas. */
+/** `floor`: a read or a commit needs the primary's current position. `sample`: the position is used only to measure replica lag. */
 export type ProbePurpose = 'floor' | 'sample';
 
 export interface ProbeHost {
   readonly probes: Probes;
   readonly lag: LagClock;
-  /** The lowest position that a read waits for. */
+  /** The lowest position that a read is waiting for, or null. */
   readonly wantedLsn: Lsn | null;
-  /** Floors for which the primary was asked, and those for which it was proven that it need not be. */
+  /** Counts of floors obtained by querying the primary (`asked`) and by proving that it was idle (`proven`). */
   readonly floors: { asked: number; proven: number };
-  /** The connections on which clients are served there. */
+  /** Returns the pooled client connections to the server. */
   connectionsTo(server: RoutableServer): Iterable<ServerConnection>;
-  /** The primary has answered question `number`. */
+  /** Called when probe `probeId` has completed. */
   onFloor(number: number, position: Position): void;
   onIdentity(systemIdentifier: string): void;
 }
 
-/** Asks one primary, in one of its terms, where it is: one question at a time, whose answer serves everybody who waited before it was sent. */
+/** Probes one primary during one term. Only one probe is in flight at a time, and its result serves all reads that started before it was sent. */
 export class PrimaryProbe {
   readonly server: RoutableServer;
   readonly term: number;
@@ -33,9 +35,9 @@ export class PrimaryProbe {
   readonly #still: StillPrimary;
   readonly #host: ProbeHost;
   #asking: ProbePurpose | null = null;
-  /** A floor was wanted while a question was under way that does not cover it. */
+  /** True if a floor was requested that the probe in flight does not cover. */
   #again = false;
-  /** A question goes out at the end of this turn of the event loop. */
+  /** True if a probe is scheduled for the end of this event loop iteration. */
   #isDue = false;
   #isStill = false;
   #identified = false;
@@ -54,7 +56,7 @@ export class PrimaryProbe {
     return this.#monitor.clock;
   }
 
-  /** Resolves when there is an answer, or none to be had. A floor that is wanted while a question is under way is asked for right after it. */
+  /** Sends a probe and resolves when it has completed or failed. If a probe is already in flight, returns immediately, and a `floor` probe is sent after that one. */
   async ask(purpose: ProbePurpose): Promise<void> {
     if (this.#ended) return;
     if (this.#asking !== null) {
@@ -66,11 +68,11 @@ export class PrimaryProbe {
     this.#asking = null;
     const again = this.#again;
     this.#again = false;
-    // A primary that does not answer is not pressed: the readers' own deadlines decide what becomes of them, and each of them asks again.
+    // Do not retry if the primary failed to respond. Each waiting read has its own timeout and requests another probe.
     if (again && answered) this.want(this.#host.probes.sent + 1);
   }
 
-  /** Sees to it that question `mark`, or a later one, is answered. It is sent when all reads of this turn have begun, so that one serves them all. */
+  /** Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration, so that one probe serves all reads that start in it. */
   want(mark: number): void {
     if (this.#asking !== null) this.#again ||= this.#asking === 'sample' || mark > this.#host.probes.sent;
     else if (!this.#isDue) {
@@ -84,14 +86,14 @@ export class PrimaryProbe {
     if (!this.prove()) void this.ask('floor');
   };
 
-  /** The last floor needed no question, so that the next one is likely to be had at once, too. */
+  /** True if the last floor was obtained without a query, so that the next one probably will be too. */
   get isStill(): boolean {
     return this.#isStill;
   }
 
-  /** Tells the floor of this moment without a question. False: that cannot be done. */
+  /** Completes a probe without querying the primary, if the primary is provably idle. Returns false if that is not possible. */
   prove(): boolean {
-    // Questions are answered in the order of their numbers.
+    // Probes must complete in ID order, so none may be in flight.
     const position = this.#asking === null ? this.#still.position() : null;
     this.#isStill = position !== null;
     if (position === null) return false;
@@ -106,14 +108,14 @@ export class PrimaryProbe {
     this.#monitor.end();
   }
 
-  /** A floor is raised only for those who ask: at rest the newest records of the log may not be on their way to any replica yet. */
+  /** Only `floor` probes raise the floor. On an idle primary, the newest WAL records may not have been sent to any replica yet. */
   async #ask(purpose: ProbePurpose): Promise<boolean> {
     const number = purpose === 'floor' ? probeSent(this.#host.probes) : null;
     if (number !== null) this.#host.floors.asked += 1;
-    // The primary was there no later than now, but surely still when it was asked.
+    // The position is at least as new as the primary's was when the probe was sent, so the sample gets that time.
     const askedAtMs = performance.now();
     const position = await this.#still.ask();
-    // An answer that comes after the end speaks of another primary, or of another life of this one.
+    // A late response may come from a former primary, or from before a restart.
     if (this.#ended) return false;
     this.#host.lag.sample(position.lsn, askedAtMs);
     if (number !== null) this.#host.onFloor(number, position);

@@ -1,21 +1,23 @@
+// Polls one replica for its replay position on behalf of `FreshnessTracker`.
+
 import type { Lsn } from '@understudy/core/cluster';
 import { probeSent, type ReplicaState, type RoutableServer, type ServerClock } from '@understudy/core/routing';
 import { Monitor, type Replay } from './monitor.ts';
 import type { RouterOptions } from '../options.ts';
 
-/** Between two questions while somebody waits for the replica. Nobody waits for a replica that is paused, or does not answer. */
+/** Polling interval while a read is waiting. It does not apply to a replica that is paused or unresponsive. */
 const FAST_POLL_MS = 1;
-/** The longest wait that is left to the replica itself. */
+/** Maximum duration of a WAIT FOR LSN on the replica. */
 const WAIT_ON_REPLICA_MS = 50;
 
 export interface PollHost {
-  /** The least demanding position that somebody waits for; null when nobody does. */
+  /** The lowest position that a read is waiting for, or null. */
   readonly wantedLsn: Lsn | null;
-  /** `timeline`: the one that the replica was known to follow when it was asked. */
+  /** Reports a poll result. `timeline` is the timeline that the replica was known to follow when the poll was sent. */
   onReplay(state: ReplicaState, probe: number, timeline: number, replay: Replay): void;
 }
 
-/** Asks one replica how far it is: one question at a time; again and again while somebody waits, else when it is told to. */
+/** Polls one replica, one query at a time: continuously while reads are waiting, otherwise only when `poll` is called. */
 export class ReplicaPoll {
   readonly state: ReplicaState;
   readonly #monitor: Monitor;
@@ -43,7 +45,7 @@ export class ReplicaPoll {
     const replay = await this.#ask().catch(() => null);
     this.#asking = false;
     if (this.#ended) return;
-    // A replica that restarts may have replayed less than it had before: what is known of it is void.
+    // A restarted replica may have replayed less than before, so its last known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
     else if (!replay.paused && this.#host.wantedLsn !== null) setTimeout(() => this.#askFor(this.#host.wantedLsn), FAST_POLL_MS);
   }
@@ -61,7 +63,7 @@ export class ReplicaPoll {
     const { wantedLsn } = this.#host;
     if (wantedLsn !== null) await this.#monitor.waitForReplay(wantedLsn, WAIT_ON_REPLICA_MS);
     const probe = probeSent(this.state.probes);
-    // A replica only ever moves on to a newer timeline, so that the one it was known to follow before the question is never too new for the answer.
+    // A replica only moves to newer timelines, so the timeline known before the query is never too new for the result.
     const { timeline } = this.state.server;
     const replay = await this.#monitor.replay();
     if (replay !== null && !this.#ended) this.#host.onReplay(this.state, probe, timeline, replay);

@@ -1,30 +1,29 @@
-/**
- * How many commits all workers of one proxy have acknowledged, in memory that they share. A worker counts a commit before its client is told; another
- * worker that begins a `strong` read later finds the number changed, and asks the primary for a newer floor before it answers.
- */
+// Lets the worker threads of one proxy notice each other's commits.
+
+/** The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments it before it acknowledges a commit. Another worker that later starts a `strong` read sees the change and probes the primary for a newer floor. */
 export class SharedCommits {
   readonly #count: BigInt64Array;
   #seen: bigint;
 
-  /** Without memory of others: the only worker. */
+  /** The default argument is for a proxy with a single worker. */
   constructor(memory: SharedArrayBuffer = SharedCommits.memory()) {
     this.#count = new BigInt64Array(memory);
     this.#seen = Atomics.load(this.#count, 0);
   }
 
-  /** To be made once, and handed to every worker. */
+  /** Allocates the shared memory. Call it once and pass the result to every worker. */
   static memory(): SharedArrayBuffer {
     return new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT);
   }
 
-  /** A commit of this worker is about to be acknowledged. */
+  /** Must be called before this worker acknowledges a commit. */
   note(): void {
     const before = Atomics.add(this.#count, 0, 1n);
-    // What others have counted in between is left to be found.
+    // If other workers have incremented the counter in between, leave that for `checkForPeerCommits` to detect.
     if (before === this.#seen) this.#seen = before + 1n;
   }
 
-  /** Whether another worker has counted commits since this was last asked. */
+  /** True if another worker has committed since the last call. */
   takeNews(): boolean {
     const now = Atomics.load(this.#count, 0);
     if (now === this.#seen) return false;

@@ -1,3 +1,7 @@
+// Avoids probing a primary on this machine when it provably has not committed anything since the last probe.
+//
+// Every commit needs a server process. The detector takes a census of the postmaster's children and checks that each is either a process that never commits user data or the backend of one of the router's pooled connections. As long as the set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those connections, no commit can have happened, and the last position is still valid. In any uncertain case the primary is probed.
+
 import { performance } from 'node:perf_hooks';
 import { AGENT_ROLE, REPLICATION_ROLE } from '@understudy/core/cluster';
 import type { Position } from '@understudy/core/routing';
@@ -6,8 +10,9 @@ import { ChildList } from './child-list.ts';
 import type { Monitor } from './monitor.ts';
 
 /**
- * Processes that commit nothing for a user: PostgreSQL's own, senders of WAL that cannot run SQL, and the sessions in which Understudy looks at the server and keeps its roles. Any other
- * kind may: a background worker, or a sender that is still logging in and has no database yet. The view reads catalogues that somebody may have locked, and the questions behind this one must not wait for that.
+ * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL, and the sessions in which Understudy monitors the server and maintains its roles. Any other process might, such as a background worker or a WAL sender that is still logging in and has no database yet.
+ *
+ * The lock timeout is needed because the view reads catalogs that another session may have locked, and probes queued behind this query must not wait for that.
  */
 const BYSTANDERS = `SET LOCAL lock_timeout = 1;
   SELECT pid FROM pg_stat_activity
@@ -15,37 +20,34 @@ const BYSTANDERS = `SET LOCAL lock_timeout = 1;
     OR backend_type = 'walsender' AND datid IS NULL AND usesysid IS NOT NULL
     OR backend_type IN ('client backend', 'walsender') AND (usename = current_user OR usename IN ('${AGENT_ROLE}', '${REPLICATION_ROLE}') AND datname = current_database())`;
 
-/** A census costs more than a question: it is taken when so many have been asked without one. */
+/** A census costs more than a probe, so it is taken only after this many probes without one. */
 const QUESTIONS_PER_CENSUS = 100;
-/** After one that found a stranger. */
+/** Delay before retrying after a census that found an unknown process. */
 const RETRY_MS = 1000;
 
-/** All processes of the primary are bystanders, or serve these connections of the router's. */
+/** A snapshot in which every process of the primary is either non-writing or the backend of one of `connections`. */
 interface Census {
   readonly processes: ChildList;
   readonly own: readonly ServerConnection[];
 }
 
-/**
- * Proves that a primary on this machine has committed nothing since it last told its position, so that it need not be asked again. A commit takes a process. So if the server
- * has had no processes but bystanders and the router's own, and the router has given these no work, there was none. Whatever is in doubt proves nothing.
- */
+/** Probes the primary, and reuses the result for as long as the primary is provably idle. */
 export class StillPrimary {
   readonly #monitor: Monitor;
   readonly #pooled: () => Iterable<ServerConnection>;
   #census: Census | null = null;
-  /** The last answer, and how much work there had been before it was asked for. */
+  /** The last probe result, and the message count just before that probe was sent. */
   #told: { readonly position: Position; readonly work: number } | null = null;
   #questions = 0;
   #notBeforeMs = 0;
 
-  /** `pooled`: the connections on which the router serves clients there. */
+  /** @param pooled Returns the router's pooled client connections to the primary. */
   constructor(monitor: Monitor, pooled: () => Iterable<ServerConnection>) {
     this.#monitor = monitor;
     this.#pooled = pooled;
   }
 
-  /** A position that covers every commit up to this moment; null: the primary must be asked. */
+  /** Returns a position that covers every commit so far, or null if the primary must be probed. */
   position(): Position | null {
     const [census, told] = [this.#census, this.#told];
     if (census === null || told === null || workOf(census) !== told.work) return null;
@@ -54,7 +56,7 @@ export class StillPrimary {
     return null;
   }
 
-  /** Asks the primary, one question at a time. Rejects as {@link Monitor.probePrimary} does. */
+  /** Probes the primary. Calls must not overlap. Rejects like {@link PositionMonitor.probePrimary}. */
   async ask(): Promise<Position> {
     const census = this.#census;
     const work = census === null ? null : workOf(census);
@@ -76,10 +78,10 @@ export class StillPrimary {
     const { server, processId } = this.#monitor;
     this.#questions = 0;
     this.#notBeforeMs = performance.now() + RETRY_MS;
-    // Only of a server that has its socket here is it known that its process IDs are this machine's.
+    // The server's PIDs are known to belong to this machine only if it is reached through a Unix socket.
     const processes = server.socket === undefined || processId === null ? null : ChildList.around(processId);
     if (processes === null) return;
-    // Who is asked about after the list was made is the one in the list, or the list has changed.
+    // Query after taking the snapshot: a PID in the result is then the same process as in the snapshot, or else the snapshot shows a change.
     const bystanders = await this.#monitor.ask(BYSTANDERS).catch(() => []);
     const own = [...this.#pooled()];
     const known = new Set([...bystanders.map(([pid]) => Number(pid)), ...own.map(({ key }) => key?.processId)]);
@@ -97,7 +99,7 @@ export class StillPrimary {
   }
 }
 
-/** A number that grows with every message to these connections. Null: one of them is at work, or was given up and may still be. */
+/** Returns a counter that increases with every message sent on the census's connections. Returns null if one of them is busy, or was lost and may still be running a statement. */
 function workOf({ own }: Census): number | null {
   let work = 0;
   for (const { expectations, lost } of own) {

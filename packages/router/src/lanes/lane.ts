@@ -1,3 +1,7 @@
+// A lane is a multiplexed connection: one backend connection on which the quick autocommit reads of many clients are pipelined, each with its own Sync. Batching reads this way saves system calls and backend wake-ups, and needs far fewer connections than one per client.
+//
+// PostgreSQL responds in order, so a FIFO queue matches responses to reads. Each response is buffered until its ReadyForQuery. The client has therefore seen nothing if the read must be retried on a dedicated connection, which happens when the connection is lost, the response is too large, the text must be parsed again, or a slow read blocks the head of the line.
+
 import { performance } from 'node:perf_hooks';
 import { Backend, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
 import type { ClientUnit } from '../units/client-unit.ts';
@@ -9,26 +13,26 @@ import { renameInError } from '../servers/prepared.ts';
 import { type SendContext, sendUnit } from '../units/send-unit.ts';
 import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
 
-/** Whose read a lane carries. Each is told exactly one thing, and nothing after {@link LaneRead.rider} was set to null. */
+/** Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link LaneRead.listener} was set to null. */
 export interface LaneRider {
-  /** The read is answered whole, its ReadyForQuery included; `serviceMs` is the time that the server spent on it. */
+  /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
   onLaneAnswer(read: LaneRead, from: ServerConnection, serviceMs: number): void;
-  /** The server refused the read, and another may take it. */
+  /** The server rejected the read with an error that another server may not return. */
   onLaneRefusal(read: LaneRead, from: ServerConnection, cause: ErrorFields): void;
-  /** The lane cannot carry the read any further: it must be run alone. */
+  /** The read was removed from the lane and must be retried on a dedicated connection. */
   onLaneLeft(read: LaneRead, from: ServerConnection, why: LeavingLane): void;
 }
 
-/** `anew`: its text must be parsed by a server once more. */
+/** Why a read was removed from its lane. `shed`: it was queued behind a slow read. `anew`: a backend must parse its text again. */
 export type LeavingLane = 'lost' | 'shed' | 'too-large' | 'anew';
 
-/** One read in a lane. Its answer is kept here until it is whole, so that it can be run elsewhere as long as its client has seen nothing. */
+/** One read on a lane. The response is buffered here until it is complete, so that the read can be retried elsewhere without the client noticing. */
 export interface LaneRead {
   readonly unit: ClientUnit;
-  /** Null: the client has been answered otherwise or is gone; what still comes is dropped. */
+  /** Null once the client has received another response or has disconnected. The rest of the response is then discarded. */
   rider: LaneRider | null;
   readonly sentAtMs: number;
-  /** The answer: neighbouring ranges of one chunk are one part. */
+  /** The buffered response. Adjacent ranges of one chunk are merged into one part. */
   readonly parts: Buffer[];
   chunk: Buffer | null;
   start: number;
@@ -37,39 +41,33 @@ export interface LaneRead {
   refusal: ErrorFields | null;
 }
 
-/** An answer larger than this is not kept in memory: the read is run alone, where the client's own pace counts. */
+/** A larger response is not buffered. The read is retried on a dedicated connection, where the client's backpressure applies. */
 const MAX_ANSWER_BYTES = 256 * 1024;
-/** Reads under way at once, at least and at most. */
+/** Bounds of the depth limit, which is the number of reads a lane may have in flight. */
 const DEPTH_MIN = 4;
 const DEPTH_MAX = 256;
-/**
- * A read should be through within this. How many are let in follows from how long the server works on each, not from how long they wait: where many wait
- * since the machine has no more to give, a connection for each of them would take even that away.
- */
+/** A read should complete within this time. The depth limit is derived from the backend's service time per read, not from queueing time: when reads queue because the machine is saturated, a connection for each would only lower throughput. */
 const GOOD_SOJOURN_MS = 50;
-/** What a read is taken to cost before the lane has seen any. */
+/** Service time assumed before the lane has measured any read. */
 const FIRST_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
 const SERVICE_WEIGHT = 1 / 16;
-/** Reads of one turn of the event loop stay together as long as their server is through with them within this. More are better served by several side by side. */
+/** Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. More reads are better spread over several backends. */
 const PACKET_MS = 4;
-/** Once the first read has kept the others waiting for so long, they go elsewhere. */
+/** When the first read has blocked the lane for this long, the reads behind it are retried elsewhere. */
 const STALL_MS = 100;
 
-/**
- * A server connection that many clients' autocommit reads share at the same time, as a pipeline with one Sync each. Answers come in the order
- * of the reads; whatever does not fit that order exactly kills the connection, since the next row could be another client's.
- */
+/** A backend connection shared by the autocommit reads of many clients. Any response that does not match the order of the reads exactly destroys the connection, because the next row could belong to another client. */
 export class Lane implements ServerConnectionOwner {
   readonly connection: ServerConnection;
   readonly #sending: SendContext;
   readonly #reads = new Deque<LaneRead>();
   readonly #onEmpty: (lane: Lane) => void;
   readonly #onClosed: (lane: Lane) => void;
-  /** When the first read came to the head. */
+  /** When the first read reached the head of the queue. */
   #headSinceMs = 0;
   #serviceMs = FIRST_SERVICE_MS;
-  /** No more reads: the lane ends when those on it are answered. */
+  /** The lane accepts no new reads, and closes when those in flight have completed. */
   closing = false;
   emptySinceMs: number = performance.now();
 
@@ -87,17 +85,17 @@ export class Lane implements ServerConnectionOwner {
 
   hasRoom(nowMs: number): boolean {
     if (this.closing || this.connection.lost || this.#reads.size >= depthFor(this.#serviceMs)) return false;
-    // Somebody waits for a connection of his own: the lane runs empty and is given to him.
+    // A client is waiting for a dedicated connection. Let the lane drain, so that its connection can be handed over.
     if (this.connection.pool?.lanesMustYield) return false;
     return this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS;
   }
 
-  /** So many reads are quick enough to be worth one wake-up of the server rather than two. */
+  /** How many reads can be batched into one wake-up of the backend within {@link BATCH_MS}. */
   get packetReads(): number {
     return PACKET_MS / this.#serviceMs;
   }
 
-  /** Puts a read behind the others. The bytes are written by the caller's flush. */
+  /** Appends a read to the pipeline. The caller must flush the connection. */
   send(unit: ClientUnit, rider: LaneRider, nowMs: number): LaneRead {
     const read: LaneRead = { unit, rider, sentAtMs: nowMs, parts: [], chunk: null, start: 0, end: 0, bytes: 0, refusal: null };
     if (this.#reads.size === 0) this.#headSinceMs = nowMs;
@@ -106,7 +104,7 @@ export class Lane implements ServerConnectionOwner {
     return read;
   }
 
-  /** Lets the others go elsewhere when the first one takes too long. */
+  /** Evicts all reads behind the first one if that has run for {@link STALL_MS} or longer. */
   shedIfStalled(nowMs: number): void {
     if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS) return;
     let first = true;
@@ -116,7 +114,7 @@ export class Lane implements ServerConnectionOwner {
     }
   }
 
-  /** Ends the lane at once; its reads go elsewhere. */
+  /** Closes the connection immediately. Its reads are retried elsewhere. */
   destroy(why: Error): void {
     this.connection.destroy(why);
   }
@@ -155,7 +153,7 @@ export class Lane implements ServerConnectionOwner {
 
   #fails(read: LaneRead, chunk: Buffer, start: number, end: number): void {
     const fields = readErrorFields(chunk, start, end);
-    // The server ends the connection: what that means is decided when it is gone.
+    // The server is closing the connection. `onLost` handles the consequences.
     if (fields.severity === 'FATAL' || fields.severity === 'PANIC') return;
     if (parsesAnew(read.unit)) return leave(read, this.connection, 'anew');
     if (isOfReplica(fields)) {
@@ -203,7 +201,7 @@ export class Lane implements ServerConnectionOwner {
   }
 }
 
-/** How many reads of such a length are through in time. */
+/** Returns how many reads with this service time complete within the target latency. */
 function depthFor(serviceMs: number): number {
   return Math.min(DEPTH_MAX, Math.max(DEPTH_MIN, GOOD_SOJOURN_MS / serviceMs));
 }

@@ -1,3 +1,7 @@
+// Manages the lanes (multiplexed connections) of a router, and decides which reads may use them.
+//
+// Clients can share a backend only if they cannot tell the difference, so lanes are grouped by server, user, database and settings, and accept only plain reads that have proved quick and small. A lane is a connection checked out from the ordinary pool. It goes back when it is idle or when other clients need it.
+
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
@@ -16,17 +20,17 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { applySettings, resetSettings } from '../servers/server-settings.ts';
 import type { SettingsSet } from '../servers/settings-set.ts';
 
-/** Lanes to one server for clients of the same user, database and settings. */
+/** Maximum number of lanes to one server for the same user, database and settings. */
 const MAX_LANES = 4;
-/** Another lane is opened when each has so many reads. */
+/** Another lane is opened when the best available lane has this many reads in flight. */
 const CROWDED_DEPTH = 64;
-/** A lane without reads goes back to the pool after this. */
+/** An idle lane goes back to the pool after this time. */
 const IDLE_MS = 1_000;
 const SWEEP_MS = 25;
-/** A statement that has run this often, as quickly and with as little to say, is let in. */
+/** A statement may be multiplexed once it has run this many times, and its mean duration and response size are within the limits below. */
 const KNOWN_RUNS = 3;
 const MAX_MEAN_MS = 5;
-/** Processors that a server is taken to have. */
+/** Number of CPU cores that a server is assumed to have. */
 const ASSUMED_CORES = 2;
 const MAX_MEAN_BYTES = 16 * 1024;
 const MAX_UNIT_BYTES = 8 * 1024;
@@ -37,7 +41,7 @@ interface Group {
   opening: Opening | null;
 }
 
-/** A read, and the lane that it needs. */
+/** A read to multiplex, with the properties that select its lane. */
 export interface LaneRequest {
   readonly unit: ClientUnit;
   readonly rider: LaneRider;
@@ -49,13 +53,13 @@ export interface LaneRequest {
   readonly sending: SendContext;
 }
 
-/** What the last read to a server was like, and the lanes that it came to. */
+/** The group used by the last read to a server, with the properties that selected it. */
 interface LastGroup extends Pick<LaneRequest, 'role' | 'term' | 'user' | 'settings'> {
   readonly key: string;
   readonly group: Group;
 }
 
-/** The reads that came last in this turn of the event loop, and go to one lane in one write. */
+/** The latest reads of this turn of the event loop, which go to one lane in one write. */
 interface Packet extends Pick<LaneRequest, 'user' | 'settings'> {
   readonly lane: Lane;
   reads: number;
@@ -63,7 +67,7 @@ interface Packet extends Pick<LaneRequest, 'user' | 'settings'> {
 
 const takesMore = ({ lane, reads }: Packet): boolean => reads + 1 <= lane.packetReads && lane.depth < CROWDED_DEPTH;
 
-/** Of those that have room. */
+/** Returns the lane with the fewest reads among those with capacity, or null if none has capacity. */
 function shallowest({ lanes }: Group, nowMs: number): Lane | null {
   let best: Lane | null = null;
   for (const lane of lanes) if (lane.hasRoom(nowMs) && (best === null || lane.depth < best.depth)) best = lane;
@@ -74,40 +78,38 @@ function keyOf({ server: { id, host, port }, role, term, user, settings }: LaneR
   return `${id} ${host} ${port} ${role === 'primary' ? term : ''} ${user.signature} ${settings.signature}`;
 }
 
-/** A lane that is on its way. */
+/** A lane that is being opened. */
 interface Opening {
   readonly acquisition: Acquisition;
   readonly done: Promise<OpeningOutcome>;
 }
 
-/** `withdrawn`: nobody wants it any more, which says nothing of the server. */
+/** Result of opening a lane. `withdrawn` means that the attempt was abandoned, which implies nothing about the server's health. */
 export type OpeningOutcome = 'open' | 'withdrawn' | 'failed';
 
-/** A lane's clients must not see which settings others have used before them. */
+/** Exchanges the connection for a new one if earlier clients defined custom setting names on it, which the lane's clients must not see. */
 async function withoutOtherNames(connection: ServerConnection, { values }: SettingsSet, pool: Pool): Promise<ServerConnection> {
   if ([...connection.settingNames].every(name => values.has(name))) return connection;
   pool.release(connection);
   return await pool.acquire('new').connection;
 }
 
-/** Nor what code has set there that no audit has shown. */
+/** Applies the lane's settings, after resetting any that server-side code may have changed without an audit. */
 async function takeOver(connection: ServerConnection, settings: SettingsSet): Promise<void> {
   if (connection.tainted) await resetSettings(connection);
   await applySettings(connection, settings);
 }
 
-/** Settings that time the statement itself: waiting in a lane would not count. */
+/** Timeouts that would not count the time a read spends queued on a lane. */
 const TIMED = ['statement_timeout', 'transaction_timeout'] as const;
 
-/**
- * Whether a unit may share a connection with other clients' reads: one plain read, whole, run once, by a statement that is known to be quick and small.
- */
+/** Returns true if a request may share a connection with other clients' reads. It must be one complete, plain read, executed once, of a statement known to be quick and small. */
 export function mayRide(unit: ClientUnit, settings: SettingsSet): boolean {
   if (!unit.complete || unit.alone || unit.sent > 0 || unit.bytes > MAX_UNIT_BYTES || unit.messages.length > MAX_MESSAGES) return false;
   if (unit.statements.length !== 1 || unit.effects.length > 0 || unit.runsUnknown || unit.demand !== 'replica') return false;
   for (const text of unit.texts) if (!text.unit.plainRead || !isQuick(text) || asksForAddress(text)) return false;
   for (const name of TIMED) if (settings.values.has(name)) return false;
-  // What the server logs is told by the names of statements, which are others here.
+  // The client receives server log messages, which would reveal the router's names for prepared statements.
   if (settings.hearsLog) return false;
   return unit.kind === 'query' || (unit.kind === 'extended' && unit.messages.every(isPlain));
 }
@@ -116,13 +118,13 @@ function isQuick({ learned }: CachedStatement): boolean {
   return learned.runs >= KNOWN_RUNS && learned.meanMs <= MAX_MEAN_MS && learned.meanBytes <= MAX_MEAN_BYTES && !learned.refusedReadOnly;
 }
 
-/** It asks by which address the server is reached: a lane may be on a Unix socket, which has none. */
+/** Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has none. */
 function asksForAddress({ unit }: CachedStatement): boolean {
   for (const { name } of unit.functions) if (name.startsWith('inet_server_') || name.startsWith('inet_client_')) return true;
   return false;
 }
 
-/** Messages whose answers belong to one quick read and leave nothing behind. */
+/** Returns true for messages that belong to a single read and leave no state on the connection. */
 function isPlain({ type, statement, chunk, end }: ClientUnit['messages'][number]): boolean {
   switch (type) {
     case Frontend.parse:
@@ -130,7 +132,7 @@ function isPlain({ type, statement, chunk, end }: ClientUnit['messages'][number]
     case Frontend.describe:
       return statement !== null && statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
     case Frontend.execute:
-      // All rows at once: the limit, the last four bytes, is 0.
+      // The last four bytes are the row limit. Zero fetches all rows.
       return statement !== null && chunk.readInt32BE(end - 4) === 0;
     case Frontend.sync:
       return true;
@@ -139,15 +141,12 @@ function isPlain({ type, statement, chunk, end }: ClientUnit['messages'][number]
   }
 }
 
-/**
- * How long a statement would have taken on a server that had nothing else to do: beside many others it mostly waits for a processor, and a quick one that
- * is judged by that would never get off the connections that keep the processors busy.
- */
+/** Estimates how long a statement would have taken on an otherwise idle server. Under load a statement mostly waits for a CPU. Without this correction, quick statements would look slow and never leave the dedicated connections that cause the load. */
 export function aloneMs(ms: number, busyConnections: number): number {
   return ms / Math.max(1, busyConnections / ASSUMED_CORES);
 }
 
-/** Notes what a run of the statement was like. Moving averages over some eight runs. */
+/** Records the duration and response size of one execution in the statement's moving averages, which span about eight executions. */
 export function learnRun(text: CachedStatement, ms: number, bytes: number): void {
   const { learned } = text;
   learned.runs += 1;
@@ -156,7 +155,7 @@ export function learnRun(text: CachedStatement, ms: number, bytes: number): void
   learned.meanBytes += (bytes - learned.meanBytes) * weight;
 }
 
-/** The lanes of a proxy, by server, user, database and settings. */
+/** The lanes of a router, grouped by server, user, database and settings. */
 export class Lanes {
   readonly #pools: Pools;
   readonly #options: RouterOptions;
@@ -180,8 +179,9 @@ export class Lanes {
   }
 
   /**
-   * Sends a read on a lane to this server. A promise: there is no room, but a lane is being opened; once it resolves with `open` the read can be sent.
-   * Were it to go the usual way meanwhile, a crowd would take all connections before the first lane had one. Null: there is no room, and will be none.
+   * Sends a read on a lane to the given server, and returns the queued read.
+   *
+   * Returns a promise if no lane has capacity but one is being opened; the read can be sent once it resolves to `open`. Waiting matters: if reads fell back to dedicated connections meanwhile, a burst of clients would empty the pool before the first lane had a connection. Returns null if no lane has capacity and none is being opened.
    */
   send(request: LaneRequest): LaneRead | Promise<OpeningOutcome> | null {
     if (this.#options.lanes === 'off') return null;
@@ -200,14 +200,14 @@ export class Lanes {
     return read;
   }
 
-  /** The server to which reads of such a client are about to be written, if one more would do well to go with them; else null. */
+  /** Returns the server for which a batch with this user and these settings is being collected, if the batch can take another read. Otherwise returns null. */
   gathering(user: PoolUser, settings: SettingsSet): MemberId | null {
     const packet = this.#packet;
     if (packet === null || packet.user !== user || !packet.settings.equals(settings)) return null;
     return takesMore(packet) ? packet.lane.connection.member : null;
   }
 
-  /** Most reads to a server are like the one before. */
+  /** Most reads to a server use the same group as the previous one, so that group is cached. */
   #groupOf(request: LaneRequest): Group {
     const last = this.#last.get(request.server);
     if (last !== undefined && last.user === request.user && last.settings.equals(request.settings) && last.term === request.term) {
@@ -230,7 +230,7 @@ export class Lanes {
     return group;
   }
 
-  /** All that clients sent in one turn of the event loop goes out in one write a lane. */
+  /** Flushes at the end of this turn of the event loop, so that each lane needs only one write. */
   #flushSoon(lane: Lane): void {
     this.#dirty.add(lane);
     if (this.#flushing) return;
@@ -243,7 +243,7 @@ export class Lanes {
     });
   }
 
-  /** A lane is a connection of the pool, kept for as long as it is used. */
+  /** Checks out a connection from the pool and turns it into a lane. */
   #open(group: Group, { server, role, term, user, settings, sending }: LaneRequest): void {
     if (group.opening !== null) return;
     const pool = this.#pools.of(server, role, term, user);
@@ -261,7 +261,7 @@ export class Lanes {
         group.lanes.push(this.#laneOn(connection, group, sending));
         return 'open';
       })
-      // Without a lane reads go the usual way, which tells what is wrong.
+      // Without a lane, reads fall back to dedicated connections, and that path reports the error.
       .catch((error: unknown) => (error instanceof Superseded || error instanceof RouterFailure ? 'withdrawn' : 'failed'))
       .finally(() => {
         group.opening = null;
@@ -288,7 +288,7 @@ export class Lanes {
     lane.connection.pool?.noteLanes(-1);
   }
 
-  /** Reads behind one that takes too long go elsewhere; lanes that nobody needs go back to their pools. */
+  /** Evicts reads queued behind a slow one, and returns unneeded lanes to their pools. */
   #sweep(): void {
     const now = performance.now();
     for (const [key, group] of this.#groups) {
@@ -304,7 +304,7 @@ export class Lanes {
     if (this.#groups.size === 0) this.#rest();
   }
 
-  /** Clients wait for a connection like this one, or for room on its server: soon enough to be looked at in each sweep. */
+  /** Returns true if clients are waiting for a connection of this pool, or for a free slot on its server. Checking once per sweep is often enough. */
   #isWanted({ connection }: Lane): boolean {
     return connection.pool?.isShort ?? false;
   }

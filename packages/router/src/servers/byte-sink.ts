@@ -1,24 +1,23 @@
+// Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend sockets.
+
 import { writeNow } from './write-now.ts';
 
-/** Where bytes go: a socket, or what stands for one in the same process. */
+/** The writable side of a socket, or of its in-process substitute. */
 export interface Outlet {
   readonly writable: boolean;
   readonly writableNeedDrain: boolean;
-  /** False when it takes no more until it has drained. */
+  /** Returns false to signal backpressure. */
   write(bytes: Buffer): boolean;
   cork(): void;
   uncork(): void;
 }
 
-/** Below this, one copied buffer is cheaper than a vectored write. */
+/** Up to this size, copying into one buffer is cheaper than a vectored write. */
 const COPY_BYTES = 16 * 1024;
-/** So few bytes are copied one by one sooner than a view of them is made. */
+/** Up to this size, copying byte by byte is faster than creating a view. */
 const BYTEWISE = 96;
 
-/**
- * Collects what goes to one socket and hands it over in one write. Neighbouring ranges of one chunk become one range, so rows that
- * pass through are never copied.
- */
+/** Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, so forwarded rows are not copied. */
 export class ByteSink {
   readonly #socket: Outlet;
   #first: Range | null = null;
@@ -29,7 +28,7 @@ export class ByteSink {
     this.#socket = socket;
   }
 
-  /** A range of a chunk that came from another socket. */
+  /** Appends a range of a chunk, typically one received from another socket. */
   range(chunk: Buffer, start: number, end: number): void {
     const last = this.#last;
     this.#bytes += end - start;
@@ -46,7 +45,7 @@ export class ByteSink {
     this.range(part, 0, part.length);
   }
 
-  /** Writes what is collected. False when the socket's buffer is full: stop until it drains. */
+  /** Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause until it drains. */
   flush(): boolean {
     const first = this.#first;
     if (first === null) return !this.#socket.writableNeedDrain;

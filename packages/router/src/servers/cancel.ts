@@ -1,12 +1,11 @@
+// Sends a CancelRequest to a server.
+
 import type { Socket } from 'node:net';
 import { type BackendKey, cancelRequest } from '@understudy/wire';
 import { dial, type ServerAddress } from './dial.ts';
 import { secureServer, type ServerTls } from './server-tls.ts';
 
-/**
- * Asks a server to cancel what the connection with that key runs. Resolves when the server has taken note (it closes the connection of the request), or cannot any more; `onLate` is
- * called first when it did not in time: it may do so later.
- */
+/** Asks a server to cancel the statement of the backend with this key. Resolves when the server closes the cancel connection, which means that it has processed the request, or when that connection fails. On timeout, `onTimeout` is called first, because the server may still act on the request later. */
 export function askToCancel(
   server: { readonly address: ServerAddress; readonly tls: ServerTls | null; readonly key: BackendKey },
   timeoutMs: number,

@@ -1,16 +1,17 @@
+// Determines whether a lost connection belonged to the backend that crashed its server.
+//
+// When a backend crashes or is killed for lack of memory, PostgreSQL terminates all other sessions with a 57P02 notice (quickdie() in postgres.c). The crashed backend sends nothing. Its statement may have caused the crash, and would then crash another server too if it were retried.
+
 import { performance } from 'node:perf_hooks';
 import type { Address } from '@understudy/core/routing';
 
-/**
- * When one process of a server crashes, or the system kills it for memory, PostgreSQL ends all its sessions and tells them why (57P02; quickdie() in postgres.c),
- * all but the one that crashed, which has no time for a word. What that one ran may be the cause: on another server it would do the same.
- */
+/** Time of the last crash notice, by server address. */
 const told = new Map<string, number>();
-/** Connections that ended without a word, by address: more than one at a time means that the whole server is gone. */
+/** Times at which connections closed without an error message, by server address. Several at once mean that the whole server is down. */
 const silent = new Map<string, number[]>();
 
 const MAX_ADDRESSES = 1_000;
-/** The others are told within this time. */
+/** The other sessions receive their crash notice within this time. */
 const WITHIN_MS = 250;
 const LOOK_MS = 10;
 
@@ -21,12 +22,12 @@ function note<T>(map: Map<string, T>, key: string, value: T): void {
   map.set(key, value);
 }
 
-/** A session was told that another process has crashed. */
+/** Records that a session was notified of another backend's crash. */
 export function noteCrash(server: Address): void {
   note(told, keyOf(server), performance.now());
 }
 
-/** A session ended without a word. */
+/** Records that a connection closed without an error message. */
 export function noteSilence(server: Address): void {
   const now = performance.now();
   const before = silent.get(keyOf(server)) ?? [];
@@ -34,15 +35,16 @@ export function noteSilence(server: Address): void {
 }
 
 /**
- * Whether the connection that ended without a word at that moment (monotonic) was that of a process that crashed. Resolves when it is known.
- * `isReplaced`: another primary is open, which takes longer than a server needs to tell its sessions.
+ * Resolves to true if the connection that closed silently at `atMs` (monotonic clock) belonged to a backend that crashed.
+ *
+ * @param isReplaced Returns true if another primary is open. A failover takes longer than the delivery of crash notices, so none can still arrive.
  */
 export async function hasCrashed(server: Address, atMs: number, isReplaced: () => boolean): Promise<boolean> {
   const key = keyOf(server);
   for (let looks = 0; ; looks++) {
     if ((told.get(key) ?? 0) > atMs - WITHIN_MS) return true;
     const gone = (silent.get(key) ?? []).filter(other => Math.abs(other - atMs) < WITHIN_MS).length;
-    // Not at the first look: a router that was held up may not have read what the others were told.
+    // Ignore `isReplaced` on the first polls: a stalled router may not have read the notices on its other connections yet.
     if (gone > 1 || (looks > 1 && isReplaced()) || performance.now() - atMs > WITHIN_MS) return false;
     await new Promise(resolve => setTimeout(resolve, LOOK_MS));
   }

@@ -1,4 +1,6 @@
-/** First in, first out, with constant-time shift: arrays shift in linear time. */
+// The queue used for pending responses, client requests and pool waiters.
+
+/** A FIFO queue with amortized constant-time `shift`. An array's `shift` takes linear time. */
 export class Deque<T> {
   #items: (T | undefined)[] = [];
   #head = 0;
@@ -34,7 +36,7 @@ export class Deque<T> {
     return item;
   }
 
-  /** Puts items back in front, in the order given. */
+  /** Inserts items at the front, in the given order. */
   unshiftAll(items: readonly T[]): void {
     this.#items = [...items, ...(this.#items.slice(this.#head) as T[])];
     this.#head = 0;

@@ -1,15 +1,14 @@
+// Captures a prepared statement's parameter types and result columns, so that the router can verify that a text means the same on another backend.
+
 import { createHash } from 'node:crypto';
 import { Backend, HEADER_BYTES } from '@understudy/wire';
 import type { Expectation } from './expectations.ts';
 
-/**
- * What PostgreSQL fixes when it parses a statement: the types of the parameters, and the columns of the result. Both hold until the statement is gone: when the
- * result would be another one later, it refuses to run it (RevalidateCachedQuery in plancache.c).
- */
+/** The parameter types and result columns that PostgreSQL fixes when it parses a statement. They hold for the statement's lifetime: if the result type would change, PostgreSQL refuses to execute it (RevalidateCachedQuery in plancache.c). */
 export interface Description {
-  /** As they stand at the end of a Parse message: their number, then their OIDs. */
+  /** Encoded as at the end of a Parse message: the count, then the type OIDs. */
   readonly parameters: Buffer;
-  /** Equal for results of the same columns; '' when there is no result. */
+  /** A hash of the result columns, or '' if the statement returns no rows. */
   readonly result: string;
 }
 
@@ -20,7 +19,7 @@ export function isSame(a: Description, b: Description): boolean {
 const NO_PARAMETERS: Buffer = Buffer.alloc(2);
 const FIXED_BYTES_OF_COLUMN = 18;
 
-/** The answer to a Describe of the router's own, behind a Parse. Told once: what the server says, or null when it was not asked after all. */
+/** Returns the pending response for an internal Describe that follows a Parse. `onDescription` is called once, with null if the Describe failed or was skipped. */
 export function describing(
   { refused, hidden }: Pick<Expectation, 'refused' | 'hidden'>,
   told: (description: Description | null) => void,
@@ -43,17 +42,14 @@ export function describing(
   };
 }
 
-/**
- * Names, types and modifiers of the columns of a RowDescription, which is what PostgreSQL compares; from which table they come does not count. (Collations count
- * there, too, but are not told.)
- */
+/** Hashes the names, types and type modifiers in a RowDescription. PostgreSQL compares these and ignores the source table. It also compares collations, but the protocol does not report them. */
 function resultOf(chunk: Buffer, start: number, end: number): string {
   const hash = createHash('sha256');
   const from = start + HEADER_BYTES;
   hash.update(chunk.subarray(from, from + 2));
   for (let at = from + 2; at < end; ) {
     const nameEnd = chunk.indexOf(0, at) + 1;
-    // Behind the name: table and column (6 bytes), type (4), its length (2), modifier (4), format (2).
+    // The name is followed by table and column (6 bytes), type (4), type length (2), modifier (4) and format (2).
     hash.update(chunk.subarray(at, nameEnd));
     hash.update(chunk.subarray(nameEnd + 6, nameEnd + 16));
     at = nameEnd + FIXED_BYTES_OF_COLUMN;

@@ -1,58 +1,57 @@
+// Records how a backend connection ended. Recovery uses this to decide whether a commit can have happened, and whether one session or the whole server was lost.
+
 import type { Socket } from 'node:net';
 
-/** `relayed`: the connection may end though the process at its other end lives, and has said more. */
+/** The path between the router and a backend. On a `relayed` path (a proxy or NAT in between), the connection can end while the backend is still running and has sent more output. */
 export type Way = 'same-machine' | 'direct' | 'relayed';
 
-/**
- * What is known of how a connection ended: by whom, whether the server said why, and whether all was read that it had said. From this follows what it cannot
- * have done any more.
- */
+/** Records which side closed a connection, whether the server gave a reason, and whether all of its output was read. Together these show what the backend cannot have done. */
 export class Ending {
-  /** What lies on the way to the server's process; null: nobody has asked yet. */
+  /** The network path to the backend, or null if it has not been determined yet. */
   way: Way | null;
-  /** Null while the connection lives. */
+  /** The error that ended the connection, or null while it is open. */
   why: Error | null = null;
-  /** The last error with which a server ends a session. */
+  /** The FATAL ErrorResponse with which the server ended the session, if any. */
   farewell: Buffer | null = null;
-  /** The server said that another of its processes has crashed. */
+  /** True if the server reported that another backend has crashed. */
   isTold = false;
-  /** It was the router that ended the connection. */
+  /** True if the router destroyed the connection. */
   isGivenUp = false;
-  /** All that was sent from the other end has been read; `reset`: all that had arrived when the other end broke off. */
+  /** `ended`: everything that the peer sent was read. `reset`: everything that had arrived before the peer reset the connection was read. */
   #read: 'ended' | 'reset' | null = null;
 
   constructor(way: Way | null) {
     this.way = way;
   }
 
-  /** The server has closed the connection without saying why. */
+  /** True if the server closed the connection without sending a reason. */
   get isSilent(): boolean {
     return this.why !== null && this.farewell === null && !this.isTold && !this.isGivenUp;
   }
 
-  /** The server's process is gone, and nothing that it had said is missing: what it would have said next, it had not come to. */
+  /** True if the backend has exited and all its output was read. A backend sends the transaction ID before it commits, so a missing ID then means that there was no commit. */
   get hasSaidAll(): boolean {
     if (this.why === null || this.isGivenUp) return false;
-    // Within a machine nothing is under way: what was said has arrived.
+    // On the same machine no data is in transit, so everything that was sent has arrived.
     if (this.way === 'same-machine') return this.#read !== null;
     return this.way === 'direct' && this.#read === 'ended';
   }
 
-  /** The other end has sent its last. */
+  /** Records that the peer closed the connection in an orderly way. */
   noteEnd(): void {
     this.#read = 'ended';
   }
 
   noteError(error: NodeJS.ErrnoException, socket: Socket): void {
-    // After a write that failed, or while nobody reads, what had come is thrown away.
+    // After a failed write, or while the socket is paused, received data may have been discarded unread.
     if (error.syscall === 'read' && hasReadAll(socket)) this.#read ??= 'reset';
   }
 
-  /** What the server says from now on counts nowhere. */
+  /** Marks the output as complete, because nothing that the server does from now on can take effect. */
   notePast(): void {
     this.#read = 'reset';
   }
 }
 
-/** While its client is slow to read, a server may have said more than was taken from it. */
+/** True if no received data is waiting to be read. Data can be waiting while a slow client applies backpressure. */
 export const hasReadAll = (socket: Socket): boolean => !socket.isPaused() && socket.readableLength === 0;

@@ -1,37 +1,42 @@
+// Matches a backend's messages to the messages that were sent to it. The router mixes internal messages with the client's, so it must know which message each response belongs to.
+
 import { Backend, type ErrorFields, ProtocolError } from '@understudy/wire';
 import { Deque } from './deque.ts';
 
-/** What a message that was sent to a server will be answered with. */
-/** `given`: the proxy itself answers, in its turn; the server was asked nothing. */
-/** `copy-end`: CopyDone or CopyFail, which has no answer of its own; it tells what was sent before it from what was sent behind it. */
+/**
+ * The kind of message that a response belongs to.
+ *
+ * - `given`: a synthetic response that the router sends in its turn, without contacting the server.
+ * - `copy-end`: CopyDone or CopyFail. It has no response, and only separates the messages sent before it from those sent after it.
+ */
 export type AnswerKind = 'given' | 'copy-end' | 'parse' | 'bind' | 'close' | 'describe' | 'execute' | 'sync' | 'query' | 'function';
 
-/** One answer that is due. Answers come strictly in the order of what was sent. */
+/** One outstanding response. Responses arrive strictly in the order in which the messages were sent. */
 export interface Expectation {
   readonly kind: AnswerKind;
-  /** The proxy asked, not the client: the answer is not passed on. */
+  /** True for an internal message, whose response is not forwarded to the client. */
   readonly hidden: boolean;
-  /** It was sent right behind a client's message, so that what the server still remarks on that one comes before this answer. */
+  /** True if the message directly follows a client message. Notices that arrive before its response then still belong to the client's message. */
   readonly isBehindClients?: true;
-  /** Told once the answer is there (true), or the message was skipped after an error or with the connection (false). `done`: statements of a Query that were completed. */
+  /** Called with true when the response is complete, or with false if the message failed, was skipped after an error, or the connection was lost. `done` is the number of completed statements of a simple Query. */
   readonly settle: ((ok: boolean, done?: number) => void) | null;
-  /** Told before that where the message was not come to, since one ahead of it has failed. */
+  /** Called before `settle` if the server never processed the message because an earlier one failed. */
   readonly passedOver?: () => void;
-  /** Collects the rows of the proxy's own question. */
+  /** Collects the rows of an internal query. */
   readonly rows: (string | null)[][] | null;
-  /** Reads what a hidden message is answered with. */
+  /** Receives the response messages of a hidden message. */
   readonly read?: (type: number, chunk: Buffer, start: number, end: number) => void;
-  /** Of a message that the router has changed: what the client gets for a frame of the answer; null: nothing. */
+  /** For a client message that the router modified: maps each response message to the one that the client receives, or to null to drop it. */
   readonly revise?: (frame: Buffer) => Buffer | null;
-  /** Of a hidden message that was sent in order to fail: the error that the client gets for it. */
+  /** For a hidden message that is meant to fail: the error that the client receives instead. */
   readonly failsWith?: Buffer;
-  /** Takes the error of a hidden message that no client is concerned with; without it the error is the client's. */
+  /** Receives the error of a hidden message. If this is absent, the error goes to the client. */
   readonly refused?: (why: ErrorFields) => void;
 }
 
 const visible = (kind: AnswerKind): Expectation => ({ kind, hidden: false, settle: null, rows: null });
 
-/** Answers to what the client sent; shared, since nothing in them differs. */
+/** Pending responses for plain client messages. They hold no state, so all connections share them. */
 export const VISIBLE: Readonly<Record<AnswerKind, Expectation>> = {
   given: visible('given'),
   'copy-end': visible('copy-end'),
@@ -45,40 +50,40 @@ export const VISIBLE: Readonly<Record<AnswerKind, Expectation>> = {
   function: visible('function'),
 };
 
-/** The statement is prepared on the server already: the proxy says so in the server's stead. */
+/** Used when the statement is already prepared on the backend, so that the router sends ParseComplete itself. */
 export const GIVEN_PARSE_COMPLETE: Expectation = VISIBLE.given;
 
-/** What one message of the server means in the order of what is due. */
+/** The effect of one backend message on the queue of pending responses. */
 export type Answer =
-  /** Belongs to the work at the head; the head stays. */
+  /** The message is part of the first pending response, which stays in the queue. */
   | 'within'
-  /** The head's last message. */
+  /** The message completes the first pending response. */
   | 'completes'
-  /** An error: the head failed and everything up to the next Sync was skipped. */
+  /** The first pending message failed, and everything up to the next Sync is skipped. */
   | 'fails'
   /** ReadyForQuery. */
   | 'ready';
 
 /**
- * The answers that one server still owes, in order. Any message that does not fit is a ProtocolError: a connection on which answers
- * and questions have come apart must never be used again, since the next rows could go to the wrong question.
+ * The queue of responses that one backend still has to send. An unexpected message throws ProtocolError. The connection must not be used after that, because rows could be delivered to the wrong request.
+ *
  * Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-EXT-QUERY
  */
 export class Expectations {
   readonly #due = new Deque<Expectation>();
-  /** The server takes data, and nothing that ends it was sent yet. */
+  /** True while the server is in copy-in mode and no message that ends it has been sent. */
   #copyingIn = false;
-  /** Syncs that the server has read as a part of a COPY, and ignored: who sent them waits for the next one. */
+  /** Number of Syncs that the server ignored during a COPY. Their senders wait for the next ReadyForQuery. */
   #ignoredSyncs = 0;
-  /** The simple Query or function call that runs has failed: its ReadyForQuery is still due. */
+  /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
   #failed = false;
-  /** Statements of the simple Query that runs which are done. */
+  /** Number of completed statements of the running simple Query. */
   #done = 0;
-  /** The group that runs has failed and its Sync was not sent yet: the server passes over everything that comes before it. */
+  /** True if the current message group has failed and its Sync has not been sent yet. The server discards all messages until that Sync. */
   #skipping = false;
   #total = 0;
 
-  /** How many answers were ever expected. */
+  /** Total number of responses ever expected on this connection. */
   get total(): number {
     return this.#total;
   }
@@ -91,19 +96,19 @@ export class Expectations {
     return this.#due.peek();
   }
 
-  /** From CopyInResponse until the end of the data is sent: only what belongs to the COPY is taken, and Sync is ignored. */
+  /** True from CopyInResponse until the end of the data is sent. The server then accepts only COPY messages, and ignores Sync. */
   get copyingIn(): boolean {
     return this.#copyingIn;
   }
 
-  /** The group of messages sent last has a Sync of which the server will say that it is ready, or needs none. */
+  /** True if the last pending message produces a ReadyForQuery: a Sync, a simple Query or a function call. */
   get endsInReady(): boolean {
     let last: Expectation | undefined;
     for (const item of this.#due) if (item.kind !== 'copy-end') last = item;
     return last !== undefined && (last.kind === 'sync' || last.kind === 'query' || last.kind === 'function');
   }
 
-  /** What is sent next belongs to a COPY, or to the group of one whose Sync was ignored: the server says that it is ready only behind it. */
+  /** True if the next message sent belongs to a COPY, or to the group of a COPY whose Sync was ignored. The server sends ReadyForQuery only after more messages. */
   get isMidCopy(): boolean {
     return this.#copyingIn || (this.#ignoredSyncs > 0 && !this.endsInReady);
   }
@@ -112,7 +117,7 @@ export class Expectations {
     this.#total += 1;
     if (this.#copyingIn && item.kind !== 'given') {
       if (item.kind === 'sync') return item.settle?.(true);
-      // The server takes it for an error that ends the COPY.
+      // The server treats any other message as an error that ends the COPY.
       this.#copyingIn = false;
       return item.settle?.(false);
     }
@@ -121,34 +126,34 @@ export class Expectations {
     else this.#due.push(item);
   }
 
-  /** A Sync in the place of one that was ignored. */
+  /** Expects a Sync that replaces one that the server ignored. */
   expectIgnoredSync(): void {
     if (!this.#copyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
     this.expect(VISIBLE.sync);
   }
 
-  /** How many Syncs before the last ReadyForQuery had no answer. */
+  /** Returns and resets the number of Syncs that got no response before the last ReadyForQuery. */
   takeIgnoredSyncs(): number {
     const ignored = this.#ignoredSyncs;
     this.#ignoredSyncs = 0;
     return ignored;
   }
 
-  /** True when the next answer is the proxy's own to give; it is taken off with this. */
+  /** Removes the first pending response and returns true if it is synthetic. */
   takeGiven(): boolean {
     if (this.#due.peek()?.kind !== 'given') return false;
     this.#shift();
     return true;
   }
 
-  /** CopyDone or CopyFail was sent. */
+  /** Records that CopyDone or CopyFail was sent. */
   copyEnded(): void {
-    // Outside of a COPY it means nothing; whether there is one, what is due may still tell.
+    // Outside a COPY the message has no effect, but a pending statement may still turn out to start one.
     if (!this.#copyingIn && this.#due.size > 0) this.#due.push(VISIBLE['copy-end']);
     this.#copyingIn = false;
   }
 
-  /** Takes one message of the server into account. */
+  /** Advances the queue by one backend message. Throws ProtocolError if the message is unexpected. */
   take(type: number): Answer {
     const head = this.#due.peek();
     if (head === undefined) throw new ProtocolError(`message ${String.fromCharCode(type)} that nothing was sent for`);
@@ -198,13 +203,13 @@ export class Expectations {
     }
   }
 
-  /** The connection is gone: nothing that is due will come. */
+  /** Fails all pending responses after the connection was lost. */
   abandon(): void {
     for (const item of this.#due.clear()) passOver(item);
     this.#copyingIn = false;
   }
 
-  /** The server has read what follows in copy-in mode, up to the end of the data or to what does not belong there. */
+  /** Handles CopyInResponse. The server reads the messages that were already sent in copy-in mode, up to the end of the data or the first message that is invalid in that mode. */
   #beginCopy(): void {
     const [head, ...rest] = this.#due.clear() as [Expectation, ...Expectation[]];
     const end = rest.findIndex(({ kind }) => kind !== 'sync' && kind !== 'given');

@@ -1,16 +1,16 @@
 import { readErrorFields } from '@understudy/wire';
 
-/** The session was idle, or its transaction open or under way, for longer than its settings allow. */
+/** SQLSTATEs of idle_session_timeout, idle_in_transaction_session_timeout and transaction_timeout. */
 const TIMED_OUT: ReadonlySet<string> = new Set(['57P05', '25P03', '25P04']);
-/** Somebody has called pg_terminate_backend, or the whole server goes down: it says the same in both cases. */
+/** Sent both for pg_terminate_backend and for a shutdown of the whole server. */
 const ADMIN_SHUTDOWN = '57P01';
-/** Where a process finds that its postmaster is gone; that is the same in every language (be-secure.c). */
+/** Matches the routine in which a backend detects that the postmaster has died (be-secure.c). Unlike the message text, it is not localized. */
 const READING = /Rsecure_(?:read|write)\0/;
 
-/** Whom the last error of a connection (a message of the server) concerns: this session, all of the server, or one of the two. */
+/** Classifies a FATAL ErrorResponse by what it terminates: only this `session`, the whole `server`, or `either` if the error does not show which. */
 export function endedBy(farewell: Buffer): 'session' | 'server' | 'either' {
   const { code } = readErrorFields(farewell);
   if (TIMED_OUT.has(code)) return 'session';
-  // The next server at the same address may take sessions already.
+  // Postmaster death must be recognized here, because a new server at the same address may already accept connections.
   return code === ADMIN_SHUTDOWN && !READING.test(farewell.toString('latin1')) ? 'either' : 'server';
 }

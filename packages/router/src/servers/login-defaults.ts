@@ -1,20 +1,22 @@
+// Keeps a client's default settings stable when ALTER ROLE … SET or ALTER DATABASE … SET changes them while the client is connected.
+
 import { asHex, fromHex, SettingsSet } from './settings-set.ts';
 import type { ServerConnection } from './server-connection.ts';
 import { LoginRefused } from './server-login.ts';
 import { notePeer, PEER_COLUMNS } from './transaction-id.ts';
 
 const DATABASE = '(SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())';
-/** What ALTER ROLE … SET and ALTER DATABASE … SET give to whoever logs in like this. */
+/** Selects the ALTER ROLE … SET and ALTER DATABASE … SET entries that apply to this login. */
 const GIVEN = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
-/** Changes with that. */
+/** Selects a hash of those entries, the database's OID and the peer information. */
 const ASK_VERSION = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE}, ${PEER_COLUMNS}
   FROM (${GIVEN}) AS s`;
 /**
- * Settings that any client can SET, as this login has found them, and whether ALTER ROLE or ALTER DATABASE has given them: others follow the configuration. Those of a transaction
- * and the like have no default of their own. The role and settings of an application's own are not in pg_settings; of the latter, what stands later counts more.
- * Those of an extension that is not loaded yet are left out: they may be a superuser's.
+ * Selects the login default of every user-settable setting, and whether it comes from ALTER ROLE or ALTER DATABASE rather than from the configuration.
+ *
+ * Per-transaction settings and the like have no default of their own and are excluded. `role` and custom settings are not in pg_settings and are added separately; for custom settings, later entries take precedence. Settings of an extension that is not loaded yet are excluded, because they may be superuser-only.
  */
 const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
   SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false, false
@@ -28,7 +30,7 @@ const ASK_VALUES = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_buil
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))
   ) AS found (name, value, is_given, is_custom, of_role, of_database)`;
 
-/** The name of the database that a client has logged in to is another one's now. */
+/** Thrown when the database name that a client logged in to now refers to a different database. */
 export class DatabaseReplaced extends LoginRefused {
   constructor() {
     super({ severity: 'FATAL', code: '3D000', message: 'terminating connection because its database was dropped or renamed' });
@@ -42,36 +44,35 @@ interface Found {
   readonly values: Values;
 }
 
-/**
- * The defaults that a login found, for clients who stay connected while ALTER ROLE or ALTER DATABASE … SET changes them: on a server of their own they would keep them,
- * and a connection that is opened for them later has others.
- */
+/** The default settings seen by the first login of a pool user. On a dedicated connection, a client keeps these defaults after ALTER ROLE or ALTER DATABASE … SET. Pooled connections opened after such a change have other defaults, which must be overridden. */
 export class LoginDefaults {
   #first: Found | null = null;
   #restored: SettingsSet = SettingsSet.EMPTY;
   #judged: Found | null = null;
   readonly #shared: LoginDefaults | null;
-  /** A connection of a pool of some client's own was given other defaults than the first. */
+  /** True if a connection of a derived, client-specific pool had other defaults than the first login. */
   #haveChangedElsewhere = false;
 
-  /** `shared`: for connections that are logged in with a client's own settings, the defaults of the login that it came with. They are told of changes. */
+  /** @param shared For a pool whose connections log in with a client's own settings: the defaults of that client's original login, which are notified of changes. */
   constructor(shared: LoginDefaults | null = null) {
     this.#shared = shared;
   }
 
-  /** What connections that were opened since a change must be given to be as before it. */
+  /** Settings to apply to connections opened after a change, to restore the original defaults. */
   get restored(): SettingsSet {
     return this.#restored;
   }
 
-  /** Some connections were given other defaults than the first, and not all of these can be set again. */
+  /** True if some connections have other defaults than the first login. Not all such differences can be overridden. */
   get haveChanged(): boolean {
     return this.#haveChangedElsewhere || this.#judged?.version !== this.#first?.version;
   }
 
   /**
-   * Looks at a connection that was just opened, and notes on it what its login was given. `database`: the OID that its clients have logged in to, or ''. Throws
-   * DatabaseReplaced, what the server refuses, or what has become of the connection.
+   * Reads the defaults of a newly opened connection, and records on it which settings come from its login.
+   *
+   * @param database OID of the database that the pool's clients logged in to, or '' if unknown.
+   * @throws DatabaseReplaced, the server's error, or the error that closed the connection.
    */
   async compare(connection: ServerConnection, database: string): Promise<void> {
     const [[version = null, reached, ...peer] = []] = await connection.ask(ASK_VERSION);
@@ -79,7 +80,7 @@ export class LoginDefaults {
       connection.end();
       throw new DatabaseReplaced();
     }
-    // If the connection is lost with its first commit, it must be known whether all has come that the server had said.
+    // If the connection is lost during its first commit, recovery needs the network path to decide whether all output was received.
     notePeer(connection, peer);
     const known = [this.#first, this.#judged].find(found => found?.version === version);
     const { values } = known ?? (await this.#judge(connection, version));
@@ -90,7 +91,7 @@ export class LoginDefaults {
     const values = JSON.parse(fromHex((await connection.ask(`SELECT ${asHex(ASK_VALUES)}`))[0]?.[0]) ?? '{}') as Values;
     this.#judged = { version, values };
     this.#first ??= this.#judged;
-    // Connections from between two changes are still there.
+    // Keep the earlier overrides, because connections opened between two changes may still exist.
     this.#restored = this.#restored.with(differences(this.#first.values, values));
     if (this.#shared !== null) this.#shared.#foundElsewhere(this.#judged);
     return this.#judged;
@@ -99,21 +100,21 @@ export class LoginDefaults {
   #foundElsewhere({ version, values }: Found): void {
     if (this.#first === null || this.#first.version === version) return;
     this.#haveChangedElsewhere = true;
-    // A date style of the client's may name only a half: then the other one is given, though the source does not say so.
+    // The client's DateStyle may specify only one of its two parts. The other part is then inherited from the login, although pg_settings.source does not show that.
     const now: Values = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
     this.#restored = this.#restored.with(differences(this.#first.values, now));
   }
 }
 
-/** What is to be set where the second are found, to have the first. */
+/** Returns the settings to apply on a connection with the defaults `now` to restore the defaults `first`. */
 export function differences(first: Values, now: Values): ReadonlyMap<string, string> {
   const found = new Map<string, string>();
   for (const [name, [value, wasGiven]] of Object.entries(first)) {
-    // A setting of an application's own is gone with its default.
+    // A custom setting disappears when its default is removed.
     const [other, isGiven] = now[name] ?? [name.includes('.') ? null : value, false];
     if (value !== null && other !== value && (wasGiven || isGiven)) found.set(name, value);
   }
-  // One that has come since cannot be made unknown again.
+  // A custom setting that was added since cannot be undefined again, so it is set to ''.
   for (const [name, [, , isCustom]] of Object.entries(now)) if (isCustom && !(name in first)) found.set(name, '');
   return found;
 }

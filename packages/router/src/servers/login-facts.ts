@@ -1,27 +1,26 @@
-/** What the servers give to whoever logs in now, beside what the client itself asks for. */
+// Queries the server-side properties that determine which session a login produces. Clients share a pool only if these match.
+
+/** The server-side properties of a login, as opposed to the parameters that the client sends. */
 export interface LoginFacts {
-  /**
-   * Equal as long as a login leads to the same session: the same role and database (not others of the same name), the same ALTER ROLE … SET and ALTER DATABASE
-   * … SET, the same libraries, the same right to connect. A connection from before a change is no connection for a client from after it.
-   */
+  /** Stays the same as long as a login produces an equivalent session: the same role and database OIDs, ALTER ROLE … SET and ALTER DATABASE … SET entries, preloaded libraries and right to connect. A connection opened before a change must not serve a client that logged in after it. */
   readonly signature: string;
-  /** OID of the role: one that was dropped and made again is another. */
+  /** OID of the role. A role that was dropped and recreated has a different one. */
   readonly role: string;
-  /** The same of the database; '' when it is not known. */
+  /** OID of the database, or '' if unknown. */
   readonly database: string;
-  /** A login event trigger (PostgreSQL 17) may make of each login another session. */
+  /** A login event trigger (PostgreSQL 17) can make every session different. */
   readonly hasLoginTrigger: boolean;
-  /** ALTER ROLE … SET or ALTER DATABASE … SET gives a DateStyle. */
+  /** True if ALTER ROLE … SET or ALTER DATABASE … SET specifies a DateStyle. */
   readonly hasDateStyle: boolean;
-  /** When the server last read its configuration, as text: what it reports of its settings may have changed with it. */
+  /** The time at which the server last loaded its configuration, as text. A reload may change the reported parameters. */
   readonly configurationLoaded: string;
-  /** Connections that the server keeps for such roles when all others are in use. */
+  /** Number of connection slots that the server reserves for roles like this one. */
   readonly reservedPlaces: number;
-  /** What ALTER ROLE … SET and ALTER DATABASE … SET say to the router (`understudy.…`), as `name=value` without the prefix; what stands later counts more. */
+  /** The `understudy.…` settings from ALTER ROLE … SET and ALTER DATABASE … SET, as `name=value` without the prefix. Later entries take precedence. */
   readonly wishes: readonly string[];
 }
 
-/** A role or a database that the server does not know, or a server that was not asked: it will say itself what is wrong. */
+/** Used if the role or database does not exist, or if no server was queried. The server reports any error at login. */
 export const UNKNOWN_LOGIN: LoginFacts = {
   signature: '',
   role: '',
@@ -33,13 +32,10 @@ export const UNKNOWN_LOGIN: LoginFacts = {
   wishes: [],
 };
 
-/** Number of columns in {@link LOGIN_FACTS}. */
+/** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
 const COLUMNS = 8;
 
-/**
- * Columns that {@link readLoginFacts} reads, where `r` is the row of pg_roles and `d` that of pg_database (or nothing). Any role may ask for them. What running
- * sessions feel as well (membership in roles, attributes of the role, the configuration file) needs no new connection and is left out.
- */
+/** The select list that {@link parseLoginProfile} parses. `r` must be a pg_roles row and `d` a pg_database row, possibly null. Any role may run it. Changes that also affect running sessions (role membership, role attributes, the configuration file) need no new connection and are omitted. */
 export const LOGIN_FACTS = `
   pg_catalog.hashtextextended(pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), pg_catalog.current_setting('local_preload_libraries'),
@@ -63,7 +59,7 @@ export const LOGIN_FACTS = `
     WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
       AND pg_catalog.starts_with(c, 'understudy.'))`;
 
-/** Reads the last columns of a row. */
+/** Parses the last columns of a row. Returns {@link UNKNOWN_LOGIN_PROFILE} if there is no row. */
 export function readLoginFacts(row: readonly (string | null)[] | undefined): LoginFacts {
   if (row === undefined || row.length < COLUMNS) return UNKNOWN_LOGIN;
   const [signature, role, database, trigger, dateStyle, loaded, reserved, wishes] = row.slice(-COLUMNS);

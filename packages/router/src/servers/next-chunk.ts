@@ -1,6 +1,6 @@
 import type { Socket } from 'node:net';
 
-/** The next bytes of a socket, which is paused again after them; null when it ends. */
+/** Reads the next chunk and pauses the socket again. Resolves to null if the socket ends first. */
 export function nextChunk(socket: Socket): Promise<Buffer | null> {
   return new Promise(resolve => {
     if (socket.destroyed || socket.readableEnded) return resolve(null);

@@ -1,3 +1,5 @@
+// Opens a new connection for a pool, and defines the errors that make a session route its request again.
+
 import type { ReadNeed, RoutableServer } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { PoolUser } from './pool-users.ts';
@@ -6,7 +8,7 @@ import { ServerConnection } from './server-connection.ts';
 
 export type ServerRole = 'primary' | 'replica';
 
-/** Whose connections a pool holds: backends of one server that differ in nothing that SET could not change. */
+/** Identifies a pool. Its backends are on one server and differ only in what SET can change. */
 export interface PoolKey {
   readonly server: RoutableServer;
   readonly role: ServerRole;
@@ -14,15 +16,15 @@ export interface PoolKey {
   readonly user: PoolUser;
 }
 
-/** Resolves with true once a server has replayed what was there at a moment, or false when it takes too long. */
+/** Resolves to true once the member has replayed up to the barrier, or to false on timeout. */
 export type ReplayCheck = (member: string, need: ReadNeed) => Promise<boolean>;
 
-/** The topology has changed: look again where the work should go. */
+/** Thrown when a pool checkout is canceled or the topology has changed. The caller must route its request again. */
 export class Superseded extends Error {
   override readonly name: string = 'Superseded';
 }
 
-/** The replica may not know yet what a login finds on the primary: a role as it is now, or what was set for it. */
+/** Thrown when a replica may not have replayed the role or settings that a login sees on the primary. */
 export class BehindLogin extends Superseded {
   constructor(member: string) {
     super(`${member} has not replayed yet what a login finds on the primary`);
@@ -30,8 +32,9 @@ export class BehindLogin extends Superseded {
 }
 
 /**
- * Opens a connection that any client of the pool may have: logged in where its user is known as he is on the primary, and with the defaults that the others have.
- * Rejects with BehindLogin or DatabaseReplaced, and as {@link ServerConnection.open} does.
+ * Opens a connection that any client of the pool can use. On a replica, it first waits until the login would have the same result as on the primary. It also records how the connection's defaults differ from those of the pool's other connections.
+ *
+ * Rejects with ReplicaBehindLogin, DatabaseReplaced, or any error of {@link BackendConnection.open}.
  */
 export async function openPooled(
   { server, role, term, user }: PoolKey,
@@ -58,7 +61,7 @@ export async function openPooled(
   return connection;
 }
 
-/** As long as this takes, the connection is still being opened: it ends with the pool, and when its time is up. */
+/** This step is part of opening the connection, so it is aborted when the pool closes or the timeout expires. */
 async function compareDefaults(connection: ServerConnection, user: PoolUser, timeoutMs: number, signal: AbortSignal): Promise<void> {
   const giveUp = (): void => connection.destroy(new Error('the server did not answer in time, or is not what it was'));
   const timer = setTimeout(giveUp, timeoutMs);
@@ -67,7 +70,7 @@ async function compareDefaults(connection: ServerConnection, user: PoolUser, tim
   try {
     await user.defaults.compare(connection, user.facts.database);
   } catch (error) {
-    // A role may be allowed next to nothing; what it finds then is what it gets.
+    // A restricted role may not be allowed to run these queries. It then keeps whatever defaults the connection has.
     if (!(error instanceof StatementRefused)) throw error;
   } finally {
     clearTimeout(timer);

@@ -1,34 +1,33 @@
+// Options for opening a backend connection, including the hook through which the client library logs in with pg.
+
 import type { Socket } from 'node:net';
 import type { BackendKey, ScramCredential } from '@understudy/wire';
 import type { ServerAddress } from './dial.ts';
 import type { ServerTls } from './server-tls.ts';
 
-/** A connection on which somebody is logged in, with what the server told meanwhile. */
+/** A socket on which a login has completed, with the parameters and cancel key that the server sent. */
 export interface LoggedIn {
   readonly socket: Socket;
   readonly parameters: ReadonlyMap<string, string>;
   readonly key: BackendKey | null;
 }
 
-/**
- * Connects and logs in in a way of the door's own. Rejects with LoginRefused, or what went wrong on the way. What the server says after its first
- * ReadyForQuery is not read before the promise has been heard.
- */
+/** A custom way to connect and log in. Rejects with LoginRefused or a network error. Data that the server sends after its first ReadyForQuery must stay unread until the caller has received the result. */
 export type Connector = (request: Pick<OpenRequest, 'address' | 'parameters' | 'timeoutMs' | 'signal'>) => Promise<LoggedIn>;
 
 export interface OpenRequest {
   readonly address: ServerAddress;
   readonly member: string;
   readonly role: 'primary' | 'replica';
-  /** Term of the topology under which the connection is made. */
+  /** The topology term in which the connection is opened. */
   readonly term: number;
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: ScramCredential;
-  /** Null: in the clear. */
+  /** Null for an unencrypted connection. */
   readonly tls: ServerTls | null;
-  /** In place of the login that `credential` and `tls` are for. */
+  /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */
   readonly connect?: Connector | null;
   readonly timeoutMs: number;
-  /** Gives up the attempt: a server that hangs must not hold what could go elsewhere. */
+  /** Aborts the attempt, so that a hung server cannot block work that could run elsewhere. */
   readonly signal?: AbortSignal;
 }

@@ -1,3 +1,5 @@
+// Prepared statements for queries that the router runs frequently, such as position probes.
+
 import { type ErrorFields, frontend } from '@understudy/wire';
 import { refusal } from './refusals.ts';
 import type { ServerConnection } from './server-connection.ts';
@@ -6,10 +8,7 @@ type Rows = (string | null)[][];
 
 let questions = 0;
 
-/**
- * A question of the router's own that it asks again and again, on connections that are its own as well. Each has it prepared from its first answer on: to read and plan the text would cost the
- * server more than to answer it.
- */
+/** A query that the router runs repeatedly on its internal connections. It is prepared on first use on each connection, because parsing and planning would cost more than executing it. */
 export class OwnQuestion {
   readonly #parse: Buffer;
   readonly #run: Buffer;
@@ -21,7 +20,7 @@ export class OwnQuestion {
     this.#run = Buffer.concat([frontend.bind('', name), frontend.execute(), frontend.SYNC]);
   }
 
-  /** Rows as text. Rejects with the server's error, or the connection's loss. */
+  /** Runs the query and returns its rows as text. Rejects with the server's error, or the error that closed the connection. */
   ask(connection: ServerConnection): Promise<Rows> {
     const { ending } = connection;
     if (ending.why !== null) return Promise.reject(ending.why);

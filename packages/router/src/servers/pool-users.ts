@@ -1,41 +1,43 @@
+// Groups clients into pool users. Clients whose logins produce equivalent sessions get the same `PoolUser`, and so share backend connections.
+
 import type { ReadNeed } from '@understudy/core/routing';
 import type { ClientKeys } from '@understudy/wire';
 import { LoginDefaults } from './login-defaults.ts';
 import type { LoginFacts } from './login-facts.ts';
 
-/** Who a client has proved to be, and with what the proxy logs in to the servers for it. */
+/** An authenticated role, and the SCRAM keys with which the proxy logs in to the servers on its behalf. */
 export interface Identity {
   readonly user: string;
   readonly keys: ClientKeys;
 }
 
-/** A role with the keys that were proved last: passwords change, and whoever is logged in stays so. */
+/** A role with its most recently verified keys. After a password change, clients that are already logged in use the new keys. */
 interface RoleIdentity {
   readonly user: string;
   keys: ClientKeys;
 }
 
-/** Who wants a backend: what pools differ in, besides the server. Clients that have logged in alike share one. */
+/** The part of a pool's key other than the server. Clients with equivalent logins share one instance. */
 export interface PoolUser {
   readonly identity: Identity;
   readonly database: string;
   readonly fixed: ReadonlyMap<string, string>;
-  /** Made of the above and of what the servers give at a login; equal for clients that may share backends. */
+  /** Derived from the fields above and the login profile. Clients with the same signature may share backends. */
   readonly signature: string;
-  /** `own`: what a login does is known to no one but the server, so that the client keeps the connection that was logged in for it. */
+  /** `own` if the effect of a login is unpredictable (a login trigger). The client then keeps the connection that was opened for it. */
   readonly logins: 'shared' | 'own';
-  /** A replica that has not replayed this may still log clients in as it was before a change. Null: it is not looked at. */
+  /** A replica that has not reached this barrier may still apply outdated role settings at login. Null disables the check. */
   readonly since: ReadNeed | null;
-  /** As the last login found them. */
+  /** The profile seen by the most recent login. */
   facts: LoginFacts;
   readonly defaults: LoginDefaults;
-  /** False once a login of the same kind has led to another session: only those who are there still want its connections. */
+  /** False once the same login produces a different session. Only clients that are already connected then use this user's connections. */
   isCurrent: boolean;
-  /** Sessions that are there. */
+  /** Number of connected sessions. */
   clients: number;
 }
 
-/** The same user, with pools of its own whose connections have these settings as their defaults. All else is read from `user`, as it is at the time. */
+/** Returns a derived user with separate pools, whose connections log in with `settings` as their defaults. All other fields are live views of `user`. */
 export function withSettingsAtLogin(user: PoolUser, settings: ReadonlyMap<string, string>): PoolUser {
   const own: Partial<PoolUser> = {
     fixed: new Map([...settings, ...user.fixed]),
@@ -45,24 +47,24 @@ export function withSettingsAtLogin(user: PoolUser, settings: ReadonlyMap<string
   return Object.assign(Object.create(user) as PoolUser, own);
 }
 
-/** Beyond it the oldest is forgotten: who logs in like that again gets another one, which costs memory and nothing else. */
+/** Beyond this size the oldest entry is evicted. The same login then gets a new `PoolUser`, which only costs memory. */
 const MAX_KNOWN = 10_000;
 
-/** Users by what they have in common, so that ten thousand clients of one application keep its keys once. */
+/** Interns pool users, so that thousands of clients of one application share one instance and one copy of its keys. */
 export class PoolUsers {
   readonly #known = new Map<string, PoolUser>();
-  /** Of those that differ only in what the servers give, the one that was found last. */
+  /** The most recent user for each combination of role, database and startup parameters. */
   readonly #current = new Map<string, PoolUser>();
   readonly #roles = new Map<string, RoleIdentity>();
   readonly #changeSeen: () => ReadNeed | null;
   #made = 0;
 
-  /** `changeSeen` is told of logins that differ from all before: what has made them so may not be on the replicas yet. Returns what they must have replayed. */
+  /** @param onNewLogin Called for a login that differs from all earlier ones. The change behind it may not have reached the replicas yet, so the callback returns the barrier that they must reach. */
   constructor(changeSeen: () => ReadNeed | null) {
     this.#changeSeen = changeSeen;
   }
 
-  /** Somebody has just proved to be this. */
+  /** Returns the pool user for a client that has just authenticated. */
   of(identity: Identity, database: string, fixed: ReadonlyMap<string, string>, facts: LoginFacts): PoolUser {
     const role = this.#roleOf(identity, facts);
     const asked = JSON.stringify([identity.user, database, ...fixed]);
@@ -73,7 +75,7 @@ export class PoolUsers {
     }
     const signature = `${facts.signature} ${asked}`;
     let user = this.#known.get(signature);
-    // A change that was taken back leads to the same signature, but connections from in between are none for a client from after it.
+    // Reverting a change restores the old signature, but connections opened in between must not serve new clients.
     if (user === undefined || user.defaults.haveChanged) {
       this.#made += 1;
       user = { ...made, signature: `${this.#made} ${signature}`, logins: 'shared', since: this.#changeSeen() };
@@ -90,7 +92,7 @@ export class PoolUsers {
   }
 
   #roleOf({ user, keys }: Identity, facts: LoginFacts): Identity {
-    // One that was dropped and made again is another, whose password is of no use to clients of the first.
+    // A role that was dropped and recreated has a new OID. Clients of the old role must not use its password.
     const name = `${facts.role} ${user}`;
     let role = this.#roles.get(name);
     if (role === undefined) keep(this.#roles, name, (role = { user, keys }));

@@ -1,3 +1,5 @@
+// A transaction-mode connection pool for one user and database on one server. It queues waiting sessions, enforces the per-pool and per-server limits, and closes connections that cannot be reused.
+
 import { performance } from 'node:perf_hooks';
 import { Deque } from './deque.ts';
 import { queueFull } from '../errors.ts';
@@ -9,58 +11,55 @@ import { LoginRefused } from './server-login.ts';
 import type { SettingsSet } from './settings-set.ts';
 import { type Reach, Waiter } from './waiter.ts';
 
-/** A place in the queue for a connection. */
+/** A pending checkout of a connection. */
 export interface Acquisition {
   readonly connection: Promise<ServerConnection>;
-  /** Gives the place up. A connection that is on its way goes back to the pool. */
+  /** Leaves the queue. A connection that is being opened for this checkout goes to the pool. */
   readonly cancel: () => void;
 }
 
-/** The backends of one server that all its pools together may have. */
+/** Counts the connections of all pools of one server, which share the `maxServerConnections` limit. */
 export interface ServerBudget {
   used: number;
   readonly pools: Set<Pool>;
 }
 
-/**
- * Connections that are opened at the same time: each costs the server a process, and what a crowd waits for is soon answered by the first few. Who needs
- * all of them gets them as quickly as the server makes them.
- */
+/** Maximum number of connections being opened at once. Each costs the server a new process, and the first few usually clear a burst of waiters. If more are needed, they are still opened as fast as the server can start them. */
 const MAX_OPENING = 4;
-/** Up to so many connections each session that writes has its own: an application with few clients can use currval() and lastval() as on a server. */
+/** Up to this pool size, each writing session keeps to its own connection, so that an application with few clients can use currval() and lastval() as on a plain server. */
 const FEW_CONNECTIONS = 8;
-/** Who waits longer than this for a connection gets one that is a lane, where lanes are more than one connection in so many. */
+/** Lanes give up a connection when a session has waited this long and they hold more than one in `CONNECTIONS_PER_LANE` connections. */
 const LANE_PATIENCE_MS = 250;
 const FEW_LANES = 8;
-/** After a server said that it has too many connections, it is not asked for more for this long. */
+/** After a server reports too many connections, no new one is opened for this long. */
 const REFUSED_PAUSE_MS = 500;
-/** A connection that was closed counts on the server until its process has ended. */
+/** A closed connection counts against the server's limits until its backend has exited. */
 const CLOSING_MS = 20;
-/** Who cannot log in any more has so long to get a connection from before: those who have them may never give them back. */
+/** How long a client that can no longer log in waits for an existing connection. The wait is limited because the holders may never release theirs. */
 const SHARE_PATIENCE_MS = 1_000;
 const TOO_MANY_CONNECTIONS = '53300';
-/** A wrong password, a role or an address that may not log in, a database that takes nobody, or not this role. */
+/** SQLSTATEs for: wrong password, role or address not allowed to log in, database not accepting connections, and no CONNECT privilege. */
 const NOT_ANY_MORE: ReadonlySet<string | null> = new Set(['28P01', '28000', '55000', '42501']);
 
 const any = (): boolean => true;
 
-/** Connections of one user to one database on one server, shared by sessions between their units of work. First come, first served. */
+/** The connections of one user to one database on one server. Sessions check them out for a request or transaction, and waiters are served in FIFO order. */
 export class Pool implements ConnectionHome {
   readonly key: PoolKey;
-  /** All that are open, whoever has them. */
+  /** All open connections, idle or checked out. */
   readonly connections: Set<ServerConnection> = new Set();
   readonly #options: RouterOptions;
   readonly #budget: ServerBudget;
   readonly #hasReplayed: ReplayCheck;
-  /** Free connections; the last one was used last. */
+  /** Idle connections, the most recently used last. */
   readonly #idle: ServerConnection[] = [];
   readonly #waiting = new Deque<Waiter>();
   readonly #opening = new Set<AbortController>();
-  /** Connections that were made since the last {@link distrust}. */
+  /** Connections opened since the last {@link invalidateConnections}. */
   #trusted = new WeakSet<ServerConnection>();
   #size = 0;
   #closed = false;
-  /** Closing a connection calls back in here. */
+  /** Guards against reentrancy: closing a connection calls `serve` again. */
   #serving = false;
   #refusedUntilMs = 0;
   #lanes = 0;
@@ -75,7 +74,7 @@ export class Pool implements ConnectionHome {
     budget.pools.add(this);
   }
 
-  /** Connections that are open or being opened. */
+  /** Number of connections that are open or being opened. */
   get size(): number {
     return this.#size;
   }
@@ -84,7 +83,7 @@ export class Pool implements ConnectionHome {
     return this.#idle.length;
   }
 
-  /** Connections on loan. */
+  /** Number of checked-out connections. */
   get busyCount(): number {
     return this.#size - this.#idle.length - this.#opening.size;
   }
@@ -93,10 +92,7 @@ export class Pool implements ConnectionHome {
     return this.#waiting.size;
   }
 
-  /**
-   * A few who wait are served by the other connections in a moment; the reads of the many go on in the lanes meanwhile, or all would come here. Not so where
-   * lanes are most of what there is, or somebody has waited long and they are more than a few.
-   */
+  /** True if lanes (multiplexed connections) should return a connection to waiting sessions. Normally they need not: a short queue clears quickly, and closing a lane would add all its reads to the queue. They must if they hold more than half of the pool, or if they hold a sizable share and a session has waited long. */
   get lanesMustYield(): boolean {
     const first = this.#waiting.peek();
     if (first === undefined) return false;
@@ -108,7 +104,7 @@ export class Pool implements ConnectionHome {
     this.#lanes += change;
   }
 
-  /** Clients wait here, or in another pool for room on this server. */
+  /** True if clients are waiting in this pool, or in another pool because the server's limit is reached. */
   get isShort(): boolean {
     if (this.#waiting.size > 0) return true;
     if (this.#budget.used < this.#options.maxServerConnections) return false;
@@ -120,25 +116,19 @@ export class Pool implements ConnectionHome {
     return this.#size === 0 && this.#waiting.size === 0;
   }
 
-  /**
-   * True when a connection can be had for a lane without keeping those who need one of their own from it. Where many wait already, a few lanes are what
-   * makes the queue shorter: they take their turn in it.
-   */
+  /** True if a connection can be given to a lane without starving sessions that need a dedicated one. If sessions are already waiting, a few lanes shorten the queue, so they may join it. */
   get canSpare(): boolean {
     if (this.#waiting.size > 0) return (this.#lanes + 1) * FEW_LANES <= this.#size;
     return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
   }
 
-  /** A free connection at once, best one with these settings, or at least one that suits; null: it takes a wait. */
+  /** Checks out an idle connection without waiting. Prefers a suitable one that already has these settings, then any suitable one, then any. Returns null if the caller must queue. */
   take(settings: SettingsSet, suits: (connection: ServerConnection) => boolean = any): ServerConnection | null {
     if (this.#waiting.size > 0) return null;
     return this.#pop('address', settings, suits) ?? this.#pop('address', null, suits) ?? this.#pop('address', null);
   }
 
-  /**
-   * The same for a session that may ask what it drew from sequences, and may take that away from others: best its own connection, then one that nobody may ask on.
-   * Null although there are free ones: it is better to open another.
-   */
+  /** Like {@link tryAcquire}, for a session that may call currval() or lastval(), or may overwrite these values for others. Prefers the session's previous connection, then one whose sequence state no live session owns. May return null despite idle connections if opening a new one is better. */
   takeFor(session: SequenceUser, settings: SettingsSet, suits: (connection: ServerConnection) => boolean): ServerConnection | null {
     if (this.#waiting.size > 0) return null;
     const isOwn = (connection: ServerConnection): boolean => connection.sequencesOf === session && suits(connection);
@@ -146,12 +136,12 @@ export class Pool implements ConnectionHome {
     const found =
       this.#pop('address', null, isOwn) ?? this.#pop('address', settings, c => isFree(c) && suits(c)) ?? this.#pop('address', null, isFree);
     if (found !== null || this.#size < this.#ownConnections) return found;
-    // What somebody asks for, he asks for soon: the connection that has rested longest is the least likely to be missed.
+    // Sessions read their sequence values soon after writing, so take the connection that has been idle the longest.
     const at = this.#sequencesAreAsked ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
     return at < 0 ? this.take(settings, suits) : (this.#idle.splice(at, 1)[0] ?? null);
   }
 
-  /** So many connections are each left to the session that wrote there last. */
+  /** Up to this pool size, each connection is reserved for the session that last wrote on it. */
   get #ownConnections(): number {
     const { poolSize, maxServerConnections } = this.#options;
     const share = Math.floor(Math.min(poolSize, maxServerConnections) / 2);
@@ -166,7 +156,7 @@ export class Pool implements ConnectionHome {
     return this.#sequencesAreAsked;
   }
 
-  /** A free connection, used last of all that fit. */
+  /** Removes and returns the most recently used idle connection that matches, or null. */
   #pop(reach: Reach, settings: SettingsSet | null, suits: (connection: ServerConnection) => boolean = any): ServerConnection | null {
     const fits = (connection: ServerConnection): boolean =>
       (connection.address.socket === undefined || reach === 'socket') &&
@@ -176,7 +166,7 @@ export class Pool implements ConnectionHome {
     return at < 0 ? null : (this.#idle.splice(at, 1)[0] ?? null);
   }
 
-  /** A place in the queue. Rejects with RouterFailure (full, too long), LoginRefused, Superseded or what went wrong while connecting. */
+  /** Queues for a connection. The promise rejects with RouterFailure (queue full or timeout), LoginRefused, CheckoutSuperseded or a connection error. */
   acquire(reach: Reach = 'address'): Acquisition {
     if (this.#closed) return { connection: Promise.reject(new Superseded()), cancel: () => undefined };
     if (this.#waiting.size >= this.#options.maxWaiting) return { connection: Promise.reject(queueFull()), cancel: () => undefined };
@@ -186,7 +176,7 @@ export class Pool implements ConnectionHome {
     return { connection: waiter.connection, cancel: () => waiter.giveUp(new Superseded()) };
   }
 
-  /** Connects ahead of those who will ask. */
+  /** Opens connections in advance. */
   warm(count: number): void {
     for (let i = 0; i < count; i++) {
       this.acquire().connection.then(
@@ -196,24 +186,24 @@ export class Pool implements ConnectionHome {
     }
   }
 
-  /** Takes a connection back. Whatever is not clean is closed. */
+  /** Returns a connection to the pool, or closes it if it cannot be reused. */
   release(connection: ServerConnection): void {
     connection.owner = this;
     connection.isNew = false;
     if (connection.lost) return;
     if (connection.cancelling > 0) {
-      // A cancel that is on its way must not meet the next client's statement.
+      // A cancel request in flight must not hit the next client's statement.
       connection.onQuiet = () => this.release(connection);
       return;
     }
     if (this.key.user.logins === 'own') {
-      // Nobody else may have it, and its client comes back for it only after a loss.
+      // No other client may use this connection, and its own client checks out again only after losing it.
       connection.end();
       return;
     }
-    // What a user's code may have left on a replica is not looked for: such code runs there only when a client insists.
+    // Dirty replica connections are closed rather than cleaned. User code runs on a replica only if a client forces it.
     const unclean = !this.#trusted.has(connection) || !connection.idle || (connection.role === 'replica' && connection.tainted);
-    // Reserved places are free again as soon as they are left.
+    // Connections in reserved slots are closed as soon as they are released.
     const tooMany = this.#size > this.#options.poolSize || this.#budget.used > this.#options.maxServerConnections;
     if (this.#closed || unclean || tooMany) {
       connection.destroy(new Error('the connection cannot be used again'));
@@ -230,7 +220,7 @@ export class Pool implements ConnectionHome {
     this.serve();
   }
 
-  /** Gives free connections and room for new ones to those who wait. */
+  /** Hands idle connections to waiters, and opens new ones if the limits allow. */
   serve(): void {
     if (this.#serving) return;
     this.#serving = true;
@@ -238,7 +228,7 @@ export class Pool implements ConnectionHome {
     this.#serving = false;
   }
 
-  /** True: look at the next. */
+  /** Tries to serve the first waiter. Returns true if the caller should continue with the next. */
   #serveFirst(): boolean {
     const waiter = this.#waiting.peek();
     if (waiter === undefined) return false;
@@ -256,7 +246,7 @@ export class Pool implements ConnectionHome {
     return true;
   }
 
-  /** A lane gets a connection of the other kind only where there could be none of its own. */
+  /** If the server has a Unix socket, a lane takes only a socket connection. Otherwise it takes a TCP connection. */
   #bestFor(reach: Reach): ServerConnection | null {
     if (reach === 'new' || reach === 'rather-new') return null;
     if (reach === 'address' || this.key.server.socket === undefined) return this.#pop(reach, null);
@@ -264,48 +254,48 @@ export class Pool implements ConnectionHome {
     return at < 0 ? null : (this.#idle.splice(at, 1)[0] ?? null);
   }
 
-  /** What is free here is of the kind that nobody waits for. */
+  /** Closes an idle connection, which is of a kind that the first waiter cannot use. Returns true if that made room. */
   #makeRoom(): boolean {
     return !this.#closed && performance.now() >= this.#refusedUntilMs && this.evictIdle() && this.#hasRoom();
   }
 
-  /** The options have changed: there may be room for more, or too many. */
+  /** Applies changed options, which may raise or lower the limits. */
   onOptions(): void {
     for (let surplus = this.#size - this.#options.poolSize; surplus > 0 && this.#idle.length > 0; surplus--) this.#idle.shift()?.end();
     this.serve();
   }
 
-  /** Connections with what new clients do not get any more rest only for the clients from before. */
+  /** Once new logins get a different pool, this one keeps at most one idle connection per remaining client. */
   #mayRest(count: number): boolean {
     const { isCurrent, clients } = this.key.user;
     return isCurrent || count <= clients;
   }
 
-  /** Closes free connections that nobody can want. */
+  /** Closes idle connections that no client can use. */
   trim(): void {
     while (this.#idle.length > 0 && !this.#mayRest(this.#idle.length)) this.#idle.shift()?.end();
   }
 
-  /** Where logins have another outcome by now, a new connection would not be what its clients have logged in to: the old ones are kept for them. */
+  /** Connections of an outdated login never expire, because a new connection would not match what its clients logged in to. */
   #isOld({ openedAtMs }: ServerConnection): boolean {
     return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;
   }
 
-  /** Closes connections that nobody has used since then, and those that are too old. */
+  /** Closes connections that have been idle since before `beforeMs`, and those that exceed their lifetime. */
   closeIdle(beforeMs: number): void {
     for (const connection of this.#idle.filter(idle => this.#isOld(idle))) connection.end();
     this.trim();
     while (this.#idle.length > 0 && (this.#idle[0] as ServerConnection).idleSinceMs < beforeMs) this.#idle.shift()?.end();
   }
 
-  /** Makes room on the server for another pool. False: there is no free connection here. */
+  /** Closes the oldest idle connection to make room on the server. Returns false if there is none. */
   evictIdle(): boolean {
     const oldest = this.#idle.shift();
     oldest?.end();
     return oldest !== undefined;
   }
 
-  /** The server is no longer what it was: nobody gets a connection any more. */
+  /** Closes the pool and fails all waiters, typically because the server's role has changed. */
   close(): void {
     this.#closed = true;
     for (const abort of this.#opening) abort.abort();
@@ -328,7 +318,7 @@ export class Pool implements ConnectionHome {
     return this.#budget.used < maxServerConnections + reservedPlaces;
   }
 
-  /** Roles and databases have limits of their own on the server, which count what rests in other pools. False: nothing does. */
+  /** Per-role and per-database connection limits also count idle connections of other pools, so close one of those. Returns false if there is none. */
   #evictKin(): boolean {
     const { identity, database } = this.key.user;
     for (const other of this.#budget.pools) {
@@ -361,7 +351,7 @@ export class Pool implements ConnectionHome {
     }
   }
 
-  /** One failed login is the answer to one who waits, unless the server is only full: then its turn will come. */
+  /** Fails the waiter with the login error, unless the server is merely full, in which case the waiter is queued again. */
   #refused(waiter: Waiter, error: Error): void {
     if (waiter.reach === 'rather-new' && !this.#closed && this.#size > this.#lanes) {
       waiter.reach = 'address';
@@ -369,7 +359,7 @@ export class Pool implements ConnectionHome {
       return this.serve();
     }
     const code = error instanceof LoginRefused ? error.fields.code : null;
-    // Whoever is logged in stays so when the password or a right is taken away: what is open serves him until a client from after that comes.
+    // Clients stay logged in when their password or privileges are revoked. Existing connections keep serving them until a client logs in after the change.
     const isShared = NOT_ANY_MORE.has(code) && this.#size > this.#lanes && performance.now() - waiter.sinceMs < SHARE_PATIENCE_MS;
     const isFull = code === TOO_MANY_CONNECTIONS || isShared;
     const hasMadeRoom = isFull && !this.#closed && this.#evictKin();
@@ -377,17 +367,14 @@ export class Pool implements ConnectionHome {
     else if (isFull && (hasMadeRoom || this.#size > 0)) {
       const pauseMs = hasMadeRoom ? CLOSING_MS : REFUSED_PAUSE_MS;
       this.#refusedUntilMs = performance.now() + pauseMs;
-      // A timer may be early by less than a millisecond: then nobody would be served again.
+      // A timer can fire up to a millisecond early, which would leave the waiters unserved.
       setTimeout(() => this.serve(), pauseMs + 1).unref();
       this.#waiting.unshiftAll([waiter]);
     } else waiter.giveUp(error);
     this.serve();
   }
 
-  /**
-   * No connection that is open now is handed out again. When a server dies its processes end one after the other: what is given to one that is still there would be lost as
-   * well. Only a new connection shows that it lives.
-   */
+  /** Ensures that no currently open connection is handed out again. When a server dies, its backends exit one by one, so a request sent to a surviving backend would be lost too. Only a new connection proves that the server is alive. */
   distrust(): void {
     this.#trusted = new WeakSet();
     this.closeIdle(Number.POSITIVE_INFINITY);
@@ -399,7 +386,7 @@ export class Pool implements ConnectionHome {
     if (at >= 0) this.#idle.splice(at, 1);
     else if (connection.wasCutOff) for (const pool of this.#budget.pools) pool.distrust();
     this.#count(-1);
-    // Whoever waits for room on this server, here or in another pool.
+    // Waiters in any pool of this server may have been blocked by its connection limit.
     for (const pool of this.#budget.pools) pool.serve();
   }
 
@@ -408,7 +395,7 @@ export class Pool implements ConnectionHome {
     this.#budget.used += change;
   }
 
-  // ---- what a free connection says: nobody is there to hear it
+  // ---- Events of idle connections, which have no session to receive them
 
   onAnswer(from: ServerConnection): void {
     from.destroy(new Error('an answer that nobody waits for'));

@@ -1,3 +1,5 @@
+// Creates and owns the connection pools of all servers, and keeps them in step with the topology.
+
 import { performance } from 'node:perf_hooks';
 import type { PoolUse, RoutableServer, Topology } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
@@ -6,7 +8,7 @@ import type { ReplayCheck, ServerRole } from './open-pooled.ts';
 import { Pool, type ServerBudget } from './pool.ts';
 import type { ServerConnection } from './server-connection.ts';
 
-/** One line of `SHOW understudy.pools`. */
+/** One row of `SHOW understudy.pools`. */
 export interface PoolReport {
   readonly server: string;
   readonly role: ServerRole;
@@ -17,17 +19,17 @@ export interface PoolReport {
   readonly waiting: number;
 }
 
-/** Connections that are opened ahead to a new primary for each pool that its predecessor had, and for how many pools: who comes next opens its own. */
+/** After a failover, this many connections per pool of the old primary are opened in advance, for at most `WARM_POOLS` pools. Other pools connect on demand. */
 const WARM_CONNECTIONS = 2;
 const WARM_POOLS = 16;
 
-/** The pools of all servers. */
+/** The pools of all servers, keyed by server, role, term and pool user. */
 export class Pools {
   readonly #options: RouterOptions;
   readonly #pools = new Map<string, Pool>();
   readonly #budgets = new Map<string, ServerBudget>();
   readonly #hasReplayed: ReplayCheck;
-  /** Who had a pool on a primary that is none any more: the next one is connected to for them before it is open. */
+  /** Users that had a pool on the previous primary. Their connections to the next primary are opened before it starts taking writes. */
   readonly #heirs = new Map<string, PoolUser>();
   #reaper: NodeJS.Timeout;
 
@@ -41,7 +43,7 @@ export class Pools {
     return setInterval(() => this.#reap(), Math.max(100, this.#options.serverIdleMs / 4)).unref();
   }
 
-  /** The options have changed. */
+  /** Applies changed options. */
   onOptions(): void {
     clearInterval(this.#reaper);
     this.#reaper = this.#reapOften();
@@ -52,7 +54,7 @@ export class Pools {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      // Often because something has changed for this user.
+      // A new pool often means that a user's login has changed, which makes idle connections of its old pool useless.
       for (const other of this.#pools.values()) other.trim();
       pool = new Pool({ server, role, term, user }, this.#options, this.#budget(server), this.#hasReplayed);
       this.#pools.set(key, pool);
@@ -70,7 +72,7 @@ export class Pools {
     return budget;
   }
 
-  /** Pools of servers that are not what they were have no further use. */
+  /** Closes the pools of servers whose role, address or term has changed. */
   onTopology(topology: Topology): void {
     for (const [key, pool] of this.#pools) {
       const { server, role, term, user } = pool.key;
@@ -88,33 +90,33 @@ export class Pools {
     if (next !== undefined) this.#warm(next, term);
   }
 
-  /** A new connection takes a server longer than a write; a new primary can be connected to while it is promoted. */
+  /** Opening a connection takes longer than a write, so connect to the new primary while it is still being promoted. */
   #warm(server: RoutableServer, term: number): void {
     for (const user of this.#heirs.values()) this.of(server, 'primary', term, user).warm(WARM_CONNECTIONS);
     this.#heirs.clear();
   }
 
-  /** The open connections to a server. */
+  /** Returns all open pooled connections to a server. */
   connectionsTo(server: RoutableServer): ServerConnection[] {
     return [...this.#budget(server).pools].flatMap(pool => [...pool.connections]);
   }
 
-  /** Takes back a connection of a session. */
+  /** Returns a session's connection to its pool. */
   release(connection: ServerConnection): void {
     if (connection.pool === null) connection.destroy(new Error('the connection belongs to no pool'));
     else connection.pool.release(connection);
   }
 
   /**
-   * PostgreSQL drops, renames, moves or copies a database only when nobody is connected to it, and waits five seconds for those who are
-   * (CountOtherDBBackends in procarray.c): connections that serve nobody must not be what it waits for. Nor those that are free a moment later: a lane, or one
-   * that is being cleaned after its client has left.
+   * Closes all idle connections, and marks the others to be closed on release.
+   *
+   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block that, including those that become free a moment later, such as lanes and connections being cleaned after their client left.
    */
   closeIdle(): void {
     for (const pool of this.#pools.values()) pool.distrust();
   }
 
-  /** What each pool has open, whoever it belongs to. */
+  /** Connection counts of each pool, without user and database names. */
   uses(): PoolUse[] {
     return this.report().map(({ server, role, connections, idle, waiting }) => ({ member: server, role, connections, idle, waiting }));
   }

@@ -1,65 +1,64 @@
+// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to the client's in errors and notices.
+
 import type { CachedStatement } from '@understudy/core/sql';
 import { type ErrorFields, errorResponse, Frontend, frontend, HEADER_BYTES } from '@understudy/wire';
 import { type KnownText, SERVER_NAME_PREFIX, type ServerStatement } from './statements.ts';
 
-/**
- * One statement that a client prepared over the protocol. On servers it goes by a name of the proxy's own, so that the same client can
- * have it on several servers, and several clients can share it on one.
- */
+/** A statement that a client prepared with a Parse message. On backends it has a name chosen by the router, so that one client can use it on several backends and several clients can share it on one. */
 export interface PreparedStatement {
-  /** '' is the unnamed statement. */
+  /** '' for the unnamed statement. */
   readonly clientName: string;
   readonly text: KnownText;
-  /** What a server has made of it, and what the client was told with that; null: it is not known yet. */
+  /** The statement as a backend parsed it, which matches the description that the client received. Null if not known yet. */
   onServers: ServerStatement | null;
   readonly sql: CachedStatement;
-  /** A statement that already had this name when this one was parsed: PostgreSQL refuses with 42P05. */
+  /** The statement that already had this name when this one was parsed. PostgreSQL rejects that with 42P05. */
   readonly conflictsWith: PreparedStatement | null;
-  /** Its text is a DEALLOCATE of this statement; on servers it names it as they know it. */
+  /** If the text is a DEALLOCATE, the statement that it deallocates. The text sent to backends uses that statement's backend name. */
   readonly deallocates: PreparedStatement | null;
-  /** Whether some server accepted it. */
+  /** Whether a backend has accepted the Parse. */
   state: 'pending' | 'accepted' | 'refused';
-  /** No server was asked to parse it: one had parsed the same text a moment ago. */
+  /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
   taken: boolean;
 }
 
-/** Names that a client asks for but never prepared must not hit a name of the proxy's. */
+/** Escapes a name that the client uses without having prepared it, so that it cannot match one of the router's statement names. */
 export function nameForUnknown(clientName: string): string {
   return clientName.startsWith(SERVER_NAME_PREFIX) ? `?${clientName}` : clientName;
 }
 
 interface Entry {
   readonly statement: ServerStatement;
-  /** The group of messages up to a Sync in which it was sent to be prepared; READY once the server has said so. */
+  /** The message group (up to a Sync) in which the Parse was sent, or READY once the backend has confirmed it. */
   group: number;
   lastUse: number;
 }
 
 const READY = -1;
 
-/** What became of a statement that was to be prepared: it is there, it is not, or something else is there by its name. */
+/** The result of preparing a statement on a backend: it is `there`, it is `absent`, or `another` statement with a different description now has its name. */
 export type Outcome = 'there' | 'absent' | 'another';
 
-/** What is prepared on one server connection. */
+/** Tracks the statements that are prepared on one backend connection, and evicts the least recently used. */
 export class PreparedOnServer {
-  /** The router's own question for the transaction's ID, once it was sent to be prepared. */
+  /** State of the internal transaction ID query, or null if its Parse has not been sent. */
   #idQuestion: { isReady: boolean } | null = null;
   readonly #entries = new Map<number, Entry>();
-  /** Whose statement the server has without a name, with the group in which it was sent; READY once the server has said so. */
+  /** The backend's unnamed statement and the group in which it was sent, or READY once the backend has confirmed it. */
   #unnamed: { readonly statement: PreparedStatement; group: number } | null = null;
-  /** Settings that texts are read under may differ from what is known, until the transaction is over: nothing is shared. */
+  /** True if settings that affect parsing may differ from the known ones. No statements are shared until the transaction ends. */
   inDoubt = false;
-  /** Names in texts may mean something else than for others: the transaction has changed definitions, the search path or the role. */
+  /** True if names may resolve differently than in other sessions, because the transaction has changed the schema, the search path or the role. */
   ownNames = false;
-  /** The next Parse must reach the server, whatever it would say. */
+  /** True if the next Parse must be sent to the backend even if its result is cached. */
   mustParse = false;
-  /** The session has temporary objects, which hide others. */
+  /** True if the session has temporary objects, which can shadow other objects. */
   hasTemporary = false;
   #toClose: ServerStatement[] = [];
   #group = 0;
   #uses = 0;
 
-  /** What a server makes of a text here, it makes of it wherever names are resolved in the same way. */
+  /** True if a text parsed here gives the same statement as on any connection with the same name resolution. */
   get readsLikeOthers(): boolean {
     return !this.inDoubt && !this.ownNames && !this.hasTemporary;
   }
@@ -68,7 +67,7 @@ export class PreparedOnServer {
     return this.#idQuestion?.isReady ?? false;
   }
 
-  /** It is sent to be prepared. Call what is returned with the outcome, which says nothing once all was forgotten in between. */
+  /** Records that the transaction ID query is being prepared. Call the returned function with the outcome, which is ignored if the query was forgotten in between. */
   addIdQuestion(): (ok: boolean) => void {
     const question = { isReady: false };
     this.#idQuestion = question;
@@ -77,7 +76,7 @@ export class PreparedOnServer {
     };
   }
 
-  /** Code of the database has run, which may drop whatever is prepared. */
+  /** Call this after user code has run, since it may have deallocated any statement. */
   forgetIdQuestion(): void {
     this.#idQuestion = null;
   }
@@ -87,10 +86,7 @@ export class PreparedOnServer {
     this.ownNames = false;
   }
 
-  /**
-   * True when the statement can be used by what is sent next. One that is only on its way counts in its own group alone: an error
-   * before it would skip it.
-   */
+  /** True if the next message can use the statement. An unconfirmed Parse counts only within its own group, because an earlier error in that group would skip it. */
   has(statement: ServerStatement): boolean {
     const entry = this.#entries.get(statement.id);
     if (entry === undefined || (entry.group !== READY && entry.group !== this.#group)) return false;
@@ -98,13 +94,13 @@ export class PreparedOnServer {
     return true;
   }
 
-  /** True when what is sent next finds this statement as the unnamed one; under the same conditions as {@link has}. */
+  /** True if this is the unnamed statement for the next message, under the same conditions as {@link has}. */
   hasUnnamed(statement: PreparedStatement): boolean {
     const unnamed = this.#unnamed;
     return unnamed?.statement === statement && (unnamed.group === READY || unnamed.group === this.#group);
   }
 
-  /** It is sent to be the unnamed statement. Call what is returned with the outcome: one that was skipped left another client's in its place. */
+  /** Records that the statement is being parsed as the unnamed statement. Call the returned function with the outcome: a skipped Parse leaves another client's statement in place. */
   setUnnamed(statement: PreparedStatement): (ok: boolean) => void {
     const unnamed = { statement, group: this.#group };
     this.#unnamed = unnamed;
@@ -118,7 +114,7 @@ export class PreparedOnServer {
     this.#unnamed = null;
   }
 
-  /** It is sent to be prepared. Call what is returned with the outcome. */
+  /** Records that the statement is being prepared. Call the returned function with the outcome. */
   add(statement: ServerStatement): (outcome: Outcome) => void {
     const entry = { statement, group: this.#group, lastUse: ++this.#uses };
     this.#entries.set(statement.id, entry);
@@ -142,12 +138,12 @@ export class PreparedOnServer {
     this.#unnamed = null;
   }
 
-  /** The next message belongs to another group: a Sync, or a message that needs none, was sent. */
+  /** Starts a new message group. Call this after sending a Sync, or a message that needs none. */
   groupEnds(): void {
     this.#group += 1;
   }
 
-  /** What is to be closed now: what has taken the name of another, and the least used ones over the limit. */
+  /** Removes and returns the statements to close now: those whose description turned out different, and the least recently used ones over `limit`. */
   takeClosable(limit: number): readonly ServerStatement[] {
     if (this.#entries.size > limit) this.#retireOldest(this.#entries.size - Math.ceil(limit * 0.9));
     if (this.#toClose.length === 0) return NONE;
@@ -167,21 +163,21 @@ export class PreparedOnServer {
 
 const NONE: readonly ServerStatement[] = [];
 
-/** A Close that closes nothing: the server answers it as any other. */
+/** A Close message for a statement that does not exist. The backend responds with CloseComplete as usual. */
 export const CLOSE_NOTHING: Buffer = frontend.close({ kind: 'statement', name: `${SERVER_NAME_PREFIX}none` });
 
-/** SQLSTATEs whose text names a prepared statement: unknown, already there, bound to too few values. */
+/** SQLSTATEs whose message names a prepared statement: it does not exist, it already exists, or Bind has the wrong number of parameters. */
 const NAMING: ReadonlySet<string> = new Set(['26000', '42P05', '08P01']);
 
 const NAME_ON_SERVER = new RegExp(`"(?:${SERVER_NAME_PREFIX}\\d+)?"`);
 
-/** The messages of a unit, as far as errors name their statements. */
+/** The messages of a request, with the statements that they refer to. */
 type Naming = readonly { readonly type: number; readonly statement: PreparedStatement | null }[];
 
-/** The error with the client's own name of a statement in place of the server's; null when nothing is to be changed. `bound`: Binds that went well before it. */
+/** Returns the ErrorResponse with the client's statement name in place of the backend's, or null if nothing needs to change. `bound` is the number of Binds that succeeded before the error. */
 export function renameInError(fields: ErrorFields, messages: Naming, bound = 0): Buffer | null {
   const refused = fields.code === '08P01' ? messages.filter(({ type }) => type === Frontend.bind)[bound]?.statement : null;
-  // On the server it may have no name at all.
+  // The statement may be unnamed on the backend.
   if (refused) return errorResponse({ ...fields, message: fields.message.replace(NAME_ON_SERVER, () => `"${refused.clientName}"`) });
   if (!NAMING.has(fields.code) || !fields.message.includes(SERVER_NAME_PREFIX)) return null;
   let message = fields.message.replaceAll(`?${SERVER_NAME_PREFIX}`, SERVER_NAME_PREFIX);
@@ -193,20 +189,17 @@ export function renameInError(fields: ErrorFields, messages: Naming, bound = 0):
   return errorResponse({ ...fields, message });
 }
 
-/** Several names of the client may stand for one of the server: what is there already is what was to be prepared again, and values are only counted when it is bound. */
+/** Several client names can map to one backend name, so select the messages that can have caused the error: a conflicting Parse for 42P05, and a Bind for 08P01. */
 function mayBeMeant(code: string): (message: Naming[number]) => boolean {
   if (code === '42P05') return ({ statement }) => statement !== null && statement.conflictsWith !== null;
   return ({ type }) => code !== '08P01' || type === Frontend.bind;
 }
 
 const UNNAMED = '<unnamed>';
-/** As errors of the server's log name a statement by the message in which it came: exec_parse_message and others in src/backend/tcop/postgres.c */
+/** Matches the unnamed statement in log messages, which name the protocol message (exec_parse_message and others in src/backend/tcop/postgres.c). */
 const LOGGED_UNNAMED = /((?:^|\0M|ms  )(?:parse |bind |execute |bind <unnamed> to ))<unnamed>(?=[:\0])/;
 
-/**
- * A notice with the client's own names of prepared statements in place of the servers', as the log has them; null when there are none in it. All other fields
- * stay as they are, in whatever encoding.
- */
+/** Returns the notice with the client's statement names in place of the backend's, as they appear in log messages, or null if it contains none. All other bytes stay unchanged, whatever their encoding. */
 export function renameInNotice(
   chunk: Buffer,
   start: number,
@@ -218,7 +211,7 @@ export function renameInNotice(
   for (const { statement } of messages) {
     if (statement === null) continue;
     const name = Buffer.from(statement.clientName || UNNAMED).toString('latin1');
-    // A statement with a name may be parsed without one.
+    // A named client statement may be parsed as the unnamed statement on the backend.
     text = text.replace(LOGGED_UNNAMED, (_, what: string) => what + name);
     if (statement.onServers !== null) {
       text = text.replaceAll(new RegExp(`${statement.onServers.serverName}(?!\\d)`, 'g'), () => name);

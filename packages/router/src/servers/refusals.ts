@@ -1,6 +1,8 @@
+// Errors that a backend connection raises for failed internal queries and terminated sessions.
+
 import { type ErrorFields, readErrorFields } from '@understudy/wire';
 
-/** The server refused a question of the proxy's own. */
+/** Thrown when the server responds to an internal query with an error. */
 export class StatementRefused extends Error {
   override readonly name = 'StatementRefused';
   readonly fields: ErrorFields;
@@ -11,12 +13,12 @@ export class StatementRefused extends Error {
   }
 }
 
-/** What has become of an own question that an error answered: a server that ends the connection instead has refused nothing. */
+/** Converts the ErrorResponse of an internal query. Only severity ERROR becomes StatementRefused; a FATAL error means that the connection was lost. */
 export function refusal(fields: ErrorFields): Error {
   return fields.severity === 'ERROR' ? new StatementRefused(fields) : new Error(fields.message);
 }
 
-/** A server has ended this very session, and goes on with others. `farewell` is what it said, as a message. */
+/** Indicates that the server terminated this one session and is still running. `fatalError` is its ErrorResponse message. */
 export class SessionEnded extends Error {
   override readonly name = 'SessionEnded';
   readonly farewell: Buffer;

@@ -1,9 +1,8 @@
+// Filters out notices caused by the router's internal messages.
+
 import type { Expectation } from './expectations.ts';
 
-/**
- * Whether a notice concerns the client, and no message of the router's own. `due`: what the server is to answer next; `answered`: what it answered last.
- * How long a message took is logged behind its answer (check_log_duration in postgres.c).
- */
+/** True if a notice belongs to a client message rather than an internal one. Most notices precede the response that they belong to, but a duration is logged after it (check_log_duration in postgres.c). */
 export function isForClient(notice: Buffer, due: Expectation | undefined, answered: Expectation | undefined): boolean {
   if (notice.includes('\0Mduration: ') && notice.includes('\0Rexec_')) return answered?.hidden !== true;
   return due?.hidden !== true || due.isBehindClients === true;

@@ -1,22 +1,24 @@
+// Lets privileged roles exceed the pool limits, like PostgreSQL's superuser_reserved_connections.
+
 import { performance } from 'node:perf_hooks';
 
-/** Who may have a reserved place gets it after so long without another. */
+/** Reserved slots become available once a privileged client has waited this long. */
 const PATIENCE_MS = 2_000;
 const OPEN_MS = 10_000;
 
-/** As on the server itself: for some roles there is a place when there is none for others. Where the others only come and go nobody needs it. */
+/** Decides when a pool may use its role's reserved connection slots. They stay unused as long as ordinary connections are released quickly. */
 export class ReservedPlaces {
-  /** The time has come to ask again. */
+  /** Called when the pool should check again. */
   readonly #onDue: () => void;
   #timer: NodeJS.Timeout | null = null;
-  /** They were needed a moment ago: until then nobody waits for one again. */
+  /** The slots were needed recently, so they are available without a wait until this time. */
   #openUntilMs = 0;
 
   constructor(onDue: () => void) {
     this.#onDue = onDue;
   }
 
-  /** How many of them there are now for those of whom the first has waited since then. */
+  /** Returns how many of the `count` reserved slots may be used now, given that the first waiter has waited since `sinceMs`. */
   openFor(sinceMs: number, count: number): number {
     if (count === 0) return 0;
     const now = performance.now();

@@ -1,3 +1,5 @@
+// Opens the unpooled connections on which the router runs its internal queries.
+
 import type { ScramCredential } from '@understudy/wire';
 import type { RouterOptions } from '../options.ts';
 import type { Identity } from './pool-users.ts';
@@ -5,7 +7,7 @@ import { LoginRefused } from './server-login.ts';
 import type { ServerAddress } from './dial.ts';
 import { ServerConnection } from './server-connection.ts';
 
-/** As whom the router asks, and where. */
+/** The role, database and credential to log in with. */
 interface Asker {
   readonly user: string;
   readonly database: string;
@@ -14,10 +16,7 @@ interface Asker {
 
 type AskOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> & Partial<Pick<RouterOptions, 'connect'>>;
 
-/**
- * A connection of the router's own, as its role, for its own questions: names mean the system's, whatever roles and databases set. `member`: who the
- * connection is to, for the owner of what it says; `signal` gives the attempt up. Rejects as {@link ServerConnection.open} does.
- */
+/** Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to pg_catalog, whatever the role or database specifies. `member` labels the connection for its owner, and `signal` aborts the attempt. Rejects like {@link BackendConnection.open}. */
 export async function openAsRouter(
   address: ServerAddress,
   { router, ...options }: Pick<RouterOptions, 'router'> & AskOptions,
@@ -36,7 +35,7 @@ export async function openAsRouter(
   throw refusal;
 }
 
-/** Logs in with the first of the role's passwords that the server takes. */
+/** Logs in with the first of the role's passwords that the server accepts. */
 export async function withAnyPassword(
   { password, otherPasswords = [] }: Pick<RouterOptions['router'], 'password' | 'otherPasswords'>,
   logIn: (credential: ScramCredential) => Promise<ServerConnection>,
@@ -50,10 +49,10 @@ export async function withAnyPassword(
   }
 }
 
-/** No such database, or none that takes this role, or anybody. */
+/** SQLSTATEs for: the database does not exist, the role may not connect to it, or it accepts no connections. */
 const NOT_THERE: ReadonlySet<string> = new Set(['3D000', '42501', '55000']);
 
-/** The same in the name of a client, for a database that the router's role may not connect to. */
+/** Opens an internal connection as a client's role, for a database that the router's role may not connect to. */
 export function openAsClient(
   address: ServerAddress,
   { user, keys }: Identity,
@@ -80,7 +79,7 @@ function open(
       ['application_name', 'understudy router'],
       ['client_encoding', 'UTF8'],
       ['search_path', 'pg_catalog'],
-      // The planner takes the questions to the catalogue for large ones, and a server that has LLVM would compile them for seconds.
+      // The planner overestimates the cost of the catalog queries, and a server with LLVM would spend seconds compiling them.
       ['jit', 'off'],
     ]),
     credential,

@@ -1,18 +1,17 @@
+// Checks whether a server accepts connections without logging in, like libpq's PQping.
+
 import type { Socket } from 'node:net';
 import { Backend, readErrorFields, startupMessage } from '@understudy/wire';
 import { dial, type ServerAddress } from './dial.ts';
 import { nextChunk } from './next-chunk.ts';
 import { secureServer, type ServerTls } from './server-tls.ts';
 
-/** What a server that starts, stops or has crashed says to everybody who comes. */
+/** SQLSTATEs with which a server rejects all connections while it is starting, stopping or recovering from a crash. */
 const CLOSED: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
 
 const asking = new Map<string, Promise<boolean>>();
 
-/**
- * Whether the server takes new sessions: the startup of one is begun, and given up as soon as the server has answered it in whatever way. Nobody logs in.
- * A server that shuts down refuses them before it tells its sessions to end. Who asks while an answer is under way shares it.
- */
+/** Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. A server that is shutting down rejects new sessions before it terminates existing ones. Concurrent calls for one address share a single attempt. */
 export function takesSessions(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
   const name = `${address.host} ${address.port}`;
   let answer = asking.get(name);

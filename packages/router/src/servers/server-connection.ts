@@ -1,3 +1,5 @@
+// One connection to a PostgreSQL backend. It logs in, splits the input into messages, matches them to pending responses and passes the client's on to its current owner: a session, a lane or the pool.
+
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import type { ServerLife } from '@understudy/core/routing';
@@ -33,57 +35,57 @@ import { secureServer, type ServerTls } from './server-tls.ts';
 import { SettingsSet } from './settings-set.ts';
 import { NOTHING_REPORTED, reportedParameters } from './reported.ts';
 
-/** Whose work a connection carries. Called synchronously, in the order of the server's messages. */
+/** The current user of a connection. Its methods are called synchronously, in the order of the backend's messages. */
 export interface ServerConnectionOwner {
-  /** It stands for one client, whose session ends when a server ends the one that it has for it; others only look for another connection. */
+  /** True if the owner represents one client, whose session must end when the server terminates its backend. Other owners just take another connection. */
   readonly isSession?: true;
-  /** A message that answers the client's own work, or a part of a row that spans chunks. */
+  /** Called for each response message to a client message, or for a part of a row that spans chunks. */
   onAnswer(from: ServerConnection, answer: Answer, type: number, chunk: Buffer, start: number, end: number): void;
-  /** A message that answers nothing: notice, notification, changed parameter. */
+  /** Called for asynchronous messages: notices, notifications and parameter changes. */
   onAside(from: ServerConnection, type: number, chunk: Buffer, start: number, end: number): void;
-  /** All messages of one chunk are through: the moment to write. */
+  /** Called after all messages of a chunk, so that the owner can flush its output. */
   onChunkEnd(from: ServerConnection): void;
-  /** The server takes bytes again. */
+  /** Called when the socket can take more bytes. */
   onDrain(from: ServerConnection): void;
-  /** The connection is gone. Called once. */
+  /** Called once, when the connection is lost. */
   onLost(from: ServerConnection, why: Error): void;
 }
 
-/** Where a connection is while no session has it. */
+/** The pool that a connection belongs to. It is the owner while the connection is idle. */
 export interface ConnectionHome extends ServerConnectionOwner {
   readonly waitingCount: number;
-  /** Connections on loan. */
+  /** Number of checked-out connections. */
   readonly busyCount: number;
-  /** Clients wait for connections that lanes keep from them. */
+  /** True if lanes should return a connection because clients are waiting. */
   readonly lanesMustYield: boolean;
-  /** Lanes that have begun (1) or ended (-1) on connections from here. */
+  /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   noteLanes(change: 1 | -1): void;
-  /** Clients wait for a connection of this server that could be theirs. */
+  /** True if clients are waiting for a connection to this server. */
   readonly isShort: boolean;
   release(connection: ServerConnection): void;
-  /** A client has asked with currval() or lastval() what it drew from sequences: others here will, too. */
+  /** Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. */
   sequencesAreAsked(): void;
   readonly keepsSequences: boolean;
 }
 
-/** Who may still ask what it drew from sequences. */
+/** A session that may still call currval() or lastval(). */
 export interface SequenceUser {
   readonly hasEnded: boolean;
 }
 
 const STREAMED: ReadonlySet<number> = new Set([Backend.dataRow, Backend.copyData]);
-/** A row that spans two chunks is copied once; larger ones are passed on as they come. */
+/** Smaller rows that span chunks are reassembled with one copy. Larger ones are forwarded in parts as they arrive. */
 const STREAMED_FROM_BYTES = 128 * 1024;
-/** Messages of a server other than rows and copy data. PostgreSQL sends nothing near this. */
+/** Size limit for messages other than rows and COPY data. PostgreSQL never comes close to it. */
 const MAX_ANSWER_BYTES = 64 * 1024 * 1024;
-/** Rows of the proxy's own questions. */
+/** Maximum number of rows kept from an internal query. */
 const MAX_OWN_ROWS = 1000;
 
-/** Ahead of other statements in one text it is about the transaction that these make. */
+/** As the first statement of a multi-statement query, this applies to the query's implicit transaction. */
 const AT_ONCE = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
 const NOT_IN_TRANSACTION = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
-/** Messages of {@link ServerConnection.tellFirst}. */
+/** Cache of the encoded messages of {@link BackendConnection.prependStatement}, by SQL text. */
 const FIRST = new Map<string, Buffer>();
 const HIDDEN_RUN: readonly Expectation[] = (['parse', 'bind', 'execute', 'close'] as const).map(kind => ({
   kind,
@@ -92,7 +94,7 @@ const HIDDEN_RUN: readonly Expectation[] = (['parse', 'bind', 'execute', 'close'
   rows: null,
 }));
 
-/** One connection to a server: login, framing, what is due, and the proxy's own questions between the client's. */
+/** A connection to a PostgreSQL backend, on which the router can interleave internal queries with a client's messages. */
 export class ServerConnection implements FrameHandler {
   readonly member: string;
   readonly role: 'primary' | 'replica';
@@ -100,50 +102,50 @@ export class ServerConnection implements FrameHandler {
   readonly address: ServerAddress;
   readonly expectations: Expectations = new Expectations();
   readonly prepared: PreparedOnServer = new PreparedOnServer();
-  /** Settings that were changed on this connection since its login. */
+  /** Settings that have been changed on this connection since its login. */
   applied: SettingsSet = SettingsSet.EMPTY;
-  /** Settings of applications' own that the server knows by name here, since somebody has set them. */
+  /** Names of the custom settings that have been set, and are therefore defined, on this backend. */
   readonly settingNames: Set<string> = new Set();
-  /** Settings whose default here is that of the login, its role or its database. */
+  /** Names of the settings whose default comes from the startup message, the role or the database. */
   readonly givenAtLogin: Set<string>;
   readonly out: ByteSink;
   readonly socket: Socket;
-  /** Settings that the server reports, as they are now. */
+  /** Current values of the parameters that the server reports. */
   parameters: ReadonlyMap<string, string> = new Map();
-  /** The pool that the connection belongs to, and when it came back there. */
+  /** The pool that the connection belongs to, and the time at which it was last returned there. */
   pool: ConnectionHome | null = null;
   idleSinceMs = 0;
-  /** Nobody has given it back yet. */
+  /** True until the connection is first returned to its pool. */
   isNew = true;
   readonly openedAtMs: number = performance.now();
-  /** The session that has it was not answered on it yet: whoever ends it now means somebody who had it before. */
+  /** True until the current session gets its first response here. A termination before that was aimed at a previous user of the connection. */
   isUntried = true;
-  /** It was asked something since the session has it, and has answered. */
+  /** True if the connection has responded to a query since the current session checked it out. */
   isSeenAlive = false;
-  /** The session that it served last. */
+  /** The session that used this connection last. */
   lastSession: object | null = null;
-  /** The session that may have drawn from sequences last: currval() and lastval() tell its numbers. */
+  /** The session that may have used sequences here last. currval() and lastval() return its values. */
   sequencesOf: SequenceUser | null = null;
-  /** Code of a user's ran on it, which may have set settings that no audit shows (names of extensions' own): only RESET ALL takes them back. */
+  /** True if user code has run here. It may have changed settings that an audit cannot see (custom settings of extensions), which only RESET ALL reverts. */
   tainted = false;
-  /** Code may have made plans on it under other settings than it has now. */
+  /** True if functions may have cached plans here under other settings than the current ones. */
   hasOldPlans = false;
-  /** The search path under which code of the database was first run on it, where that matters; null: none was; `several`, which is nobody's. */
+  /** The search path under which database code first ran here, where that matters. Null if none has run. `several` if it ran under more than one, which matches no session. */
   codePath: string | null = null;
-  /** The one session that it has served so far; null: none, or several. */
+  /** The only session that has used this connection, or null if there were none or several. */
   onlySession: object | null = null;
-  /** Cancel requests for it that the server may not have seen yet; told when there are none any more. */
+  /** Number of cancel requests that the server may not have processed yet. `onCancelsDone` is called when it drops to zero. */
   cancelling = 0;
   onQuiet: (() => void) | null = null;
-  /** The server, or what lies on the way to it, has ended the connection without a reason that concerns it alone. */
+  /** True if the server or the network closed the connection for a reason that is not specific to this session. */
   wasCutOff = false;
   readonly ending: Ending;
-  /** Of the server; null: nobody has asked yet. */
+  /** Identifies the server's run since its last start or crash. Null if it has not been queried yet. */
   life: ServerLife | null = null;
-  /** Told once when the connection is closed, by whichever side. */
+  /** Called once when either side closes the connection. */
   onClosed: (() => void) | null = null;
   key: BackendKey | null = null;
-  /** Of the stored secret of the role that is logged in; null where the server wanted no proof. */
+  /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
   salt: ScramSalt | null = null;
   /** Transaction status of the last ReadyForQuery. */
   status: TransactionStatus = 'I';
@@ -152,14 +154,14 @@ export class ServerConnection implements FrameHandler {
   #login: { exchange: ServerLogin; done: (error: Error | null) => void } | null = null;
   readonly #tls: ServerTls | null;
   readonly #timeoutMs: number;
-  /** Who is logged in, and how: defaults of the settings differ, and the search path names the user. */
+  /** The serialized startup parameters. Default settings depend on them, and the search path can refer to the user name. */
   readonly #identity: string;
   #readScope: { readonly applied: SettingsSet; readonly name: string } | null = null;
-  /** The socket is closed, and it is being found out what that means. */
+  /** True while the socket is closed and a ping is determining whether the whole server is down. */
   #isEnding = false;
   #isMidRow = false;
   #answered: Expectation | undefined;
-  /** Nothing that the server still says counts: it is left as soon as it does. */
+  /** Set by {@link expire}. Any further data from the server is discarded and closes the connection. */
   #expired: (() => void) | null = null;
 
   private constructor(request: OpenRequest, socket: Socket) {
@@ -188,7 +190,7 @@ export class ServerConnection implements FrameHandler {
     try {
       return await ServerConnection.#open(request);
     } catch (error) {
-      // A server that was started without one.
+      // The server was started without a Unix socket, so fall back to TCP.
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
       return ServerConnection.#open({ ...request, address: { host, port } });
     }
@@ -242,14 +244,14 @@ export class ServerConnection implements FrameHandler {
     }
   }
 
-  /** Equal for connections that make the same of a text, constants and names. */
+  /** A key that is equal for connections that interpret the constants and names in a text in the same way. */
   get readScope(): string {
     const { applied } = this;
     if (this.#readScope?.applied !== applied) this.#readScope = { applied, name: `${this.#identity} ${applied.readScope}` };
     return this.#readScope.name;
   }
 
-  /** A part of a row was passed on, and the rest has not come. */
+  /** True if part of a row has been forwarded and the rest has not arrived. */
   get isMidRow(): boolean {
     return this.#isMidRow;
   }
@@ -258,15 +260,12 @@ export class ServerConnection implements FrameHandler {
     return this.ending.why !== null;
   }
 
-  /** Nothing is due and no transaction is open: the connection could carry anything. */
+  /** True if no response is pending and no transaction is open, so that the connection can take any request. */
   get idle(): boolean {
     return this.expectations.size === 0 && this.status === 'I' && this.ending.why === null && !this.#isEnding;
   }
 
-  /**
-   * Asks the server something for the proxy itself; rows as text. Rejects with the server's error or the connection's loss, once the server is ready again: only then
-   * does {@link status} tell what became of the transaction.
-   */
+  /** Runs an internal query and returns its rows as text. Rejects with the server's error, or the error that closed the connection. The promise settles only at ReadyForQuery, so that {@link status} is up to date. */
   ask(sql: string): Promise<(string | null)[][]> {
     if (this.ending.why !== null) return Promise.reject(this.ending.why);
     const rows: (string | null)[][] = [];
@@ -275,7 +274,7 @@ export class ServerConnection implements FrameHandler {
       let why: Error | null = null;
       const refused = (fields: ErrorFields): void => void (why = refusal(fields));
       const settle = (ok: boolean): void => (ok ? resolve(rows) : reject(this.ending.why ?? why ?? new Error(`refused: ${sql}`)));
-      // A simple Query drops the unnamed statement, whoever sends it.
+      // Any simple Query destroys the unnamed statement.
       this.prepared.dropUnnamed();
       this.prepared.groupEnds();
       this.expect({ kind: 'query', hidden: true, settle, refused, rows });
@@ -284,16 +283,13 @@ export class ServerConnection implements FrameHandler {
     });
   }
 
-  /** Whoever has made its transactions serializable, read only and deferrable waits with each until no other serializable one is open. The router's own questions need not. */
+  /** A SERIALIZABLE READ ONLY DEFERRABLE transaction waits for other serializable transactions to end. Returns true if the session's defaults might make an internal query wait like that. */
   #waitsForOthers(sql: string): boolean {
     if (this.status !== 'I' || this.expectations.size > 0 || NOT_IN_TRANSACTION.test(sql)) return false;
     return this.parameters.get('default_transaction_read_only') === 'on';
   }
 
-  /**
-   * Runs a statement of the router's own in one group with what is sent next: where it fails the server passes over the rest, and the owner is told its
-   * error as the answer to that. `sql` is one of a few texts, whose messages are kept.
-   */
+  /** Queues an internal statement in the same message group as the next messages. If it fails, the server skips the rest of the group, and the owner receives its error as their response. `sql` must be one of a few fixed texts, because its messages are cached. */
   tellFirst(sql: string): void {
     let messages = FIRST.get(sql);
     if (messages === undefined) {
@@ -311,14 +307,14 @@ export class ServerConnection implements FrameHandler {
     if (item.kind === 'given') this.#give();
   }
 
-  /** Answers that the proxy gives by itself, once all before them have come. In a failed transaction the server will say so instead. */
+  /** Delivers synthetic responses once all earlier responses have arrived. In a failed transaction they are dropped, because the server will report an error instead. */
   #give(): void {
     while (this.expectations.takeGiven()) {
       if (this.status !== 'E') this.owner?.onAnswer(this, 'completes', Backend.parseComplete, backend.PARSE_COMPLETE, 0, HEADER_BYTES);
     }
   }
 
-  /** Gives the connection up at once; the owner is told. */
+  /** Destroys the connection immediately and notifies the owner. */
   destroy(why: Error): void {
     this.ending.isGivenUp = true;
     this.socket.destroy();
@@ -326,8 +322,9 @@ export class ServerConnection implements FrameHandler {
   }
 
   /**
-   * Gives the connection up as soon as the server ends it, or says anything more, or after so long. Where the server ends it in silence, {@link Ending.hasSaidAll} tells
-   * what was not done. `isPast`: what the server does from now on counts nowhere, so that it has said all.
+   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. If the server closes it silently, {@link CloseReason.receivedAllOutput} shows what was not executed.
+   *
+   * @param isObsolete Returns true if nothing that the server does from now on can take effect. Its output then counts as complete.
    */
   expire(why: Error, withinMs: number, isPast: () => boolean): void {
     if (this.ending.why !== null || this.#expired !== null) return;
@@ -343,7 +340,7 @@ export class ServerConnection implements FrameHandler {
     this.socket.once('close', () => clearTimeout(timer));
   }
 
-  /** Ends the connection in good order: nothing is due. The owner is not told. */
+  /** Closes an idle connection with a Terminate message. The owner is not notified. */
   end(): void {
     if (this.ending.why !== null) return;
     this.owner = null;
@@ -351,16 +348,16 @@ export class ServerConnection implements FrameHandler {
     this.onClosed?.();
     if (this.socket.writable) this.socket.end(frontend.TERMINATE);
     this.socket.resume();
-    // A server that does not answer the end must not keep the socket.
+    // Do not keep the socket open if the server never closes its side.
     this.socket.setTimeout(5_000, () => this.socket.destroy());
   }
 
-  /** Asks the server to cancel what this connection runs; resolves when the server has taken note (it closes that connection). */
+  /** Asks the server to cancel the running statement. Resolves when the server has processed the request. */
   cancel(timeoutMs: number): Promise<void> {
     const key = this.key;
     if (key === null) return Promise.resolve();
     this.cancelling += 1;
-    // A server that has not taken note in time may do so later: the connection must not meet another client then.
+    // After a timeout the server may still act on the request, so the connection must not be given to another client.
     const late = (): void => this.destroy(new Error('the server did not take a cancel request in time'));
     return askToCancel({ address: this.address, tls: this.#tls, key }, timeoutMs, late).then(() => {
       this.cancelling -= 1;
@@ -376,7 +373,7 @@ export class ServerConnection implements FrameHandler {
       case Backend.parameterStatus: {
         const { name, value } = backend.readParameterStatus(chunk, start, end);
         this.parameters = reportedParameters(this.parameters, [[name, value]]);
-        // The proxy's own RESET and SET lead from one client's settings to another's: what lies between is nobody's.
+        // Internal RESET and SET statements switch from one client's settings to another's. No client must see the intermediate values.
         if (this.expectations.head?.hidden !== true) this.owner?.onAside(this, type, chunk, start, end);
         return;
       }
@@ -393,7 +390,7 @@ export class ServerConnection implements FrameHandler {
         return;
       case Backend.errorResponse:
         if (chunk.subarray(start, end).includes('VFATAL\0')) this.ending.farewell = Buffer.from(chunk.subarray(start, end));
-        // An error out of turn: the server says why it is about to close the connection.
+        // An error with no pending response explains why the server is about to close the connection.
         if (this.expectations.size === 0) {
           this.owner?.onAside(this, type, chunk, start, end);
           return;
@@ -416,7 +413,7 @@ export class ServerConnection implements FrameHandler {
   }
 
   onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
-    // Only the first part is checked against what is due; the others belong to the same message.
+    // The parts all belong to one message, which is counted only once against the pending responses.
     const head = this.expectations.head;
     if (head === undefined) throw new ProtocolError('a row that nothing was sent for');
     this.#isMidRow = !last && !head.hidden;
@@ -424,7 +421,7 @@ export class ServerConnection implements FrameHandler {
     if (!head.hidden) this.owner?.onAnswer(this, 'within', type, chunk, start, end);
   }
 
-  /** Answers to the proxy's own messages among a client's. An error in them is the client's: its statement failed because of it. */
+  /** Handles the response to an internal message. Unless the message has its own error handler, an error goes to the client, whose statement is skipped because of it. */
   #ownAnswer(head: Expectation, answer: Answer, type: number, chunk: Buffer, start: number, end: number): void {
     if (type === Backend.dataRow && head.rows !== null && head.rows.length < MAX_OWN_ROWS) {
       head.rows.push(backend.readDataRow(chunk, start, end));

@@ -1,3 +1,5 @@
+// The client side of the startup and authentication exchange with a server. It does no I/O.
+
 import { randomBytes } from 'node:crypto';
 import {
   Backend,
@@ -13,7 +15,7 @@ import {
   type ScramSalt,
 } from '@understudy/wire';
 
-/** The server refused a login; `fields` is what it said. */
+/** Thrown when the server rejects a login. `fields` holds its ErrorResponse. */
 export class LoginRefused extends Error {
   override readonly name = 'LoginRefused';
   readonly fields: ErrorFields;
@@ -28,7 +30,7 @@ export type LoginStep = { readonly kind: 'send'; readonly bytes: Buffer } | { re
 
 const WAIT: LoginStep = { kind: 'wait' };
 
-/** The proxy's side of one login to a server: SCRAM-SHA-256 or trust. Fed with frames until it is ready; throws when it cannot be. */
+/** State machine for one login to a server, with SCRAM-SHA-256 or trust authentication. Pass each message to `handleMessage` until it returns `ready`. Throws LoginRefused or ProtocolError on failure. */
 export class ServerLogin {
   readonly parameters: Map<string, string> = new Map();
   key: BackendKey | null = null;
@@ -39,7 +41,7 @@ export class ServerLogin {
     this.#scram = new ScramClient(credential, randomBytes(18).toString('base64'));
   }
 
-  /** Of the role's stored secret; null where the server wants no proof, or has not been asked yet. */
+  /** The salt of the role's stored verifier. Null if the server requires no password or has not sent its challenge yet. */
   get salt(): ScramSalt | null {
     return this.#scram.salt;
   }

@@ -1,9 +1,11 @@
+// Mutual TLS for connections from the router to the servers.
+
 import type { Socket } from 'node:net';
 import { connect, createSecureContext, type SecureContext, type TLSSocket } from 'node:tls';
 import { SSL_REQUEST } from '@understudy/wire';
 import { nextChunk } from './next-chunk.ts';
 
-/** By what a router and the servers know each other, in PEM: the cluster's authority, and the router's own certificate with its key. */
+/** The router's TLS material for connections to servers, in PEM: the cluster's CA certificate, and the router's own certificate and key. */
 export interface ServerTls {
   readonly ca: string;
   readonly cert: string;
@@ -11,14 +13,10 @@ export interface ServerTls {
 }
 
 const GRANTED = 0x53;
-/** To make one reads the certificates anew. */
+/** Cached, because creating a context parses the certificates. */
 const contexts = new WeakMap<ServerTls, SecureContext>();
 
-/**
- * Asks the server at the other end for TLS and continues the connection in it. Rejects when it has none, or its certificate is not of the authority; a
- * connection that is lost meanwhile rejects, too. The authority is the cluster's own: whoever has a certificate of it is a machine of the cluster, by
- * whatever name it is reached.
- */
+/** Sends SSLRequest and upgrades the connection to TLS. Rejects if the server does not support TLS, its certificate is not signed by the CA, or the connection is lost. The host name is not checked: the CA is private to the cluster, so any certificate that it signed belongs to a cluster machine. */
 export async function secureServer(raw: Socket, material: ServerTls): Promise<TLSSocket> {
   let failure: Error | null = null;
   raw.on('error', error => {
@@ -27,7 +25,7 @@ export async function secureServer(raw: Socket, material: ServerTls): Promise<TL
   raw.write(SSL_REQUEST);
   const answer = await nextChunk(raw);
   if (answer === null) throw failure ?? new Error('the server closed the connection');
-  // Bytes behind the answer were sent in the clear: somebody may have put them there.
+  // Bytes after the response were sent unencrypted and may have been injected by an attacker.
   if (answer.length !== 1 || answer[0] !== GRANTED) throw new Error('the server offers no TLS');
   return await new Promise((resolve, reject) => {
     const secured = connect({ socket: raw, secureContext: contextOf(material), checkServerIdentity: () => undefined }, () => {

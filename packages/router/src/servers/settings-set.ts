@@ -1,27 +1,26 @@
+// An immutable set of session settings, and the SQL that changes a backend from one set to another.
+
 import { isIdentity, isSeenByParser } from '@understudy/core/sql';
 
-/**
- * Settings that decide what a name in a text stands for. PostgreSQL looks at them again when a statement runs, but the types of its parameters stay as they were when
- * it was parsed.
- */
+/** Settings that determine how names are resolved. PostgreSQL checks them again at execution, but a statement keeps the parameter types that it was parsed with. */
 const RESOLVING_NAMES: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
 
-/** Sets that are kept by content, so that clients with equal settings share one object. */
+/** Maximum number of interned sets. Interning lets clients with equal settings share one object. */
 const MAX_SHARED = 5_000;
 
-/** Settings by name in lower case, with their values as the server tells them. Never changed: sessions and backends share them. */
+/** Maps lowercase setting names to their values as the server reports them. Instances are immutable and shared between sessions and backends. */
 export class SettingsSet {
   static readonly #shared = new Map<string, SettingsSet>();
   static readonly EMPTY: SettingsSet = SettingsSet.of(new Map());
 
   readonly values: ReadonlyMap<string, string>;
-  /** Equal for equal sets. */
+  /** A key that is equal for equal sets. */
   readonly signature: string;
-  /** The part of the signature that matters to how a statement is parsed and planned: a plan may hold what depends on the role. */
+  /** The part of the signature that affects how a statement is parsed and planned. It includes the role, on which a plan can depend. */
   readonly parseScope: string;
-  /** The client is told what servers log, and with it by which messages a statement came. */
+  /** True if the client receives the server's log messages, which reveal the protocol messages that carried a statement. */
   readonly hearsLog: boolean;
-  /** The part of the signature that matters to what a new statement is made of. */
+  /** The part of the signature that affects how the constants and names of a new statement are resolved. */
   readonly readScope: string;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
@@ -47,7 +46,7 @@ export class SettingsSet {
     return this === other || this.signature === other.signature;
   }
 
-  /** The set with these changes; null takes a setting out. */
+  /** Returns the set with these changes applied. A null value removes a setting. */
   with(changes: Iterable<readonly [name: string, value: string | null]>): SettingsSet {
     const values = new Map(this.values);
     for (const [name, value] of changes) {
@@ -63,23 +62,24 @@ function signatureOf(entries: readonly (readonly [string, string])[]): string {
   return JSON.stringify([...entries].sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 
-/** What decides where names are looked up, as far as the session has set it: a path may name the schema of its role. */
+/** Returns a key for the session's settings that determine its effective search path. The role is included because the path can refer to the role's schema. */
 export const pathOf = ({ values }: SettingsSet): string =>
   ['search_path', 'role', 'session_authorization'].map(name => values.get(name) ?? '').join('\n');
 
-/** Whether a change of this setting changes what names in texts stand for. */
+/** True if changing this setting can change how names are resolved. */
 export function resolvesNames(name: string): boolean {
   return RESOLVING_NAMES.has(name);
 }
 
-/** These decide what may be set at all, so they are taken back first and made last; the session's user changes its role. */
+/** These settings determine what may be set at all, so they are reset first and set last. Setting session_authorization also changes the role. */
 const IDENTITY = ['session_authorization', 'role'] as const;
 
-/** A value may name only a part, and leaves the rest as it is: `ISO`, which JDBC logs in with, keeps the order of day and month. */
+/** Settings whose value can specify one part and leave the rest unchanged. For example, `ISO`, which JDBC sends at login, keeps the order of day and month. */
 const IN_PARTS: ReadonlySet<string> = new Set(['datestyle']);
 
+/** Quotes text as an SQL string literal that contains only ASCII characters. */
 export const literal = (text: string): string => {
-  // Escapes instead of characters: the backend may read this in any encoding.
+  // Use escapes for non-ASCII characters, because the backend may have any client encoding.
   const ascii = text
     .replaceAll('\\', '\\\\')
     .replaceAll(/[^\x20-\x7e]/gu, c => `\\U${(c.codePointAt(0) as number).toString(16).padStart(8, '0')}`);
@@ -87,28 +87,28 @@ export const literal = (text: string): string => {
   return ascii.includes('\\') ? `E${quoted}` : quoted;
 };
 
-/** A name in quotes, in escapes for the same reason. */
+/** Quotes an SQL identifier, with Unicode escapes so that it is valid in any client encoding. */
 export function identifier(name: string): string {
   const quoted = `"${name.replaceAll('"', '""')}"`;
   const ascii = quoted.replaceAll(/[^\x20-\x5b\x5d-\x7e]/gu, c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`);
   return ascii === quoted ? quoted : `U&${ascii}`;
 }
 
-/** Part by part: the whole may be longer than an identifier. */
+/** Quotes each dot-separated part of a setting name separately, because the whole name may exceed the identifier length limit. */
 export const settingIdentifier = (name: string): string => name.split('.').map(identifier).join('.');
 
-/** A server answers in the client's encoding, which may lack characters, too. This expression comes the same in all; {@link fromHex} reads it. */
+/** Wraps an SQL expression so that it returns hex-encoded UTF-8. The result is the same in every client encoding, even one that lacks some of its characters. Decode it with {@link decodeHexText}. */
 export const asHex = (expression: string): string =>
   `pg_catalog.encode(pg_catalog.convert_to((${expression})::pg_catalog.text, 'UTF8'), 'hex')`;
 
 export const fromHex = (hex: string | null | undefined): string | null => (hex == null ? null : Buffer.from(hex, 'hex').toString());
 
-/** The value is not told back: the client's encoding may lack its characters. */
+/** `IS NULL` keeps the server from returning the value, which the client encoding may be unable to represent. */
 const setConfig = (name: string, value: string): string => `pg_catalog.set_config(${literal(name)}, ${literal(value)}, false) IS NULL`;
 const reset = (name: string): string =>
   name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${settingIdentifier(name)}`;
 
-/** What a backend must be told so that its settings become those of a client; null when they are. `by`: with whose rights they are set. */
+/** Returns the SQL that changes a backend's settings from `applied` to `wanted`, or null if they are equal. `privilegesOf` selects whether they are set as the login user or as the session's role. */
 export function settingsPatch(applied: SettingsSet, wanted: SettingsSet, by: 'user' | 'role' = 'user'): string | null {
   if (applied.equals(wanted)) return null;
   const resets: string[] = [];

@@ -1,38 +1,34 @@
+// Caches the query texts of Parse messages for one database, with their classification and the statements that backends made of them. This lets clients share prepared statements, and lets the router complete a repeated Parse without a round trip.
+
 import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { type Description, isSame } from './description.ts';
 
-/** Prefix of the names on servers. A client that uses it itself is answered as for any unknown name. */
+/** Prefix of the router's statement names on backends. A client that uses such a name gets the usual error for an unknown statement. */
 export const SERVER_NAME_PREFIX = 'understudy_';
-/** Texts that are kept, and the longest of them: longer ones are rarely sent twice. */
+/** Limits of the cache: the number of texts, and the size of one. Longer texts are rarely sent twice. */
 const MAX_TEXTS = 10_000;
 const MAX_TEXT_BYTES = 16 * 1024;
-/** Bytes of all of them. */
+/** Limit of the total size of all cached texts. */
 const MAX_KEPT_BYTES = 16 * 1024 * 1024;
-/** A text without a name is prepared on the servers once it has come so often. */
+/** An unnamed statement is prepared on backends once its text has been seen this many times. */
 const REPEATED = 2;
-/** Statements of one text that are kept to be shared: settings, tenants and past definitions make them differ. */
+/** Maximum number of shared statements per text. Different settings, tenants and schema versions produce different statements. */
 const MAX_STATEMENTS = 8;
-/** Ways of reading one text that are kept: by user, search path and role. */
+/** Maximum number of parse results per text. There is one for each combination of user, search path and role. */
 const MAX_READINGS = 64;
-/**
- * So long after a server has parsed a text, what it has made of it is taken to be what it would make of it again. Definitions that this router sees change
- * are told at once ({@link Texts.definitionChanged}); this is for those that change past it.
- */
+/** How long the result of parsing a text is assumed to stay valid. Schema changes that pass through this router invalidate it immediately ({@link QueryTextCache.invalidateParseResults}); this limit covers changes made elsewhere. */
 export const READ_FOR_MS = 100;
 
-/**
- * A text as a server has parsed it. Clients that have been told the same share it, and with it the name that it has on servers. It may be prepared anew on any server,
- * and has the same parameters there, or none.
- */
+/** A text as parsed by a backend. Clients that received the same description share the instance and its backend name. It can be prepared again on any backend, where it either gets the same parameter types or fails. */
 export class ServerStatement {
-  /** Unique in the process. */
+  /** Unique within the process. */
   readonly id: number;
   readonly serverName: string;
   readonly text: KnownText;
-  /** Settings under which the text is read; statements of another scope are others. */
+  /** A key for the settings under which the text is parsed. Statements are shared only within one scope. */
   readonly scope: string;
-  /** Null: no server has parsed it yet. */
+  /** Null if no backend has parsed it yet. */
   description: Description | null;
   #parse: Buffer | null = null;
   #describe: Buffer | null = null;
@@ -46,7 +42,7 @@ export class ServerStatement {
     this.description = description;
   }
 
-  /** Parse under the server's name, with the types that the parameters had when the text was first read. */
+  /** The Parse message with the backend name, and the parameter types from the first time that the text was parsed. */
   get parse(): Buffer {
     if (this.description === null) return frontend.parseWithTail(this.serverName, this.text.tail);
     const { tail, textBytes } = this.text;
@@ -65,57 +61,57 @@ export class ServerStatement {
   }
 }
 
-/** What a server has made of a text, and when. */
+/** The result of parsing a text on a backend, and when it was obtained. */
 interface Reading {
   readonly statement: ServerStatement;
   readonly definitions: number;
   readonly atMs: number;
 }
 
-/** A text that was sent to be prepared, with what is known of it. */
+/** The text of a Parse message, with its classification and the statements made from it. */
 export interface KnownText {
-  /** What stands in a Parse message behind the name: the text, then the types that the client gave. */
+  /** The part of the Parse message after the name: the text, then the parameter types that the client specified. */
   readonly tail: Buffer;
-  /** Length of the text in `tail`, its zero byte included. */
+  /** Length of the text in `tail`, including its terminating zero byte. */
   readonly textBytes: number;
   readonly hash: number;
   sql: CachedStatement;
-  /** Generation of the classifier that `sql` comes from. */
+  /** The classifier generation that produced `sql`. */
   generation: number;
-  /** It has a constant that is the time at which it is read: `'today'::date`. */
+  /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
   readonly tellsTime: boolean;
-  /** FETCH or EXECUTE: it keeps the columns of the cursor or statement that had the name when it was read. */
+  /** True for FETCH and EXECUTE, which keep the columns of the cursor or statement that had the name at parse time. */
   readonly borrowsColumns: boolean;
-  /** How often it came. */
+  /** Number of times that the text was received. */
   uses: number;
-  /** Of which {@link Texts.redefined} its statements and readings are. */
+  /** The epoch to which `statements` and `parseResults` belong. See {@link QueryTextCache.invalidateStatements}. */
   era: number;
   readonly statements: ServerStatement[];
-  /** The last reading for each scope that connections read texts in. */
+  /** The latest parse result for each resolution scope. */
   readonly readings: Map<string, Reading>;
 }
 
-/** Parse messages of clients: sent to a server, or answered without it. */
+/** Counts of clients' Parse messages that were `sent` to a backend, or completed from the cache (`reused`). */
 export interface PreparedCounts {
   sent: number;
   reused: number;
 }
 
-/** Texts by content, for one database. Bounded; the oldest go first. */
+/** A bounded cache of one database's query texts, keyed by content. The least recently used are evicted first. */
 export class Texts {
   readonly #classifier: SqlClassifier;
   readonly #nextId: () => number;
   readonly #sharesNothing: () => boolean;
-  /** Shared by the texts of all databases. */
+  /** Shared by the caches of all databases. */
   readonly counts: PreparedCounts;
   #young = new Map<number, KnownText>();
   #old = new Map<number, KnownText>();
   #youngBytes = 0;
-  /** Counts changes of the database's definition. */
+  /** Incremented whenever the database's schema may have changed. */
   #definitions = 0;
   #era = 0;
 
-  /** `sharesNothing`: plans may hold what was true when they were made (see DatabaseEvidence), or differ in what no description tells. */
+  /** @param isSharingDisabled Returns true if prepared statements must not be reused, because plans may hold values from the time of planning (see `CatalogSnapshot`) or differ in ways that a description does not show. */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
@@ -128,7 +124,7 @@ export class Texts {
     this.counts = counts;
   }
 
-  /** The text of a Parse message: `chunk[nameEnd + 1, end)`, of which the SQL ends at `textEnd`. */
+  /** Returns the entry for the part of a Parse message after the name, `chunk[start, end)`, whose SQL ends at `textEnd`. Creates the entry if necessary. */
   find(chunk: Buffer, start: number, textEnd: number, end: number): KnownText {
     if (end - start > MAX_TEXT_BYTES) return this.#make(chunk, start, textEnd, end, 0);
     const hash = hashOf(chunk, start, end);
@@ -148,19 +144,20 @@ export class Texts {
     return known;
   }
 
-  /** The same where only the server can read the text: it is shared with nobody. */
+  /** Like {@link find}, for a text that only the server can decode. The entry is neither cached nor shared. */
   unreadable(chunk: Buffer, start: number, textEnd: number, end: number): KnownText {
     return this.#make(chunk, start, textEnd, end, 0, this.#classifier.unreadable(chunk, start, textEnd));
   }
 
-  /** The definition of the database has changed, or may have: no text is taken to be read as it was. */
+  /** Call this when the schema may have changed. Earlier parse results are no longer assumed to be valid. */
   definitionChanged(): void {
     this.#definitions += 1;
   }
 
   /**
-   * It surely has changed: what servers have prepared is shared with no Parse to come. PostgreSQL parses a statement again when something changes that it uses, but not when one of its names
-   * has come to mean something else: a table earlier in the search path, a better overload, a label of an enum that is given anew.
+   * Call this when the schema has definitely changed. Statements already prepared on backends are no longer shared with later Parse messages.
+   *
+   * PostgreSQL reparses a statement when an object that it uses changes, but not when one of its names comes to mean something else: a table earlier in the search path, a better overload, or a reassigned enum label.
    */
   redefined(): void {
     this.definitionChanged();
@@ -174,17 +171,17 @@ export class Texts {
     text.readings.clear();
   }
 
-  /** Changes with each {@link definitionChanged}: what was sent to be read before it says nothing of what comes after. */
+  /** Incremented by each {@link invalidateParseResults}. The result of a Parse that was sent under an older version is outdated. */
   get definitions(): number {
     return this.#definitions;
   }
 
-  /** Whether a server that has the text prepared would answer as if it had read it just now. */
+  /** True if an existing prepared statement for the text behaves the same as a newly parsed one. */
   mayKeep({ tellsTime, borrowsColumns }: KnownText): boolean {
     return !tellsTime && !borrowsColumns && !this.#sharesNothing();
   }
 
-  /** What a server would make of the text now, where that is as good as known. */
+  /** Returns the statement that a backend recently made of the text, if that result is still valid. Otherwise returns null. */
   asReadNow(text: KnownText, readScope: string, nowMs: number): ServerStatement | null {
     const reading = text.readings.get(readScope);
     return reading !== undefined && reading.definitions === this.#definitions && nowMs - reading.atMs < READ_FOR_MS
@@ -192,7 +189,7 @@ export class Texts {
       : null;
   }
 
-  /** The statement that a text is likely to be once it is read. */
+  /** Returns the statement that parsing the text will most likely produce. */
   likely(text: KnownText, scope: string, readScope: string): ServerStatement {
     this.#forgetEarlierEra(text);
     const last = text.readings.get(readScope)?.statement;
@@ -200,7 +197,7 @@ export class Texts {
     return text.statements.find(s => s.scope === scope) ?? this.#share(this.statementAlone(text, scope));
   }
 
-  /** A server has parsed the text in this way. `sent`: as it was when it was sent there; null: this reading says nothing to others. */
+  /** Records that a backend parsed the text with this description, and returns the matching statement. `sent` is the state at the time that the Parse was sent, or null if the result must not be shared. */
   read(
     text: KnownText,
     description: Description,
@@ -234,7 +231,7 @@ export class Texts {
     return statement;
   }
 
-  /** A statement that nobody shares. */
+  /** Creates a statement that is not shared with other clients. */
   statementAlone(text: KnownText, scope: string, description: Description | null = null): ServerStatement {
     return new ServerStatement(this.#nextId(), text, scope, description);
   }
@@ -265,7 +262,7 @@ export class Texts {
     };
   }
 
-  /** Two generations: what was not used in the last one goes. */
+  /** The cache has two generations. When the young one is full, texts that were not used during it are evicted. */
   #keep(text: KnownText): void {
     if (this.#young.size >= MAX_TEXTS / 2 || this.#youngBytes >= MAX_KEPT_BYTES / 2) {
       this.#old = this.#young;
@@ -277,7 +274,7 @@ export class Texts {
   }
 }
 
-/** True for a text without a name that comes again and again and gains from being prepared: one query or change of data. */
+/** True if an unnamed statement is worth preparing: its text recurs, and it is a single query or DML statement. */
 export function isWorthPreparing(text: KnownText): boolean {
   if (text.uses < REPEATED) return false;
   const { statements } = text.sql.unit;
@@ -289,10 +286,9 @@ export function isWorthPreparing(text: KnownText): boolean {
 
 const DATA_CHANGES: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte', 'row-lock']);
 
-/** Wherever it is not called: it may stand in a range, an array or a row, in any kind of quotes. */
+/** Matches now, today, tomorrow and yesterday anywhere except as a function call. They can appear inside a range, array or row literal, with any kind of quoting. */
 const TIME_WORD = /(?<![a-z_])(?:now|today|tomorrow|yesterday)(?![a-z_]|\s*\()/i;
 
-/** FNV-1a. */
 function hashOf(bytes: Buffer, start: number, end: number): number {
   let hash = 0x811c9dc5;
   for (let i = start; i < end; i++) hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);

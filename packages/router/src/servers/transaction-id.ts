@@ -1,12 +1,14 @@
+// Internal queries that make it possible to resolve an in-doubt commit: the ID of the open transaction, and the backend's view of the connection.
+
 import { frontend } from '@understudy/wire';
 import { type Expectation, VISIBLE } from './expectations.ts';
 import { SERVER_NAME_PREFIX } from './statements.ts';
 import type { Way } from './ending.ts';
 import type { ServerConnection } from './server-connection.ts';
 
-/** Statements of the router's own. */
+/** Returns the transaction's ID, or null if it has none. */
 const ID = question('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
-/** Whom the server sees at the other end, and which life of the server this is: the first of its times as observe.ts of the agent tells it. For {@link notePeer}. */
+/** The client address and port as the server sees them, and two timestamps that identify the server's incarnation. The start time is computed as in the agent's observation of the server. Parsed by {@link recordPeerInfo}. */
 export const PEER_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
      (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
      (extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8`;
@@ -14,16 +16,16 @@ const PEER = question('peer', `SELECT ${PEER_COLUMNS}`);
 
 interface Question {
   readonly prepare: Buffer;
-  /** For where the transaction ends next, and with it the portal that has no name. */
+  /** Uses the unnamed portal. For when the transaction ends next, which destroys that portal anyway. */
   readonly ask: Buffer;
-  /** For where a client may go on with such a portal. */
+  /** Uses a named portal. For when the client may still be using the unnamed one. */
   readonly askBeside: Buffer;
 }
 
 function question(what: string, sql: string): Question {
   const name = `${SERVER_NAME_PREFIX}${what}`;
   return {
-    // Whatever became of an earlier attempt, the name is free after the Close.
+    // The Close frees the name, whatever the outcome of an earlier attempt.
     prepare: Buffer.concat([frontend.close({ kind: 'statement', name }), frontend.parse(name, sql)]),
     ask: Buffer.concat([frontend.bind('', name), frontend.execute()]),
     askBeside: Buffer.concat([frontend.bind(name, name), frontend.execute(name), frontend.close({ kind: 'portal', name })]),
@@ -39,8 +41,9 @@ const BIND = hidden('bind');
 const CLOSE = hidden('close');
 
 /**
- * Asks which transaction is open, in one group with what is sent next. Told is the ID (xid8, in decimal), or null when it has written nothing; nothing is told when the
- * server is lost before it has answered. `at-once`: the server answers before it takes up what follows, which may be a commit.
+ * Queries the ID of the open transaction, in the same message group as the next messages. `onResult` receives the ID (xid8, in decimal), or null if the transaction has written nothing. It is not called if the connection is lost first.
+ *
+ * With `at-once`, the server flushes the result before it processes the following messages, which may include a commit.
  */
 export function askTransactionId(to: ServerConnection, when: 'at-once' | 'with-the-next', told: (id: string | null) => void): void {
   const { prepared } = to;
@@ -52,13 +55,13 @@ export function askTransactionId(to: ServerConnection, when: 'at-once' | 'with-t
   else to.expect(CLOSE);
 }
 
-/** What the server has told in {@link PEER_COLUMNS}. */
+/** Stores the result of {@link PEER_INFO_COLUMNS} on the connection. */
 export function notePeer(to: ServerConnection, row: readonly (string | null)[] | undefined): void {
   to.ending.way ??= wayOf(row, to);
   to.life = { startedAtMs: Number(row?.[2]), countingSinceMs: Number(row?.[3]) };
 }
 
-/** Finds out who is at the other end, once for each connection. The server answers before it takes up what follows. */
+/** Queries the peer information, once per connection. The server flushes the result before it processes the following messages. */
 export function learnPeer(to: ServerConnection): void {
   if (to.life !== null) return;
   prepare(PEER, to);
@@ -86,5 +89,5 @@ function wayOf(seen: readonly (string | null)[] | undefined, { socket }: ServerC
   return own === other ? 'same-machine' : 'direct';
 }
 
-/** An IPv4 address as a server that listens on it says it. */
+/** Converts an IPv4-mapped IPv6 address to the form that a server listening on IPv4 reports. */
 const plain = (address: string | undefined): string | undefined => address?.replace(/^::ffff:/, '');

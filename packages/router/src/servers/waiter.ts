@@ -1,24 +1,30 @@
+// An entry in a pool's queue of pending checkouts.
+
 import { performance } from 'node:perf_hooks';
 import { queueTimedOut } from '../errors.ts';
 import type { ServerConnection } from './server-connection.ts';
 
 /**
- * How a connection reaches its server. A socket costs both ends less, but a statement on it finds no address: inet_server_port() and the like are null there,
- * so only lanes are given one. `new`: by its address, and nobody has had the connection before; `rather-new`: the same, unless the server has no room for one more.
+ * The kind of connection that a checkout asks for.
+ *
+ * - `address`: a TCP connection.
+ * - `socket`: a Unix socket connection if possible. It is cheaper for both ends, but inet_server_port() and similar functions return null on it, so only lanes use it.
+ * - `new`: a TCP connection that has never been used.
+ * - `prefer-new`: like `new`, unless the server has no room for another connection.
  */
 export type Reach = 'address' | 'socket' | 'new' | 'rather-new';
 
-/** Somebody who waits for a connection of a pool, for a limited time. */
+/** A pending request for a pooled connection, with a timeout. */
 export class Waiter {
-  /** What is wanted, as long as it can be had. */
+  /** The pool may relax the mode if it cannot be satisfied. */
   reach: Reach;
   readonly sinceMs: number = performance.now();
-  /** Rejects with RouterFailure when it takes too long, and with whatever {@link giveUp} was told. */
+  /** Rejects with RouterFailure on timeout, or with the error passed to {@link fail}. */
   readonly connection: Promise<ServerConnection>;
   readonly #timer: NodeJS.Timeout;
   #settle: { readonly resolve: (connection: ServerConnection) => void; readonly reject: (why: Error) => void } | null = null;
 
-  /** `poolSize`: of how many connections none was free, for the message. */
+  /** @param poolSize Returns the pool's size, for the timeout error message. */
   constructor(reach: Reach, timeoutMs: number, poolSize: () => number) {
     this.reach = reach;
     this.connection = new Promise((resolve, reject) => {
@@ -27,7 +33,7 @@ export class Waiter {
     this.#timer = setTimeout(() => this.giveUp(queueTimedOut(timeoutMs, poolSize())), timeoutMs);
   }
 
-  /** Nothing is waited for any more. */
+  /** True once the waiter has been fulfilled or has failed. */
   get isDone(): boolean {
     return this.#settle === null;
   }

@@ -1,6 +1,6 @@
 import { writeSync } from 'node:fs';
 
-/** What a socket of Node's has beside its documented parts. */
+/** Undocumented members of a Node.js socket. */
 interface Insides {
   readonly _handle?: { readonly fd?: number } | null;
   readonly encrypted?: boolean;
@@ -8,10 +8,7 @@ interface Insides {
   readonly writableLength?: number;
 }
 
-/**
- * Hands bytes to the kernel past the socket's stream, which would make a request and a callback of each write. Returns how many it took; the rest is for
- * `socket.write`, which also meets any error again and tells it. 0 for all but a plain socket with a descriptor and nothing queued.
- */
+/** Writes directly to the socket's file descriptor, which avoids the request object and callback of a stream write. Returns the number of bytes written. The caller passes the rest to `socket.write`, which also reports any error. Returns 0 unless the socket is unencrypted, has a descriptor and has nothing queued. */
 export function writeNow(socket: object, bytes: Buffer, start: number, end: number): number {
   const { _handle: handle, encrypted, connecting, writableLength } = socket as Insides;
   if (encrypted === true || connecting !== false || writableLength !== 0) return 0;

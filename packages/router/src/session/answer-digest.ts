@@ -1,7 +1,9 @@
+// Checksums of responses. Transaction replay compares them to verify that the new server returns what the client has already received.
+
 import { crc32 } from 'node:zlib';
 import { readErrorFields } from '@understudy/wire';
 
-/** A checksum of what a client was told, wherever the bytes were cut on their way. */
+/** A checksum of a response that does not depend on how its bytes were split into chunks. */
 export class AnswerDigest {
   #sum = 0;
   #bytes = 0;
@@ -9,14 +11,14 @@ export class AnswerDigest {
   #start = 0;
   #end = 0;
 
-  /** Bytes so far. */
+  /** Number of bytes added so far. */
   get bytes(): number {
     return this.#bytes;
   }
 
   add(chunk: Buffer, start: number = 0, end: number = chunk.length): void {
     this.#bytes += end - start;
-    // Neighbours are summed up together.
+    // Adjacent ranges are checksummed in one call.
     if (this.#chunk !== chunk || this.#end !== start) {
       this.#take();
       this.#chunk = chunk;
@@ -25,7 +27,7 @@ export class AnswerDigest {
     this.#end = end;
   }
 
-  /** Equal for equal answers, and hardly ever for others. */
+  /** Length and CRC-32. Equal responses give equal values, and different ones almost never do. */
   get value(): string {
     this.#take();
     return `${this.#bytes}:${this.#sum}`;
@@ -37,7 +39,7 @@ export class AnswerDigest {
   }
 }
 
-/** Of an error counts what programs go by, and what people read: where in the server it arose may differ. */
+/** Adds an error's SQLSTATE and message to the digest. Other fields, such as the source location, may differ between servers. */
 export function digestError(digest: AnswerDigest, chunk: Buffer, start: number, end: number): void {
   const { code, message } = readErrorFields(chunk, start, end);
   digest.add(Buffer.from(`${code} ${message}`));

@@ -1,12 +1,12 @@
+// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite answer.
+
 import type { Findings, Pin } from './pins.ts';
 import { asHex, fromHex, literal } from '../servers/settings-set.ts';
 
 /**
- * Asks a backend what its session holds that another client must not meet. One row: temporary objects, advisory locks, cursors with hold, statements
- * prepared with SQL, channels listened to, settings of the session, role, user, those settings of an application's own that are asked for, which
- * pg_settings does not list, and whether anything is prepared over the protocol. All names are full: the client's search path and role are in force.
- * It runs after every transaction whose code may have left something, so it scans no catalogue, and calls the functions behind PostgreSQL's views, each once. Settings of libraries are
- * told with null unless the session has set them.
+ * Builds the query for the session state that another client must not see. It returns one row: temporary objects, advisory locks, WITH HOLD cursors, statements prepared with SQL, LISTEN channels, session settings, role, session user, the values of `customNames` (which pg_settings does not list), and whether any statement is prepared at protocol level. Extension settings are null unless the session has set them.
+ *
+ * All names are schema-qualified, because the client's search path and role are in effect. The query runs after every transaction that may have had side effects, so it scans no catalog and calls the functions behind PostgreSQL's views directly, once each.
  */
 export const audit = (user: string, customNames: readonly string[]): string => `SELECT
   EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()),
@@ -23,13 +23,13 @@ export const audit = (user: string, customNames: readonly string[]): string => `
   pg_catalog.bool_or(NOT from_sql)
   FROM pg_catalog.pg_prepared_statement()`;
 
-/** Not transaction_timeout, which is the session's. */
+/** Settings that belong to the transaction. transaction_timeout is a session setting despite its name. */
 const OF_TRANSACTION: ReadonlySet<string> = new Set(['transaction_isolation', 'transaction_read_only', 'transaction_deferrable']);
 
 /** NamespaceRelationId in pg_namespace.h */
 const PG_NAMESPACE = "'2615'";
 
-/** The backend's answer. Null when it is none: then nothing is known. */
+/** Parses the row returned by the audit query. Returns null if the row is missing or malformed. */
 export function readAudit(row: readonly (string | null)[] | undefined): Findings | null {
   if (row === undefined || row.length !== 10) return null;
   const [temporary, locks, cursors, prepared] = row;

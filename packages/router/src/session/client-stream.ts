@@ -1,13 +1,15 @@
+// The output side of a client connection. It buffers outgoing messages, and tracks which ParameterStatus values and which process ID the client has received, so that many backends look like one.
+
 import { isScannable } from '@understudy/core/sql';
 import { backend, HEADER_BYTES } from '@understudy/wire';
 import { ByteSink, type Outlet } from '../servers/byte-sink.ts';
 import { NOTHING_REPORTED, type Reported, reportedParameters } from '../servers/reported.ts';
 
 const BACKSLASH = 92;
-/** Notifications that wait for the end of a transaction. */
+/** Maximum size of the notifications that are deferred until the end of a transaction. */
 const MAX_LATER_BYTES = 1024 * 1024;
 
-/** A client's connection as its session uses it: a socket, or what stands for one in the same process. */
+/** The client connection as a session uses it: a socket, or an in-process equivalent. */
 export interface ClientSocket extends Outlet {
   on(event: 'data', listener: (chunk: Buffer) => void): unknown;
   on(event: 'close' | 'drain' | 'error', listener: () => void): unknown;
@@ -19,18 +21,18 @@ export interface ClientSocket extends Outlet {
   setTimeout(ms: number, onTimeout: () => void): unknown;
 }
 
-/** What goes to one client: bytes, and what it was told of the server's settings. */
+/** Buffers the output to one client, and remembers the parameter values reported to it. */
 export class ClientStream {
   readonly #sink: ByteSink;
   #told: Reported = NOTHING_REPORTED;
-  /** What it was told first: RESET goes back to that. */
+  /** The values reported at startup, to which RESET returns. */
   #greeted: Reported = NOTHING_REPORTED;
-  /** What {@link reads} goes by, and what follows from it. */
+  /** The parameters from which `#isScannable` was computed; see {@link canScan}. */
   #judged: Reported = NOTHING_REPORTED;
   #isScannable = true;
   readonly #later: (() => void)[] = [];
   #laterBytes = 0;
-  /** The process that the client believes to serve it. */
+  /** The process ID that the client received in BackendKeyData. */
   #processId = 0;
 
   constructor(socket: Outlet) {
@@ -41,13 +43,13 @@ export class ClientStream {
     this.#sink.add(part);
   }
 
-  /** Tells the key for cancels (BackendKeyData). */
+  /** Sends BackendKeyData, the key for cancel requests. */
   tellKey(key: Buffer): void {
     this.#processId = key.readInt32BE(HEADER_BYTES);
     this.#sink.add(key);
   }
 
-  /** Passes a notification on. One that the client has sent itself, from the process that really serves it, comes from the process that it knows. */
+  /** Forwards a notification. If the client's own backend sent it, the process ID is replaced with the one that the client knows. */
   notify(chunk: Buffer, start: number, end: number, servedBy: number | undefined): void {
     if (chunk.readInt32BE(start + HEADER_BYTES) !== servedBy) return this.#sink.range(chunk, start, end);
     const own = Buffer.from(chunk.subarray(start, end));
@@ -55,7 +57,7 @@ export class ClientStream {
     this.#sink.add(own);
   }
 
-  /** The same once the client's transaction is over: a server tells nobody of anything within one. */
+  /** Like {@link notify}, but deferred until the client's transaction ends. PostgreSQL never delivers notifications inside a transaction. */
   notifyLater(chunk: Buffer, start: number, end: number, servedBy: number | undefined): void {
     const frame = Buffer.from(chunk.subarray(start, end));
     this.#laterBytes += frame.length;
@@ -63,7 +65,7 @@ export class ClientStream {
     if (this.#laterBytes > MAX_LATER_BYTES) this.transactionIsOver();
   }
 
-  /** To be called before the client is told so. */
+  /** Sends the deferred notifications. Call this before sending the ReadyForQuery that ends a transaction. */
   transactionIsOver(): void {
     if (this.#laterBytes === 0) return;
     this.#laterBytes = 0;
@@ -74,12 +76,12 @@ export class ClientStream {
     this.#sink.range(chunk, start, end);
   }
 
-  /** False when the client takes no more: its servers must be paused until it does. */
+  /** Writes the buffered output. Returns false on backpressure: the caller must pause the session's backends until the socket drains. */
   flush(): boolean {
     return this.#sink.flush();
   }
 
-  /** Tells the settings that a server reports, where they differ from what the client knows. */
+  /** Sends ParameterStatus for each value that differs from the one the client last received. */
   tellSettings(parameters: Reported): void {
     if (parameters === this.#told) return;
     for (const [name, value] of parameters) if (this.#told.get(name) !== value) this.#sink.add(backend.parameterStatus(name, value));
@@ -87,13 +89,13 @@ export class ClientStream {
     if (this.#greeted === NOTHING_REPORTED) this.#greeted = parameters;
   }
 
-  /** These settings, in lower case, are again as when the client came. */
+  /** Reports that these parameters (lower-case names) have their startup values again. */
   tellReset(names: ReadonlySet<string>): void {
     for (const [name, value] of this.#greeted)
       if (names.has(name.toLowerCase()) && this.isNews(name, value)) this.#sink.add(backend.parameterStatus(name, value));
   }
 
-  /** Whether a text of the client means the same to whoever reads it byte by byte as to the server, by the settings that were told last. */
+  /** Returns true if scanning the SQL text byte by byte gives the same tokens as the server's lexer, under the client's current `client_encoding` and `standard_conforming_strings`. */
   reads(text: Buffer, start: number, end: number): boolean {
     if (this.#judged !== this.#told) {
       this.#judged = this.#told;
@@ -104,7 +106,7 @@ export class ClientStream {
     return true;
   }
 
-  /** Notes what the client is told; false when it knows that already. */
+  /** Records a parameter value as reported. Returns false if the client already has that value. */
   isNews(name: string, value: string): boolean {
     if (this.#told.get(name) === value) return false;
     this.#told = reportedParameters(this.#told, [[name, value]]);

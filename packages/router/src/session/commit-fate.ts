@@ -1,3 +1,9 @@
+// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was confirmed.
+//
+// The router obtains the transaction ID before every commit (see `trackCommit`). After a loss it waits for a primary and calls pg_xact_status() there. That call alone is not safe: if the transaction's WAL never reached the new primary, or was not flushed before a restart, the same ID may since have been assigned to another transaction. Each promotion and restart therefore records a transaction ID boundary. An ID at or above the boundary was rolled back, and an ID below it can be looked up. Without a usable boundary the status is unknown.
+//
+// If the same server is still running and only the connection was lost, the commit may be visible but not yet replicated. The router then commits a WAL record of its own synchronously before it reports success.
+
 import { performance } from 'node:perf_hooks';
 import { lookFor, lookInLife, type Topology, type UnansweredCommit } from '@understudy/core/routing';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -8,17 +14,17 @@ import type { SessionParts } from './session-parts.ts';
 
 export type CommitFate =
   | { readonly kind: 'committed' | 'rolled-back' }
-  /** `why`: for people. */
+  /** `why` is a human-readable explanation. */
   | { readonly kind: 'unknown'; readonly why: string };
 
 const COMMITTED: CommitFate = { kind: 'committed' };
 export const ROLLED_BACK: CommitFate = { kind: 'rolled-back' };
 const unknown = (why: string): CommitFate => ({ kind: 'unknown', why });
 
-/** Asks the next primary what has become of a commit, or the same one when that has come back. */
+/** Determines whether a lost commit took effect, by querying the next primary, or the same one once it is back. Retries until `deadlineAtMs` (monotonic clock), and then returns `unknown`. */
 export async function fateOf(commit: LostCommit, { context, servers, state }: SessionParts, untilMs: number): Promise<CommitFate> {
   const { id } = commit;
-  // Without a write there is nothing that could be missing.
+  // A transaction without an ID wrote nothing, so nothing can be missing.
   if (id === null) return commit.mayWriteLast ? unknown('a cursor WITH HOLD may have written at the commit') : COMMITTED;
   for (;;) {
     if (servers.hasEnded) return unknown('its client is gone');
@@ -36,7 +42,7 @@ export async function fateOf(commit: LostCommit, { context, servers, state }: Se
   }
 }
 
-/** A primary that takes no connection yet, or does not know yet, is asked again after this. */
+/** Interval between attempts while the primary refuses connections or has no definite status yet. */
 const LOOK_AGAIN_MS = 100;
 
 async function askPrimary(
@@ -53,10 +59,10 @@ async function askPrimary(
   return how === 'ask' ? await statusOf(commit.id, connection) : await statusHere(commit, connection, topology);
 }
 
-/** The connection may have the settings of another client, who waits for nobody. */
+/** Commits a WAL record and waits for the synchronous standbys. It sets synchronous_commit, because the connection may have another client's setting. */
 const WAIT_FOR_REPLICAS = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
 
-/** The primary is the same: the server was started again, or only the connection is gone. Null: it is not known yet. */
+/** Queries the status when the primary has not changed: the server restarted, or only the connection was lost. Returns null if the status is not known yet. */
 async function statusHere(commit: UnansweredCommit, connection: ServerConnection, { restart }: Topology): Promise<CommitFate | null> {
   learnPeer(connection);
   await connection.ask('SELECT 1');
@@ -64,12 +70,12 @@ async function statusHere(commit: UnansweredCommit, connection: ServerConnection
   if (look.kind === 'rolled-back' || look.kind === 'unknown') return look;
   if (look.kind === 'wait') return null;
   const fate = await statusOf(commit.id, connection);
-  // It may still wait for replicas. What is committed behind it is acknowledged only when it is.
+  // The commit may still be waiting for the standbys. A later commit is acknowledged only after they have received this one too.
   if (fate?.kind === 'committed' && connection.life?.startedAtMs === commit.life?.startedAtMs) await connection.ask(WAIT_FOR_REPLICAS);
   return fate;
 }
 
-/** Null: it is still under way. */
+/** Returns null while the transaction is still in progress. */
 async function statusOf(id: string, connection: ServerConnection): Promise<CommitFate | null> {
   const [row] = await connection.ask(`SELECT pg_catalog.pg_xact_status('${id}')`);
   switch (row?.[0]) {

@@ -1,3 +1,7 @@
+// Delivers the request at the head of a session's queue. It runs any pending recovery step, gets the route from `decideRoute`, checks out a connection or a lane, and makes that connection match the session before `RequestSender` writes to it.
+//
+// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current state, so no decision is carried across a wait.
+
 import { performance } from 'node:perf_hooks';
 import {
   type Choice,
@@ -36,7 +40,7 @@ import { Staying } from './staying.ts';
 const changesTables = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
 
-/** Brings the head of a session's queue to the server that is to answer it: gets a connection, makes it like the session, sends. */
+/** Takes the head of a session's queue to the server that should run it: checks out a connection, applies the session's state, and sends the request. */
 export class Dispatcher {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
@@ -116,7 +120,7 @@ export class Dispatcher {
     }
   }
 
-  /** The unit asks for what other clients may have left on this connection. That is seen to only while nothing is under way. */
+  /** Returns true if the request could observe state that other clients left on this connection. That state can be cleaned up only while nothing is in flight. */
   #mayMeetOthers(unit: ClientUnit, on: ServerConnection): boolean {
     const { servers, state } = this.#parts;
     if (on.role === 'primary' && on.sequencesOf !== servers && (this.#asksSequences(unit) || runsTexts(unit))) return true;
@@ -124,7 +128,7 @@ export class Dispatcher {
     return (on.settingNames.size < state.settingNames.size || hasStrangeNames(on, state, unit)) && this.#asksForSettings(unit);
   }
 
-  /** Sees to it that the unit does not run under the server's defaults in the place of the client's (resets.ts). */
+  /** Switches to connections that log in with the client's startup settings, if a RESET could otherwise leave the request running with the server's defaults (see resets.ts). */
   #prepareForResets(unit: ClientUnit): void {
     const { evidence, servers, state } = this.#parts;
     const { base } = state.settings;
@@ -133,10 +137,7 @@ export class Dispatcher {
       servers.logInWith(base);
   }
 
-  /**
-   * Has the catalogue asked for what the unit names and nobody knows. A read waits for the answer, and for that to a change of definitions, as long as it
-   * would for a replica; after that the primary has it. Null: nothing to wait for.
-   */
+  /** Starts a catalog lookup for the unknown names in the request. A read waits for the lookup, or for a refresh after DDL, as long as it would wait for a replica; after that it goes to the primary. Returns null if there is nothing to wait for. */
   #learn(unit: ClientUnit, on: ServerConnection | null): Promise<void> | null {
     const { context, evidence, flights } = this.#parts;
     const names = unknownNames(unit);
@@ -148,7 +149,7 @@ export class Dispatcher {
     return evidence.isDueWithin(freshWaitMs) ? evidence.learned(freshWaitMs) : null;
   }
 
-  /** A change of tables, which a replica replays at the cost of whoever reads them, waits for readers as it would on one server. Null: there are none. */
+  /** Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise its replay would cancel those reads. Returns null if there is nothing to wait for. */
   #holdReads(unit: ClientUnit): Promise<void> | null {
     const { context, flights } = this.#parts;
     if (unit.hasWaitedForReads || flights.size > 0 || !unit.statements.some(changesTables)) return null;
@@ -175,7 +176,7 @@ export class Dispatcher {
     return 'served';
   }
 
-  // ---- to the primary
+  // ---- Requests for the primary
 
   #toPrimary(unit: ClientUnit, because: string): Dispatch {
     const { context, client, state, servers, flights } = this.#parts;
@@ -207,11 +208,11 @@ export class Dispatcher {
     return this.#wait.during(this.#wait.forTopology(unit));
   }
 
-  /** What must be done before the unit can be sent to a connection that nothing is under way on; null: nothing. */
+  /** Starts the next preparation step that an idle connection needs before it can run the request. Returns null if the connection is ready. */
   #preparePrimary(unit: ClientUnit, connection: ServerConnection): Promise<void> | null {
     const { state, servers } = this.#parts;
     const { settings } = state;
-    // What another client's statements left of sequences must not answer this one's.
+    // currval() and lastval() must not return values that another client generated.
     const ahead = state.status !== 'E' && connection.sequencesOf !== servers ? beforeSnapshot(unit, state) : null;
     if (ahead !== null) {
       const asks = this.#asksSequences(unit);
@@ -231,7 +232,7 @@ export class Dispatcher {
       return Promise.resolve();
     }
     if (this.#hasOthersPlans(connection)) return this.#forgetPlans(connection);
-    // Nobody can find out what becomes of a text that commits on its own: it must not meet a connection that has ended while it was free.
+    // The status of an untracked commit cannot be resolved after a loss, so first check that the connection did not die while it was idle in the pool.
     if (!connection.isSeenAlive && commitsUnasked(unit)) {
       connection.isSeenAlive = true;
       return connection.ask('').then(() => undefined);
@@ -244,7 +245,7 @@ export class Dispatcher {
     return tellNames(connection, state);
   }
 
-  /** Code of the database has plans there that were made for another client, and may hold what was true for him. */
+  /** Returns true if server-side code has cached plans on this connection that were made for another client, and may embed values that were valid only for that client. */
   #hasOthersPlans(connection: ServerConnection): boolean {
     const { evidence, servers } = this.#parts;
     if (connection.lastSession === null || connection.lastSession === servers) return false;
@@ -256,7 +257,7 @@ export class Dispatcher {
     connection.lastSession = this.#parts.servers;
   }
 
-  /** Code that declares variables by the names of tables took those of another search path there, and keeps them. */
+  /** Returns true if server-side code on this connection resolved its variables' table types under another search path. The backend keeps those types. */
   #hasOthersRows({ codePath, lastSession, onlySession }: ServerConnection): boolean {
     const { evidence, servers, state } = this.#parts;
     const isOwn = onlySession === servers || (lastSession === servers && state.pins.holds);
@@ -267,7 +268,7 @@ export class Dispatcher {
   #asksSequences({ effects, statements }: ClientUnit): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
     const codeAsks = this.#parts.evidence.facts.evidence?.asksSequences ?? false;
-    // Ahead of a transaction, whatever begins it: within one it may be too late.
+    // Check before any transaction starts on the connection, because it may be too late inside one.
     const { status, isPlaced } = this.#parts.state;
     return codeAsks && ((status === 'T' && !isPlaced) || statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'));
   }
@@ -277,7 +278,7 @@ export class Dispatcher {
     return asksForSettings(unit, state.status !== 'I', evidence.facts.evidence?.asksForSettings ?? false);
   }
 
-  /** Gives the connection the session's settings. What another client has set there this one's role may not be able to take back: it gets another connection then. */
+  /** Applies the session's settings to the connection. If this session's role may not undo what another client set, the connection is discarded and another one is used. */
   async #adopt(connection: ServerConnection): Promise<void> {
     const { servers, state } = this.#parts;
     const isOwn = connection.lastSession === servers && state.pins.holdReads;
@@ -303,14 +304,14 @@ export class Dispatcher {
       await listenAgain(connection, this.#parts.state.pins.channels);
     } catch (error) {
       if (error instanceof Superseded) return;
-      // It would never get a connection again: its application must make a new one.
+      // The session could never get a connection again, so the application must reconnect.
       if (error instanceof DatabaseReplaced) return this.#loop.fail(new RouterFailure(error.fields));
       if (isFinal(error)) this.#wait.fail(unit, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
       else await this.#wait.forTopology(unit, RECONNECT_MS);
     }
   }
 
-  // ---- to whoever is fresh enough
+  // ---- Reads for any server that is fresh enough
 
   #read(unit: ClientUnit, asked: ConsistencyLevel | null): Dispatch {
     const { context, state, servers, flights } = this.#parts;
@@ -379,13 +380,13 @@ export class Dispatcher {
     return reason === 'standby-cluster' ? standbyCluster(elsewhere) : noServer(describeRoute(reason));
   }
 
-  /** A read that any server could take, which comes to the primary. */
+  /** Sends a read to the primary although any server could run it, on a lane if possible. */
   #readOnPrimary(unit: ClientUnit, server: RoutableServer, because: string): Dispatch {
     const ridden = this.#parts.servers.primary === null ? this.#toLane(unit, server, 'primary', because) : null;
     return ridden ?? this.#toPrimary(unit, because);
   }
 
-  /** Null: the read needs a connection for itself. */
+  /** Returns null if the read needs a dedicated connection. */
   #toLane(unit: ClientUnit, server: RoutableServer, role: ServerRole, because: string): Dispatch | null {
     const ride = this.#ride.mayCarry(unit) ? this.#ride.carry(unit, server, role, because) : 'no-room';
     if (ride === 'no-room') return null;
@@ -444,7 +445,7 @@ export class Dispatcher {
       await applySettings(connection, state.settings.current);
     } catch (error) {
       unit.primaryBecause = `${connection.member} does not take the session's settings: ${(error as Error).message}`;
-      // It cannot be made like the session, so reads stay on the primary.
+      // The replica rejects the session's settings, so reads stay on the primary.
       if (connection.lost) return;
       if (connection.applied === SettingsSet.EMPTY) state.refusedByReplicas = state.settings.current;
       else connection.destroy(error as Error);
@@ -455,10 +456,10 @@ export class Dispatcher {
 const commitsUnasked = (unit: ClientUnit): boolean =>
   mayCommitMidway(unit) || (unit.kind === 'query' && unit.statements.length > 1 && mayCommit(unit, 'I', false));
 
-/** A connection that broke before the statement was sent costs the client nothing: another one, or the next primary, takes it. */
+/** Ignores the error if the connection was lost. The statement has not been sent yet, so another connection or the next primary can run it. */
 function unlessLost(connection: ServerConnection, error: Error): void {
   if (!connection.lost) throw error;
 }
 
-/** Code that may leave anything in the session runs texts that nobody has read: they may ask what was drawn from sequences. */
+/** Code with session side effects may run SQL that the router has not seen, including currval() and lastval(). */
 const runsTexts = ({ texts }: ClientUnit): boolean => texts.some(({ unit }) => unit.leaves === 'state' || unit.leaves === 'unknown');

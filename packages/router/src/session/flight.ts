@@ -1,3 +1,5 @@
+// The record of a request that was sent to a backend and is not complete yet. It tracks how much of the response the client has seen, which decides whether the request can still be retried.
+
 import { Backend, type TransactionStatus } from '@understudy/wire';
 import { type ClientUnit, commits, mayWrite, statusAfter } from '../units/client-unit.ts';
 import type { RouterFailure } from '../errors.ts';
@@ -7,44 +9,44 @@ import { drawsNumbers } from './given-numbers.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import type { AnsweredStatement } from '../telling/statement-watch.ts';
 
-/** One unit that a server works on. */
+/** A request that a backend is working on. */
 export interface Flight {
   readonly unit: ClientUnit;
   readonly from: ServerConnection;
   readonly sentAtMs: number;
-  /** Why it was sent there, for people. */
+  /** Human-readable reason for the choice of server. */
   readonly because: string;
-  /** Transaction status before and after it, as far as it goes well. */
+  /** Transaction status before the request, and the expected status after it if nothing fails. */
   readonly before: TransactionStatus;
   after: TransactionStatus;
-  /** Answers of a replica that are held back as long as the unit could still be run elsewhere. Null: released. */
+  /** Response messages withheld from the client while the request could still be retried. Null once they are released. */
   held: Buffer[] | null;
-  /** What the client gets instead of the rest of the answer. */
+  /** An error that the client receives instead of the rest of the response. */
   replaced: RouterFailure | null;
-  /** Nothing of the answer goes on: the unit will be run again. */
+  /** The response is discarded, because the request will be retried. */
   again: boolean;
-  /** Something of the answer has gone to the client. */
+  /** Part of the response has been sent to the client. */
   answered: boolean;
   failed: boolean;
-  /** Size of the answer so far. */
+  /** Size of the response so far. */
   bytes: number;
-  /** Of the answer, where it may be needed to tell whether the transaction can go on elsewhere. */
+  /** Checksum of the response, kept where a transaction replay may need it. */
   digest: AnswerDigest | null;
-  /** The rows of an INSERT in a transaction, which hold the numbers of the new ones; null: they are not needed, or too many. */
+  /** Rows returned by an INSERT in a transaction, which contain the generated sequence values. Null if they are not needed or too large. */
   rows: Buffer[] | null;
-  /** A statement of it is done, which may have committed by itself. */
+  /** At least one statement has completed, and may have committed by itself. */
   completed: boolean;
-  /** Binds that the server has taken. */
+  /** Number of BindComplete messages received. */
   bound: number;
-  /** Statements that it has completed. */
+  /** Number of CommandComplete messages received. */
   tags: number;
-  /** The end of the answer to a simple Query that was sent in parts: to its client it says that the change is committed. */
+  /** The CommandComplete of a simple Query that was converted to the extended protocol. It is withheld until the commit, because the client takes it to mean that the change is committed. */
   tag: Buffer | null;
-  /** The server has said that it ends the connection instead of answering: the statement is surely not done. */
+  /** The backend sent a FATAL error instead of a result, so the statement certainly did not take effect. */
   fatal: boolean;
-  /** The client has more to send for this unit, but elsewhere: its end on this server is the proxy's. */
+  /** The rest of the client's request goes to another server. The router ends this part with a Sync of its own. */
   split: boolean;
-  /** It ends in a commit whose outcome can be found out elsewhere. Its answer is kept back until it is whole, if it is short. */
+  /** Set if the request ends in a commit whose status can be resolved after a loss. A short response is then withheld until it is complete. */
   readonly commit: PendingCommit | null;
 }
 
@@ -84,12 +86,12 @@ export function newFlight(
   };
 }
 
-/** It is a simple Query that went to its server in messages of the extended protocol: see sendUnit. */
+/** Returns true for a simple Query that was sent as extended-protocol messages; see `sendRequest`. */
 export function isSentInParts({ unit, commit }: Flight): boolean {
   return commit?.asked === 'after-statement' && unit.kind === 'query';
 }
 
-/** Messages that say nothing yet about the data: as long as only these have come, the unit can be run elsewhere. */
+/** Returns true for messages that reveal no data. A request can be retried elsewhere as long as only these have arrived. */
 export function isPreliminary(type: number): boolean {
   switch (type) {
     case Backend.parseComplete:
@@ -104,13 +106,13 @@ export function isPreliminary(type: number): boolean {
   }
 }
 
-/** Within this unit, or with its end, a transaction may commit that wrote. Another one may be open after it. */
+/** Returns true if a transaction that wrote may commit during the request or at its end. Another transaction may be open afterwards. */
 export function mayHaveCommitted({ from, after, before, unit }: Flight, wroteBefore: boolean): boolean {
   if (from.role !== 'primary' || (after !== 'I' && !unit.statements.some(commits))) return false;
   return mayWrite(unit) || (before !== 'I' && wroteBefore);
 }
 
-/** The flight for whoever looks at what is routed. */
+/** Describes a completed request for the statement statistics. */
 export function answeredStatement(
   { unit, from, before, because, sentAtMs }: Pick<Flight, 'unit' | 'from' | 'before' | 'because' | 'sentAtMs'>,
   nowMs: number,

@@ -1,3 +1,5 @@
+// Forwards backend responses to the client, and matches them to the session's in-flight requests. The start of a response is withheld while a transparent retry is still possible. Completions, retries and lost connections are reported to an `InFlightObserver`.
+
 import { performance } from 'node:perf_hooks';
 import { Backend, backend, type ErrorFields, frontend, ProtocolError, readErrorFields, type TransactionStatus } from '@understudy/wire';
 import { MAX_DIGEST_BYTES, MAX_ROWS_BYTES } from './open-transaction.ts';
@@ -15,52 +17,52 @@ import { renameInError, renameInNotice } from '../servers/prepared.ts';
 import { SessionEnded } from '../servers/refusals.ts';
 import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
 
-/** A read that takes longer is one that people look for. */
+/** A read that runs longer than this is one that an operator may look for and cancel. */
 export const LONG_READ_MS = 1_000;
 
-/** "invalid configuration parameter name": a library that is loaded has taken its prefix (assignable_custom_variable_name in guc.c). */
+/** "invalid configuration parameter name": a loaded library has reserved the prefix (assignable_custom_variable_name in guc.c). */
 const RESERVED_NAME = '42602';
 
-/** A unit that so many servers have failed is not run again. */
+/** A request that has failed on this many servers is not retried. */
 export const MAX_ATTEMPTS = 3;
 
-/** Of the answer to a unit that ends in a commit, so much is kept back until the commit is known. */
+/** Up to this much of the response to a committing request is withheld until the commit is confirmed. */
 const MAX_KEPT_BYTES = 64 * 1024;
 
-/** Whom the answers concern. */
+/** Receives the events of a session's in-flight requests. */
 export interface FlightObserver {
-  /** The primary is about to tell the client that a transaction has committed. */
+  /** The client is about to learn from the primary that a transaction has committed. */
   onCommitSeen(): void;
-  /** The client is about to hear of something that has been committed. */
+  /** A notification, which implies a commit, has arrived. Returns the `ClientStream` method that should deliver it. */
   onNotified(): 'notify' | 'notifyLater';
-  /** A unit is answered whole; its ReadyForQuery goes to the client after this. */
+  /** The response to a request is complete. Called before its ReadyForQuery is sent to the client. */
   onFinished(flight: Flight, status: TransactionStatus): void;
-  /** The ReadyForQuery is on its way: more may be sent. */
+  /** The ReadyForQuery has been queued for the client, so more requests may be sent. */
   onSettled(flight: Flight, status: TransactionStatus): void;
-  /** A replica has refused a unit that the primary may take. */
+  /** A replica rejected a request that the primary may accept. */
   onRefused(flight: Flight, cause: ErrorFields): void;
-  /** What earlier clients have left on the connection is in the way of a unit, which will be run again. */
+  /** A request failed because of state that earlier clients left on the connection. It will be retried. */
   onLeftover(flight: Flight): void;
-  /** These units, which this connection has answered in vain, must be run once more, in this order. */
+  /** The responses to these requests were discarded. The requests must be retried in this order. */
   onAgain(units: readonly ClientUnit[], from: ServerConnection): void;
-  /** A connection is gone, with these units under way on it, and those that were to be run again anyway. */
+  /** A connection was lost with the requests `inFlight` on it. `retrying` holds those that were already due for a retry. */
   onConnectionLost(from: ServerConnection, flights: readonly Flight[], again: readonly ClientUnit[], why: Error): void;
-  /** The server has ended the session, and the client was told why. */
+  /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
-  /** A server takes bytes again. */
+  /** A backend connection accepts writes again. */
   onServerDrained(): void;
-  /** Something of the session would be lost with this connection. */
+  /** Returns true if the session would lose any state with this connection. */
   holdsAnythingOn(connection: ServerConnection): boolean;
-  /** The session has set this setting of an extension's or an application's own. */
+  /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
-  /** Settings that the unit sets back to what the client came with, which its server does not know. */
+  /** Returns the settings that the request resets to the client's startup values, which the backend does not know. */
   resetBy(flight: Flight): Resets;
-  /** Writes to the client; pauses the servers when it takes no more. */
+  /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
 }
 
 const nothing = (): void => undefined;
-/** Before anybody listens nothing is under way. */
+/** Placeholder until `setObserver` is called. No request is in flight before that. */
 const NOBODY: FlightObserver = {
   onCommitSeen: nothing,
   onNotified: () => 'notify',
@@ -78,23 +80,23 @@ const NOBODY: FlightObserver = {
   flushClient: nothing,
 };
 
-/** What a client of a simple Query does not expect. */
+/** Messages that the sender of a simple Query does not expect. */
 const OF_PARTS: ReadonlySet<number> = new Set([Backend.parseComplete, Backend.bindComplete, Backend.noData]);
 
-/** Something of it has begun to run. */
+/** Returns true if part of the request may have started to execute. */
 function isBound({ held }: Flight): boolean {
   return held?.some(part => part[0] === Backend.bindComplete) ?? true;
 }
 
-/** Units under way, in order, and their answers on the way to the client. All of one moment are on one connection. */
+/** A session's in-flight requests, in the order sent. At any time they are all on the same connection. */
 export class Flights implements ServerConnectionOwner {
   readonly isSession = true;
   #observer: FlightObserver = NOBODY;
   readonly #client: ClientStream;
   readonly #flights = new Deque<Flight>();
-  /** Units whose answers were thrown away, until the last of them has been answered. */
+  /** Requests whose responses were discarded, collected until the last of them has completed. */
   #retrying: ClientUnit[] = [];
-  /** The open transaction has written before the units under way. */
+  /** Returns true if the open transaction wrote before the requests now in flight. */
   readonly #wrote: () => boolean;
 
   constructor(client: ClientStream, wrote: () => boolean) {
@@ -102,7 +104,6 @@ export class Flights implements ServerConnectionOwner {
     this.#wrote = wrote;
   }
 
-  /** From here on this observer is told. */
   tell(observer: FlightObserver): void {
     this.#observer = observer;
   }
@@ -127,7 +128,7 @@ export class Flights implements ServerConnectionOwner {
     this.#flights.push(flight);
   }
 
-  /** The proxy's own end of a split unit was answered. */
+  /** Removes the first request, after the router's own Sync for a split request has completed. */
   dropHead(): void {
     this.#flights.shift();
   }
@@ -139,14 +140,14 @@ export class Flights implements ServerConnectionOwner {
       return;
     }
     if (flight.unit.isOutdated && answer !== 'ready') {
-      // The server would answer, but not as the client was told that it does.
+      // The backend would return a result whose columns differ from those described to the client.
       if (!flight.failed) this.#onError(flight, RESULT_CHANGED_FRAME, 0, RESULT_CHANGED_FRAME.length);
       return;
     }
     switch (answer) {
       case 'within':
       case 'completes':
-        // A commit is done when its tag comes, but for the one that a Sync makes; before the client can see that, later reads must know of it.
+        // A commit is complete when its CommandComplete arrives, except for the implicit commit at Sync. Later reads must account for the commit before the client can see it.
         if (type === Backend.commandComplete) {
           flight.completed = true;
           flight.tags += 1;
@@ -159,7 +160,7 @@ export class Flights implements ServerConnectionOwner {
         return;
       case 'fails':
         this.#onError(flight, chunk, start, end);
-        // What was to run first has failed, and a simple Query behind it was passed over: only a Sync brings the server back.
+        // A command sent ahead of the request failed, so the backend skipped the simple Query behind it. Only a Sync ends the skipping.
         if (from.expectations.size === 0 && flight.unit.kind !== 'extended' && !from.lost) {
           from.expect(VISIBLE.sync);
           from.out.add(frontend.SYNC);
@@ -196,7 +197,7 @@ export class Flights implements ServerConnectionOwner {
     else flight.rows.push(Buffer.from(chunk.subarray(start, end)));
   }
 
-  /** From here on the client sees the answer, so the unit cannot be run elsewhere. */
+  /** Sends the withheld messages to the client. After this the request cannot be retried. */
   #release(flight: Flight): void {
     if (flight.held === null) return;
     for (const part of flight.held) {
@@ -213,7 +214,7 @@ export class Flights implements ServerConnectionOwner {
 
   #onError(flight: Flight, chunk: Buffer, start: number, end: number): void {
     const fields = readErrorFields(chunk, start, end);
-    // The server dies of it, in the middle of a commit perhaps: the statement has not failed, its outcome is unknown.
+    // The server is crashing, possibly in the middle of a commit. The statement's outcome is unknown, so it does not count as failed.
     if (fields.severity === 'PANIC') return;
     flight.failed = true;
     if (flight.again || flight.replaced !== null) return;
@@ -235,9 +236,9 @@ export class Flights implements ServerConnectionOwner {
       return;
     }
     if (fields.severity === 'FATAL') {
-      // Behind a statement that is done the commit may have been made.
+      // If a statement has completed, it may have been committed.
       flight.fatal = !flight.completed && !(flight.before === 'I' && mayCommitMidway(flight.unit));
-      // The server goes down: what that means for the client is decided when the connection is gone.
+      // The server is shutting down. `onLost` decides what that means for the client.
       if (fields.code.startsWith('57P0') && fields.code !== '57P05') return;
       this.#release(flight);
       this.#client.range(chunk, start, end);
@@ -253,14 +254,14 @@ export class Flights implements ServerConnectionOwner {
     else this.#client.add(renamed);
   }
 
-  /** One statement on the primary that has failed before anybody knows: it can be run again on another connection. */
+  /** Returns true for a single autocommit statement on the primary of which the client has seen nothing. It can be retried on another connection. */
   #isUnseen({ from, before, answered, unit }: Flight): boolean {
     return (
       from.role === 'primary' && before === 'I' && !answered && unit.complete && unit.statements.length === 1 && this.#flights.size === 1
     );
   }
 
-  /** Runs the unit, and those sent after it, once more when the server has answered them all. */
+  /** Marks all in-flight requests for a retry, which starts once the backend has responded to all of them. */
   #runAgain(): void {
     for (const other of this.#flights) {
       other.again = true;
@@ -281,7 +282,7 @@ export class Flights implements ServerConnectionOwner {
     if (flight.tag !== null && !flight.failed && flight.replaced === null) this.#client.add(flight.tag);
     this.#flights.shift();
     this.#observer.onFinished(flight, from.status);
-    // A unit whose Sync was sent among the data of a COPY ends with the next one.
+    // The backend ignores a Sync sent among COPY data, so such a request ends with the next ReadyForQuery.
     for (let more = from.expectations.takeIgnoredSyncs(); more > 0; more--) {
       const next = this.#flights.shift();
       if (next !== undefined) this.#observer.onFinished(next, from.status);
@@ -294,7 +295,7 @@ export class Flights implements ServerConnectionOwner {
       if (from.status === 'I') this.#client.transactionIsOver();
       this.#client.range(chunk, start, end);
     }
-    // A transaction that the grammar did not show must not stay open behind the session's back.
+    // The read opened a transaction that its text did not show. It must not stay open without the session knowing.
     if (from.role === 'replica' && from.status !== 'I' && flight.before === 'I' && flight.after === 'I' && !flight.failed)
       from.destroy(new Error('a read opened a transaction on a replica'));
     this.#observer.onSettled(flight, from.status);
@@ -309,7 +310,7 @@ export class Flights implements ServerConnectionOwner {
   onAside(from: ServerConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const flight = this.#flights.peek();
     const mine = flight?.from === from ? flight : undefined;
-    // The client has a part of a row from another server: nothing can be put into it.
+    // The client has received part of a row from another backend, so no message can be inserted now.
     if (flight?.from.isMidRow && mine === undefined) {
       if (type !== Backend.notificationResponse) return;
       this.#observer.onNotified();
@@ -317,14 +318,14 @@ export class Flights implements ServerConnectionOwner {
     }
     switch (type) {
       case Backend.noticeResponse:
-        // The field that names the server's routine is the same in every language.
+        // Match on the routine name, which does not depend on the server's language.
         if (mine !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN')) mine.replaced = notReplicated();
         else if (mine === undefined ? from.role === 'primary' : !mine.again) this.#notice(mine, chunk, start, end);
         return;
       case Backend.parameterStatus:
-        // A replica at rest may have read its configuration at another time.
+        // An idle replica may have reloaded its configuration at a different time than the primary.
         if (mine === undefined && from.role === 'replica') return;
-        // The server tells of settings when all is committed, behind the tag.
+        // PostgreSQL sends ParameterStatus after the commit and after CommandComplete, so release the withheld tag first.
         if (mine !== undefined && mine.tag !== null && !mine.failed && mine.replaced === null) {
           if (mine.held === null) this.#client.add(mine.tag);
           else mine.held.push(mine.tag);
@@ -338,14 +339,14 @@ export class Flights implements ServerConnectionOwner {
         this.#client[this.#observer.onNotified()](chunk, start, end, from.key?.processId);
         return;
       default:
-        // An error out of turn says why the connection will end, which is not the client's concern.
+        // An unsolicited error only explains why the connection is about to close. It does not concern the client.
         return;
     }
   }
 
   #tellSetting(flight: Flight | undefined, chunk: Buffer, start: number, end: number): void {
     const { name, value } = backend.readParameterStatus(chunk, start, end);
-    // The server has gone back to its own default, which is not the client's.
+    // The backend has reverted to its own default, not to the client's startup value.
     if (flight !== undefined && this.#observer.resetBy(flight).has(name.toLowerCase())) return;
     if (name !== 'in_hot_standby' && this.#client.isNews(name, value)) this.#client.range(chunk, start, end);
   }
@@ -354,7 +355,7 @@ export class Flights implements ServerConnectionOwner {
     const removed = removedSetting(chunk, start, end);
     if (removed !== null && !this.#observer.hasCustomSetting(removed)) return;
     const renamed = flight === undefined ? null : renameInNotice(chunk, start, end, flight.unit.messages);
-    // In a transaction, what the primary remarks on a long statement is for now.
+    // Inside a transaction, deliver the primary's notices immediately, because they may report the progress of a long statement.
     if (flight !== undefined && flight.before !== 'I' && flight.from.role === 'primary') this.#release(flight);
     if (flight !== undefined && flight.held !== null)
       flight.held.splice(flight.held.length - (hasEarlyColumns(flight) ? 1 : 0), 0, renamed ?? chunk.subarray(start, end));
@@ -364,9 +365,9 @@ export class Flights implements ServerConnectionOwner {
 
   onChunkEnd(from: ServerConnection): void {
     const flight = this.#flights.peek();
-    // A client that asked for answers before its Sync waits for them.
+    // A client that sent Flush before its Sync is waiting for these messages.
     if (flight !== undefined && !flight.unit.complete) this.#release(flight);
-    // What has waited for this unit's answer may be the Sync that its COPY needs.
+    // The next queued request may hold the Sync that this COPY needs.
     if (from.expectations.isMidCopy) this.#observer.onServerDrained();
     this.#observer.flushClient();
   }
@@ -375,7 +376,7 @@ export class Flights implements ServerConnectionOwner {
     this.#observer.onServerDrained();
   }
 
-  /** Whoever ends a process means what he has seen there, not a statement that has only begun, of a client that may have been given the connection just now. */
+  /** Returns true if a pg_terminate_backend() was probably not aimed at this session. An operator terminates a backend because of what was running there earlier, not because of a statement just started by a client that may only now have received the connection. */
   #isUnmeant(from: ServerConnection): boolean {
     const flight = this.#flights.peek();
     const holds = this.#observer.holdsAnythingOn(from);
@@ -386,7 +387,7 @@ export class Flights implements ServerConnectionOwner {
 
   onLost(from: ServerConnection, why: Error): void {
     if (why instanceof SessionEnded && !this.#isUnmeant(from)) {
-      // What the client has of a row is not to be followed by anything else.
+      // No message may follow a partial row.
       if (!from.isMidRow) this.#client.add(why.farewell);
       this.#observer.onSessionEnded();
       return;
@@ -400,13 +401,13 @@ export class Flights implements ServerConnectionOwner {
   }
 }
 
-/** A change sent as plain text has its columns described only when all of it is done (FillPortalStore in pquery.c). */
+/** Drops the RowDescription of a write that failed. For a simple Query, PostgreSQL describes the columns of a write only after it has run to completion (FillPortalStore in pquery.c). */
 function dropColumns(flight: Flight): void {
   if (flight.completed || flight.held === null || flight.unit.statements[0]?.kind !== 'write') return;
   flight.held = flight.held.filter(part => part[0] !== Backend.rowDescription);
 }
 
-/** For the same reason, what its triggers remark comes before that description. */
+/** Returns true if the last withheld message is the RowDescription of an unfinished write. For a simple Query, notices from its triggers come before that message. */
 function hasEarlyColumns(flight: Flight): boolean {
   return (
     isSentInParts(flight) &&
@@ -417,8 +418,9 @@ function hasEarlyColumns(flight: Flight): boolean {
 }
 
 /**
- * A library that is loaded takes away settings of its prefix that it does not know, with a warning for each. The connection has had other clients, who may have
- * set them. Source: MarkGUCPrefixReserved in src/backend/utils/misc/guc.c, EmitWarningsOnPlaceholders before PostgreSQL 15
+ * When a library is loaded, it removes unknown settings with its prefix and warns about each. Earlier clients of the connection may have set them. Returns the setting's name for such a warning, and null for any other notice.
+ *
+ * Source: MarkGUCPrefixReserved in src/backend/utils/misc/guc.c, EmitWarningsOnPlaceholders before PostgreSQL 15
  */
 function removedSetting(chunk: Buffer, start: number, end: number): string | null {
   const notice = chunk.subarray(start, end);

@@ -1,3 +1,5 @@
+// Preserves sequence values across a transaction replay. An INSERT … RETURNING has shown the client the IDs of its new rows, and on another server the sequence would generate different ones. The INSERT is therefore rewritten to use the original values. As for every replayed statement, the response digest decides whether the result is the same.
+
 import { insertWith } from '@understudy/core/sql';
 import { Backend, backend, Frontend, frontend, HEADER_BYTES, MessageReader } from '@understudy/wire';
 import { VISIBLE } from '../servers/expectations.ts';
@@ -10,12 +12,8 @@ import { HIDDEN_PARSE } from '../units/prepare.ts';
 import { changesNames } from '../units/send-unit.ts';
 import type { DoneUnit } from './open-transaction.ts';
 
-/*
- * An INSERT … RETURNING has told its client which numbers the new rows have. Done again elsewhere it would draw others from the sequence: so it is done with those numbers. Whether
- * that comes to the same is decided, as for every statement, by the answer.
- */
 
-/** Whether the unit is all of one INSERT, whose rows are worth keeping. Drivers put their BEGIN ahead of the first one. */
+/** Returns true if the request is exactly one INSERT, whose returned rows should be kept. A leading BEGIN is allowed, because drivers send it with the first statement. */
 export function drawsNumbers({ complete, runs, runsUnknown, statements }: ClientUnit): boolean {
   const [first] = statements;
   const count = first?.kind === 'transaction' && first.control.kind === 'begin' ? 2 : 1;
@@ -30,13 +28,10 @@ export function drawsNumbers({ complete, runs, runsUnknown, statements }: Client
   );
 }
 
-/**
- * The units that give the new rows the numbers that the client knows, for a connection on which nothing is under way. What cannot be changed so is not in the result, and is done as it
- * was. Throws what has become of the connection.
- */
+/** Returns rewritten INSERT requests that reuse the sequence values the client has seen. The connection must be idle. Requests that cannot be rewritten are absent from the map and are replayed unchanged. Throws if the connection is lost. */
 export async function withGivenNumbers(done: readonly DoneUnit[], on: ServerConnection): Promise<ReadonlyMap<DoneUnit, ClientUnit>> {
   const changed = new Map<DoneUnit, ClientUnit>();
-  // Outside of the transaction its texts would be about other tables.
+  // The transaction changed name resolution, so its texts could refer to other tables outside it.
   if (done.some(({ unit }) => unit.effects.some(changesNames))) return changed;
   for (const each of done) {
     if (each.rows.length === 0) continue;
@@ -70,8 +65,9 @@ async function numbered({ unit, rows }: DoneUnit, on: ServerConnection): Promise
 }
 
 /**
- * Whether nobody else has these numbers of a sequence, nor ever gets them. Usually it is past them. Where the new primary had not heard how far it was, it would give them out
- * again: then they are drawn here, up to the last one. All who do so take turns: whoever comes next finds the sequence past its numbers, which the one before has drawn and does not use.
+ * Returns true if the sequence will not hand out these values to another session. Usually it is already past them. If the new primary never received the sequence's latest position, this function calls nextval() up to the last value.
+ *
+ * An advisory lock serializes the sessions that do this. A later session then finds the sequence past its values, which the earlier one consumed but does not use.
  */
 async function areFree(values: readonly string[], sequence: string, on: ServerConnection): Promise<boolean> {
   const wanted = values.map(BigInt);
@@ -88,12 +84,12 @@ async function areFree(values: readonly string[], sequence: string, on: ServerCo
   return wanted.every(value => value < first || numbers.has(value));
 }
 
-/** Numbers that are drawn to find those that a client was told. */
+/** Maximum number of values consumed to catch up with those that the client has seen. */
 const MAX_DRAWN = 1_000;
-/** The first key of these advisory locks, which nobody else is likely to use: `usdy` in ASCII. */
+/** First key of the advisory lock: `usdy` in ASCII, which applications are unlikely to use. */
 const TURNS = 0x75_73_64_79;
 
-/** Columns that a sequence of their own fills, and that can hold each number once. */
+/** Builds the query for a table's uniquely indexed columns, each with the sequence that it owns, if any. */
 const askSequences = (table: number): string => `SELECT a.attnum, a.attname,
     pg_catalog.pg_get_serial_sequence(a.attrelid::pg_catalog.regclass::pg_catalog.text, a.attname::pg_catalog.text)
   FROM pg_catalog.pg_attribute AS a
@@ -103,7 +99,7 @@ const askSequences = (table: number): string => `SELECT a.attnum, a.attname,
 
 const NO_TYPES: Buffer = Buffer.alloc(2);
 
-/** As it stands in a Parse message behind the name. */
+/** Returns the statement's text and parameter types, as they follow the name in a Parse message. */
 function textOf({ kind, messages }: ClientUnit): Pick<KnownText, 'tail' | 'textBytes'> | null {
   if (kind === 'extended') return messages.findLast(({ type }) => type === Frontend.execute)?.statement?.text ?? null;
   const [only] = messages;
@@ -117,7 +113,7 @@ interface Column {
   readonly attribute: number;
 }
 
-/** The columns of its result. */
+/** Returns the source table and attribute number of each result column. */
 function describe({ tail }: Pick<KnownText, 'tail'>, on: ServerConnection): Promise<readonly Column[]> {
   return new Promise((resolve, reject) => {
     let columns: readonly Column[] = [];
@@ -147,7 +143,7 @@ function readColumns(chunk: Buffer, start: number, end: number): readonly Column
   return Array.from({ length: r.int16() }, () => {
     r.cstring();
     const [table, attribute] = [r.int32(), r.int16()];
-    // Its type, length, modifier and format.
+    // Skip type, length, modifier and format.
     r.int32();
     r.int16();
     r.int32();
@@ -156,7 +152,7 @@ function readColumns(chunk: Buffer, start: number, end: number): readonly Column
   });
 }
 
-/** A whole number in a row, written or as an integer of 2, 4 or 8 bytes; null: something else. Where one could be taken for the other, the answer will show it. */
+/** Reads a non-negative integer column in text format or as a binary integer of 2, 4 or 8 bytes. Returns null for any other value. If one format is mistaken for the other, the response digest will differ. */
 function numberIn(row: Buffer, at: number): string | null {
   const value = backend.readRawRow(row)[at] ?? null;
   if (value === null) return null;
@@ -166,7 +162,7 @@ function numberIn(row: Buffer, at: number): string | null {
   return number < 0n ? null : String(number);
 }
 
-/** The unit with another text for its statement. */
+/** Returns a copy of the request with its statement text replaced. */
 function withText(unit: ClientUnit, tail: Buffer, textBytes: number): ClientUnit {
   if (unit.kind !== 'extended') {
     const chunk = Buffer.concat([Buffer.from([Frontend.query, 0, 0, 0, 0]), tail.subarray(0, textBytes)]);

@@ -1,3 +1,5 @@
+// Caches the ParameterStatus values that a new session receives, so that most logins need no backend connection.
+
 import type { PoolUser } from '../servers/pool-users.ts';
 import type { Reported } from '../servers/reported.ts';
 import type { SettingsSet } from '../servers/settings-set.ts';
@@ -5,14 +7,11 @@ import type { SettingsSet } from '../servers/settings-set.ts';
 const MAX_KNOWN = 10_000;
 interface Greeting {
   readonly parameters: Reported;
-  /** What servers report may change by their configuration. */
+  /** When the server last loaded its configuration. A reload may change the reported values, and so invalidates the entry. */
   readonly configurationLoaded: string;
 }
 
-/**
- * What a server tells a new session of its settings, by user, database and what the session asked for. A client that logs in as another did a moment ago
- * is told the same without any server, so that clients who only wait cost no server anything.
- */
+/** Startup parameters by user, database and startup settings. A client that logs in like an earlier one gets the same values from the cache, so clients that connect and stay idle cost the servers nothing. */
 export class Greetings {
   readonly #known = new Map<string, Greeting>();
 

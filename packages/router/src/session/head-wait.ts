@@ -1,3 +1,5 @@
+// Suspends a session's loop while its next request waits for a connection, a primary, a replica or an internal query, and makes these waits cancellable.
+
 import { performance } from 'node:perf_hooks';
 import type { RoutableServer } from '@understudy/core/routing';
 import { canceled, holdFull, noPrimary, noServer, RouterFailure } from '../errors.ts';
@@ -8,15 +10,15 @@ import type { ClientUnit } from '../units/client-unit.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
 import type { SessionParts } from './session-parts.ts';
 
-/** The head of a session's queue while it waits for something: a connection, a primary, an answer to a question of the router's own. */
+/** Tracks the wait of the request at the head of a session's queue. */
 export class HeadWait {
   readonly #parts: SessionParts;
   readonly #onOver: () => void;
   #isWaiting = false;
-  /** Ends the wait, for a cancel. */
+  /** Aborts the current wait when the client cancels. Null if the wait cannot be cancelled. */
   #cancel: (() => void) | null = null;
 
-  /** `onOver`: everything is to be decided anew. */
+  /** `onResume` is called when a wait ends, so that the session evaluates its queue again. */
   constructor(parts: SessionParts, onOver: () => void) {
     this.#parts = parts;
     this.#onOver = onOver;
@@ -26,7 +28,7 @@ export class HeadWait {
     return this.#isWaiting;
   }
 
-  /** The head waits until the work is done. It fails with what a server refuses; a server that is lost meanwhile costs it nothing, since another one may do. */
+  /** Blocks the queue until `work` settles. If a server rejects the work, the request fails with that error. Any other failure, such as a lost server, leads to another attempt, up to `MAX_ATTEMPTS`. */
   during(work: Promise<void>): 'blocked' {
     this.#isWaiting = true;
     const failed = (error: unknown): void => {
@@ -47,7 +49,7 @@ export class HeadWait {
     return 'blocked';
   }
 
-  /** The head waits for something that goes on without it, such as a replica's replay. A cancel fails it at once, unless the cancel is meant for what a server has of this client. */
+  /** Blocks the queue on a condition that progresses by itself, such as a replica's replay. A cancel fails the request at once, unless requests are in flight; then the cancel applies to those. */
   until(unit: ClientUnit, over: Promise<void>): 'blocked' {
     if (this.#parts.flights.size > 0) return this.during(over);
     let giveUp = (): void => undefined;
@@ -71,7 +73,7 @@ export class HeadWait {
     queue.served(unit);
   }
 
-  /** Fails the unit, if it still is the head. */
+  /** Fails the request if it is still at the head of the queue. */
   fail(unit: ClientUnit, failure: RouterFailure): void {
     const { queue, own } = this.#parts;
     if (queue.head !== unit) return;
@@ -79,7 +81,7 @@ export class HeadWait {
     queue.served(unit);
   }
 
-  /** Waits for another topology, at most so long; fails the unit when its time is up. */
+  /** Waits for a topology change, for at most `maxWaitMs`. Fails the request if its hold timeout has expired or too many requests are waiting. */
   async forTopology(unit: ClientUnit, atMostMs: number = Number.POSITIVE_INFINITY): Promise<void> {
     const { watch, options, stats } = this.#parts.context;
     const left = unit.arrivedAtMs + options.holdTimeoutMs - performance.now();
@@ -96,13 +98,13 @@ export class HeadWait {
     await this.cancellable(unit, wait.over, wait.cancel);
   }
 
-  /** Waits for a connection; rejects as {@link SessionServers.acquire} does. */
+  /** Waits for a connection. Rejects as {@link SessionBackends.acquire} does. */
   forConnection(unit: ClientUnit, server: RoutableServer, role: ServerRole, term: number): Promise<ServerConnection> {
     const { servers } = this.#parts;
     return this.cancellable(unit, servers.acquire(server, role, term), () => servers.cancelAcquisition());
   }
 
-  /** A cancel of the client calls `giveUp`, and the unit fails. */
+  /** Awaits `work`. A cancel from the client calls `abort` and fails the request. */
   cancellable<T>(unit: ClientUnit, work: Promise<T>, giveUp: () => void): Promise<T> {
     return this.interruptible(work, () => {
       giveUp();
@@ -110,7 +112,7 @@ export class HeadWait {
     });
   }
 
-  /** A cancel of the client calls `interrupt`; what becomes of the unit follows from the work. */
+  /** Awaits `work`. A cancel from the client only calls `interrupt`; the result of `work` decides the request's outcome. */
   async interruptible<T>(work: Promise<T>, interrupt: () => void): Promise<T> {
     this.#cancel = interrupt;
     try {
@@ -120,7 +122,7 @@ export class HeadWait {
     }
   }
 
-  /** Ends the wait. False: there is none that could be ended. */
+  /** Cancels the current wait. Returns false if there is no cancellable wait. */
   cancel(): boolean {
     if (this.#cancel === null) return false;
     this.#cancel();

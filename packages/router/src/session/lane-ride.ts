@@ -1,3 +1,7 @@
+// The session's side of multiplexed reads. A quick autocommit read is sent on a lane, a connection shared with other clients, and its response arrives fully buffered. A session has at most one such read in flight.
+//
+// A read may be speculative. A `strong` read must see every commit acknowledged before it began, and finding that WAL position takes a probe of the primary. To avoid two round trips in sequence, the read goes to a replica while the probe is still in flight. The response is withheld until the probe shows that the replica was fresh enough. Otherwise it is discarded and the read is routed again.
+
 import { performance } from 'node:perf_hooks';
 import type { RoutableServer } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
@@ -14,19 +18,19 @@ import { noteRefusal } from './refused.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { asksForSettings, hasNamesLeft } from './setting-names.ts';
 
-/** So many units after the last one that was sent ahead, a client counts as one that waits for each answer. */
+/** A client counts as pipelining for this many requests after the last one that it sent without waiting for a response. */
 const PIPELINED_UNITS = 64;
-/** Noted for an answer that was too large for a lane, of which the size is not known. */
+/** Size recorded for a response that was too large for a lane. The real size is unknown. */
 const TOO_LARGE_BYTES = 1024 * 1024;
 
-/** A session's quick reads on the connections that it shares with others: one at a time. */
+/** Sends a session's quick reads on lanes, one at a time. */
 export class LaneRide implements LaneRider {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
   readonly #loop: SessionLoop;
   #read: LaneRead | null = null;
   #foreseen: Foreseen | null = null;
-  /** The client sends ahead: a connection of its own serves its pipeline better than a place in a lane. Counts down. */
+  /** Above zero while the client pipelines. A dedicated connection serves a pipeline better than a lane. */
   #pipelined = 0;
 
   constructor(parts: SessionParts, wait: HeadWait, loop: SessionLoop) {
@@ -35,32 +39,29 @@ export class LaneRide implements LaneRider {
     this.#loop = loop;
   }
 
-  /** A lane carries a read for this client. */
+  /** True while a lane is running a read for this client. */
   get isUnderWay(): boolean {
     return this.#read !== null;
   }
 
-  /** Another unit has come; `isAhead`: before the last one was answered. */
+  /** Records a new request. `isPipelined` means that it arrived before the previous one completed. */
   noteArrival(isAhead: boolean): void {
     if (isAhead) this.#pipelined = PIPELINED_UNITS;
     else if (this.#pipelined > 0) this.#pipelined -= 1;
   }
 
-  /** A transaction that has begun on no server yet begins with its first read: that needs a connection, too. */
+  /** Returns true if the request may use a lane. A read in a transaction may not, even if the transaction has not started on a backend yet. */
   mayCarry(unit: ClientUnit): boolean {
     const { state, evidence } = this.#parts;
     const { status, settings } = state;
     if (status !== 'I' || this.#pipelined !== 0 || !mayRide(unit, settings.current)) return false;
     const { keepsPast = false, namesRows = false } = evidence.facts.evidence ?? {};
     if (keepsPast || namesRows || leavesPlans(unit, evidence.facts)) return false;
-    // The lane's connection knows the names of settings that are in force, and no others.
+    // A lane's connection defines only the custom setting names that are currently set.
     return !hasNamesLeft(state) || !asksForSettings(unit, false, evidence.facts.evidence?.asksForSettings ?? false);
   }
 
-  /**
-   * Sends the read on a lane, among those of other clients. A promise: a lane is being opened, and all is to be decided anew once it resolves. With
-   * `foreseen` the answer is kept back until it is known to be right.
-   */
+  /** Sends the read on a lane. Returns a promise if a lane is being opened; the request must be dispatched again when it resolves. With `speculation`, the response is withheld until it is known to be fresh enough. */
   carry(
     unit: ClientUnit,
     server: RoutableServer,
@@ -83,7 +84,7 @@ export class LaneRide implements LaneRider {
     return 'rides';
   }
 
-  /** Waits for a lane that is being opened; without one the read runs alone. */
+  /** Waits for a lane that is being opened. If it does not open, the read uses a dedicated connection. */
   async #awaitLane(unit: ClientUnit, server: RoutableServer, opening: Promise<OpeningOutcome>): Promise<void> {
     let withdraw = (): void => undefined;
     const withdrawn = new Promise<OpeningOutcome>(resolve => {
@@ -97,7 +98,7 @@ export class LaneRide implements LaneRider {
     unit.openingsFailed += 1;
   }
 
-  /** What the lane still says is not for this client any more. Returns what it carried; null: nothing. */
+  /** Detaches from the read in flight, so that its response is discarded. Returns its request, or null if there is none. */
   leave(): ClientUnit | null {
     const read = this.#read;
     if (read === null) return null;
@@ -114,14 +115,14 @@ export class LaneRide implements LaneRider {
     if (verdict === 'right') return this.#answer(read, from, serviceMs);
     if (verdict === 'wrong' || foreseen === null) return this.#runAgain(read, from);
     void freshness.untilTold(foreseen.need).then(() => {
-      // Its client may have gone on meanwhile.
+      // The client may have cancelled or disconnected meanwhile.
       if (this.#read !== read) return;
       if (freshness.judge(foreseen) === 'right') this.#answer(read, from, serviceMs);
       else this.#runAgain(read, from);
     });
   }
 
-  /** The answer was not fresh enough: the next one is asked for when it is known what it must hold. */
+  /** The response was not fresh enough. Requeues the read, whose floor is known by now. */
   #runAgain(read: LaneRead, from: ServerConnection): void {
     this.#parts.context.freshness.abandoned(from.member);
     read.unit.attempts -= 1;

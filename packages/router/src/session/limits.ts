@@ -1,14 +1,16 @@
+// Enforces the idle, idle-in-transaction and query timeouts of clients.
+
 import { performance } from 'node:perf_hooks';
 import { idleInTransactionTooLong, idleTooLong, type RouterFailure } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 
-/** What a client does at the moment: nothing, nothing while its transaction is open, or it waits for an answer. */
+/** A client's current state: idle, idle in a transaction, or waiting for a response. */
 export type Activity = 'idle' | 'in-transaction' | 'active';
 
-/** A client under time limits. */
+/** A client that is subject to timeouts. */
 export interface TimedClient {
   readonly activity: Activity;
-  /** Units of work that it has sent so far: the same activity with another number is a new one. */
+  /** Number of requests received so far. A change restarts the timeout even if the activity is the same. */
   readonly unitsSent: number;
   fail(failure: RouterFailure): void;
   cancel(): Promise<void>;
@@ -29,10 +31,7 @@ interface Seen {
 const MAX_SWEEP_MS = 1_000;
 const MIN_SWEEP_MS = 20;
 
-/**
- * Time limits of clients: idle, idle in a transaction, one statement. Clients are looked at from time to time, so that the limits cost a
- * statement nothing; a limit is kept to within a quarter of itself or a second.
- */
+/** Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the shortest timeout, and at most one second. */
 export class TimeLimits {
   readonly #options: TimeLimitOptions;
   readonly #clients: () => Iterable<TimedClient>;
@@ -44,7 +43,7 @@ export class TimeLimits {
     this.#clients = clients;
   }
 
-  /** Begins to look, or goes on with limits that have changed. */
+  /** Starts the periodic check, or restarts it after the options have changed. */
   start(): void {
     this.stop();
     const set = Object.values(limitsOf(this.#options)).filter(limitMs => limitMs > 0);
@@ -70,7 +69,7 @@ export class TimeLimits {
       }
       const limitMs = limits[activity];
       if (limitMs === 0 || nowMs - seen.sinceMs < limitMs) continue;
-      // A statement that goes on all the same is cancelled again after the same time.
+      // If the statement survives the cancel, it is cancelled again after another timeout.
       seen.sinceMs = nowMs;
       act(client, activity);
     }

@@ -1,3 +1,5 @@
+// Restores a session's LISTEN registrations on a new connection to the primary, for example after a failover.
+
 import { RouterFailure } from '../errors.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -6,10 +8,10 @@ import type { HeadWait } from './head-wait.ts';
 import type { SessionParts } from './session-parts.ts';
 import { RECONNECT_MS } from './session-start.ts';
 
-/** Another password, no right to log in or to connect, no such database. */
+/** Wrong password, no permission to log in or connect, or no such database. */
 const FOR_GOOD: ReadonlySet<string> = new Set(['28P01', '28000', '42501', '3D000']);
 
-/** A client that only listens sends nothing: it must hear of a new primary's notifications all the same. Where it may not log in there it is told by `end`, not left deaf. */
+/** Reconnects an idle listening session to the primary. Such a client sends nothing that would trigger a checkout, but must still receive notifications. If its login is rejected permanently, `end` is called, so that the client does not miss notifications silently. */
 export function keepListening(
   { context, state, servers, queue, flights }: SessionParts,
   wait: HeadWait,
@@ -30,7 +32,7 @@ export function keepListening(
   wait.during(listening);
 }
 
-/** Listens on another connection to what the session listened to. Rejects, and gives the connection up, when that fails. */
+/** Runs LISTEN for each channel. On failure, destroys the connection and rejects. */
 export async function listenAgain(connection: ServerConnection, channels: ReadonlySet<string>): Promise<void> {
   try {
     for (const channel of channels) await connection.ask(`LISTEN ${identifier(channel)}`);

@@ -1,7 +1,9 @@
+// Encodes protocol responses for statements that the router handles without a backend.
+
 import { backend, Frontend, type TransactionStatus } from '@understudy/wire';
 import type { ClientUnit } from '../units/client-unit.ts';
 
-/** The result of a statement that no server sees: a table of text, or only a tag. */
+/** The result of a statement that the router handles itself: a table of text values, or only a command tag. */
 export interface LocalResult {
   readonly columns: readonly string[];
   readonly rows: readonly (readonly (string | null)[])[];
@@ -12,7 +14,7 @@ export const isReady = (result: LocalResult | Promise<LocalResult>): result is L
 
 export const tagOnly = (tag: string): LocalResult => ({ columns: [], rows: [], tag });
 
-/** All messages that PostgreSQL would answer the unit with, had it known the statement. `results` in the order of the executions. */
+/** Returns all the messages that PostgreSQL would send in response to the request. `results` has one element per execution, in order. */
 export function answerLocally(unit: ClientUnit, results: readonly LocalResult[], status: TransactionStatus): Buffer[] {
   const out: Buffer[] = [];
   if (unit.kind !== 'extended') {

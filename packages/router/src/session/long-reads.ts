@@ -1,3 +1,5 @@
+// Finds long-running reads on replicas, and starts a shadow query on the primary for each. Operators can then see and cancel these reads on the primary, and DDL waits for them as on a single server.
+
 import { performance } from 'node:perf_hooks';
 import { applySettings } from '../servers/server-settings.ts';
 import { RouterFailure } from '../errors.ts';
@@ -7,7 +9,7 @@ import type { SessionContext } from './session-context.ts';
 import type { SessionParts } from './session-parts.ts';
 import { settingsAfter, StandIn, standInMessages, standInSettings } from './stand-in.ts';
 
-/** A client, as far as its reads may be shown elsewhere. */
+/** The parts of a session that the monitor needs. */
 export interface LongReader {
   readonly parts: Pick<SessionParts, 'flights' | 'servers' | 'state'>;
   cancel(): Promise<void>;
@@ -15,20 +17,20 @@ export interface LongReader {
 }
 
 const SWEEP_MS = 250;
-/** Each takes a connection to the primary. */
+/** Each shadow query uses one connection to the primary. */
 const MAX_SHOWN = 20;
-/** Replay waits longer than a quick read takes: only others must be known to the primary before a table is changed. */
+/** WAL replay waits longer than this for a conflicting read, so only slower reads need a shadow query before DDL. */
 const QUICK_MS = 20;
-/** A change of a table waits no longer for what only helps reads. */
+/** Maximum time that DDL waits for shadow queries to start, since they benefit only the reads. */
 const HOLD_WITHIN_MS = 500;
 
 interface Shown {
-  /** Null: on its way, or not to be had. */
+  /** Null while the shadow query is starting, or if it could not be started. */
   standIn: StandIn | null;
   begun: Promise<void>;
 }
 
-/** Looks for long reads on replicas, and has each stood for on the primary; see {@link StandIn}. Quick ones never hear of it. */
+/** Periodically starts and ends a {@link ShadowQuery} for each long read on a replica. Quick reads are unaffected. */
 export class LongReads {
   readonly #context: SessionContext;
   readonly #readers: () => Iterable<LongReader>;
@@ -50,7 +52,7 @@ export class LongReads {
     this.#shown.clear();
   }
 
-  /** Has the reads that are under way hold their tables on the primary, too, before one of these is changed; null: there are none. */
+  /** Makes running replica reads lock their tables on the primary too. Call this before DDL. Returns null if there are no such reads. */
   hold(): Promise<void> | null {
     const begun = this.#show(QUICK_MS).map(flight => this.#shown.get(flight)?.begun);
     if (begun.length === 0) return null;
@@ -69,7 +71,7 @@ export class LongReads {
     }
   }
 
-  /** Shows those that have run for so long, and returns them. */
+  /** Shadows the replica reads that have run for at least `minAgeMs`, and returns them. */
   #show(forMs: number): readonly Flight[] {
     const before = performance.now() - forMs;
     const long: Flight[] = [];
@@ -85,14 +87,14 @@ export class LongReads {
     return long;
   }
 
-  /** Resolves when the stand-in holds what it is to hold, or there is none. */
+  /** Resolves when the shadow query holds its locks and snapshot, or could not be started. */
   async #stand(reader: LongReader, flight: Flight, shown: Shown): Promise<void> {
     const { pools, watch, options } = this.#context;
     const { primary, term } = watch.topology;
     const messages = standInMessages(flight.unit);
     if (messages === null || primary.kind !== 'open') return;
     const pool = pools.of(primary.server, 'primary', term, reader.parts.servers.user);
-    // Whoever writes goes first.
+    // Writers have priority for the pool's connections.
     if (!pool.canSpare) return;
     const connection = await pool.acquire().connection.catch(() => null);
     if (connection === null) return;

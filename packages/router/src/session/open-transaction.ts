@@ -1,3 +1,5 @@
+// Records a client's open transaction: its modes, its requests and a digest of each response. With this record the transaction can be replayed on another server after a failover, or when it must leave a replica.
+
 import {
   beginStatements,
   type Hints,
@@ -11,35 +13,32 @@ import {
 import type { ServerConnection } from '../servers/server-connection.ts';
 import type { ClientUnit } from '../units/client-unit.ts';
 
-/** What is remembered of a transaction, so that it can be done again elsewhere. */
+/** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_UNITS = 1_000;
 const MAX_BYTES = 1024 * 1024;
-/** An answer longer than this is not summed up: reading it once more would take longer than anybody waits. */
+/** A longer response gets no digest, because fetching it again would take longer than a client is willing to wait. */
 export const MAX_DIGEST_BYTES: number = 4 * 1024 * 1024;
-/** Rows of an INSERT that are kept. */
+/** Maximum size of the rows kept from an INSERT … RETURNING. */
 export const MAX_ROWS_BYTES: number = 16 * 1024;
 
-/** A unit of work that was answered, and what its client was told. */
+/** A completed request of the transaction, with a summary of the response that the client received. */
 export interface DoneUnit {
   readonly unit: ClientUnit;
-  /** Of the answer; see AnswerDigest. */
+  /** Checksum of the response; see `ResponseDigest`. */
   readonly digest: string;
-  /** Of an INSERT, as far as they are kept; see given-numbers.ts. */
+  /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
   readonly rows: readonly Buffer[];
-  /** The transaction had failed before it, perhaps by what is not done again: an error of the router's own, or a read. */
+  /** The transaction had already failed before this request, possibly through something that is not replayed: a router error or a read. */
   readonly followsFailure: boolean;
 }
 
-/**
- * The transaction that a client has open. It begins on a server with its first statement, which says what it needs; and as long as all that it has
- * done is remembered, it can leave that server and go on at another one.
- */
+/** A client's open transaction. It starts on a backend only with its first statement, which shows which server it needs. As long as its record is complete, it can move to another server. */
 export class OpenTransaction {
-  /** What its client has said it is; null: it was begun together with other statements, which are the first of what it has done. */
+  /** The modes that the client declared. Null if BEGIN came together with other statements; that request is then the first one recorded. */
   #modes: TransactionModes | null;
-  /** Of the text that began it. */
+  /** Routing hints from the text that began the transaction. */
   readonly hints: Hints;
-  /** The modes that it has from the transaction before it, which no failure takes back; null: it is not known from which. */
+  /** Modes inherited from the previous transaction of a chain, which a failure does not undo. Null if they are unknown. */
   readonly inherited: TransactionModes | null;
   #on: ServerConnection | null = null;
   #hasBeenOnPrimary = false;
@@ -48,13 +47,13 @@ export class OpenTransaction {
   readonly #done: DoneUnit[] = [];
   #bytes = 0;
   #unrepeatable: string | null = null;
-  /** Its ID on the server that it is open on (xid8, in decimal); null: that has not told one. */
+  /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
   id: string | null = null;
-  /** That server was asked for it. */
+  /** The current backend has been queried for the transaction ID. */
   isAsked = false;
-  /** New rows have the numbers that another server had drawn: the one that it is open on cannot tell them as drawn. */
+  /** A replay reused sequence values from another server, so currval() on the current backend does not return them. */
   hasGivenNumbers = false;
-  /** Once its commit was lost: those of its units that may have left something in the session. */
+  /** Set when the commit was lost: the transaction's requests that may have changed session state. */
   suspects: readonly ClientUnit[] = [];
 
   constructor(modes: TransactionModes | null, hints: Hints, inherited: TransactionModes | null = NO_MODES) {
@@ -63,7 +62,7 @@ export class OpenTransaction {
     this.inherited = inherited;
   }
 
-  /** The connection on which it is open; null: on none yet, or on none any more. */
+  /** The connection on which the transaction is open. Null before it starts on a backend, and after it has left one. */
   get on(): ServerConnection | null {
     return this.#on;
   }
@@ -77,7 +76,7 @@ export class OpenTransaction {
     this.#hasBeenOnPrimary ||= connection?.role === 'primary';
   }
 
-  /** It may have done there what reaches beyond it. */
+  /** True if the transaction has run on a primary, where it may have had non-transactional effects. */
   get hasBeenOnPrimary(): boolean {
     return this.#hasBeenOnPrimary;
   }
@@ -86,12 +85,12 @@ export class OpenTransaction {
     return this.#modes;
   }
 
-  /** SET TRANSACTION before anything else. */
+  /** Applies a SET TRANSACTION that precedes all other statements. */
   setModes(modes: TransactionModes): void {
     if (this.#modes !== null) this.#modes = mergeModes(this.#modes, modes);
   }
 
-  /** What begins it on a server; nothing where the first of {@link done} does. */
+  /** The statements that begin the transaction on a backend. Empty if the first of {@link recorded} does that. */
   get beginStatements(): readonly string[] {
     return this.#modes === null ? [] : beginStatements(this.#modes, this.inherited ?? NO_MODES);
   }
@@ -100,22 +99,22 @@ export class OpenTransaction {
     return this.#done;
   }
 
-  /** It has run a query: SET, SHOW and the like are none. */
+  /** True if the transaction has run a query. SET, SHOW and similar commands do not count. */
   get hasRead(): boolean {
     return this.#hasRead;
   }
 
-  /** The level that it was given last; null: the session's default. */
+  /** The isolation level that was set last. Null means the session's default. */
   get isolation(): TransactionModes['isolation'] {
     return this.#laterIsolation ?? this.#modes?.isolation ?? null;
   }
 
-  /** Why it cannot be done again; null: it can. */
+  /** Why the transaction cannot be replayed, or null if it can. */
   get unrepeatable(): string | null {
     return this.#unrepeatable;
   }
 
-  /** A unit of it was answered. `digest` null: the answer was too long. */
+  /** Records a completed request. `digest` is null if the response was too long. */
   note(unit: ClientUnit, digest: string | null, rows: readonly Buffer[] = [], followsFailure: boolean = false): void {
     if (this.#unrepeatable !== null) return;
     if (digest === null) return this.forget('one of its answers was too long');
@@ -124,9 +123,9 @@ export class OpenTransaction {
     this.#done.push({ unit, digest, rows, followsFailure });
   }
 
-  /** What these statements mean for its snapshot. In doubt it has none, and each read is checked for freshness. */
+  /** Updates the snapshot state and isolation level from these statements. When uncertain, it assumes no snapshot, so that each read is checked for freshness. */
   noteSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
-    // Beside the end of the transaction before it, a read may have been that one's.
+    // If the statements also end a transaction, a read among them may have belonged to that earlier one.
     this.#hasRead ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
     for (const each of statements) {
       const said = each.kind === 'transaction' ? each.control : each.kind === 'session' ? each.effect : null;
@@ -135,7 +134,7 @@ export class OpenTransaction {
     }
   }
 
-  /** From here on it stays where it is. */
+  /** Drops the record. The transaction can no longer move to another server. */
   forget(why: string): void {
     this.#unrepeatable ??= why;
     this.#done.length = 0;

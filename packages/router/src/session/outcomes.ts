@@ -1,3 +1,7 @@
+// Handles the outcome of a session's in-flight requests. When a request completes, it updates the session state, the floors of later reads and the statistics, and audits the backend after a transaction that may have changed session state.
+//
+// When a connection is lost, it chooses one of three paths. If nothing can have committed and the transaction is replayable, the requests are requeued. If each in-doubt commit can be resolved, they are requeued with a marker for `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
+
 import { performance } from 'node:perf_hooks';
 import type { Leftover, Statement, TransactionControl } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
@@ -34,29 +38,29 @@ import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { namedBy } from './setting-names.ts';
 import { auditSession, auditSettings, learnSettings } from './session-servers.ts';
 
-/** More than that are not judged anew. */
+/** Maximum number of requests kept for reclassification after a loss. */
 const MAX_SUSPECTS = 100;
 
-/** What became of units that a server had, and what that means for the session, the floors and all who share the cluster. */
+/** Applies the results of in-flight requests to the session, the read floors and the state that all sessions share. */
 export class Outcomes implements FlightObserver {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
   readonly #loop: SessionLoop;
-  /** The primary is asked what a transaction that is over has made of the session. */
+  /** True while the primary is being queried for the session state that a finished transaction left. */
   isAskingPrimary = false;
-  /** Code that ran on a replica may have changed settings of the session there. */
+  /** Code that ran on a replica may have changed session settings there. */
   #replicaInDoubt = false;
-  /** Of the transaction: those that may have left something in the session. */
+  /** Requests that may have changed session state since the last audit. */
   #suspects: ClientUnit[] = [];
-  /** So many of them are of transactions that are over, which their server has not been asked about. */
+  /** Number of leading entries in `#unauditedRequests` that belong to finished transactions whose connection has not been audited yet. */
   #endedSuspects = 0;
-  /** A transaction that is over may have set something, and its server has been too busy since to be asked. */
+  /** A finished transaction may have changed settings, and its backend has been too busy since to be queried. */
   #isUnlearned = false;
-  /** What is run again needs a connection that nobody has had. */
+  /** The requests being retried need a connection that no client has used. */
   #mustRenew = false;
-  /** Connections lost so far: tells a loop that one was lost under its hands. */
+  /** Number of connections lost so far. The session loop compares it to detect a loss during a dispatch. */
   losses = 0;
-  /** The open transaction has changed definitions. Others see that when it has committed. */
+  /** The open transaction has run DDL. Other sessions see the change when it commits. */
   #hasRedefined = false;
 
   constructor(parts: SessionParts, wait: HeadWait, loop: SessionLoop) {
@@ -123,7 +127,7 @@ export class Outcomes implements FlightObserver {
       sending.texts.definitionChanged();
     }
     if (this.#hasRedefined && (status === 'I' || unit.statements.some(commits))) {
-      // What stands behind the COMMIT may have changed some in the next transaction.
+      // Statements after the COMMIT may have run DDL in the next transaction.
       this.#hasRedefined = status !== 'I' && redefines;
       databases.definitionChanged(database);
       peers.tell({ kind: 'definition-changed', database });
@@ -132,11 +136,11 @@ export class Outcomes implements FlightObserver {
     else if (status === 'I' && !isAboutSettings(unit)) freshness.notePrimaryRead(state.causality);
   }
 
-  /** A COMMIT PREPARED counts as a change only where its transaction has made one: others are too frequent. */
+  /** COMMIT PREPARED counts as a catalog change only if the prepared transaction ran DDL. Counting every one would invalidate the cache too often. */
   #followPhases(control: TransactionControl, { failed }: Flight): void {
     const { databases, peers } = this.#parts.context;
     if (control.kind === 'commit-prepared') this.#hasRedefined ||= databases.hasPreparedDefinitions(control.name);
-    // A name may be used again; one that is refused is still the earlier transaction's.
+    // Names can be reused. If PREPARE TRANSACTION failed, the name still belongs to the earlier transaction.
     if (control.kind !== 'prepare-transaction' || (failed && !this.#hasRedefined)) return;
     if (databases.notePrepared(control.name, this.#hasRedefined))
       peers.tell({ kind: 'prepared', name: control.name, hasRedefined: this.#hasRedefined });
@@ -164,7 +168,7 @@ export class Outcomes implements FlightObserver {
     this.#endedSuspects = 0;
   }
 
-  /** A transaction is over: nothing is sent anywhere before it is known what it has made of the session. */
+  /** After a transaction, blocks the queue until its effect on the session state is known. */
   #settlePrimary(primary: ServerConnection): void {
     const { state } = this.#parts;
     primary.prepared.transactionIsOver();
@@ -183,7 +187,7 @@ export class Outcomes implements FlightObserver {
     }
   }
 
-  /** Has a server asked what a transaction has set. If it is lost meanwhile, nobody knows; unless there surely was nothing. */
+  /** Runs a query for the session state that a transaction left. If the connection is lost meanwhile, the settings count as lost, unless the transaction certainly changed nothing. */
   async #learn(ask: () => Promise<unknown>): Promise<void> {
     const { state } = this.#parts;
     const suspects = this.#suspects;
@@ -199,14 +203,14 @@ export class Outcomes implements FlightObserver {
     }
   }
 
-  /** Ends what is open on a connection that the session's transaction has left. */
+  /** Rolls back the transaction on a connection that the session's transaction has left. */
   rollBack(connection: ServerConnection): void {
     connection.prepared.transactionIsOver();
     const work = connection.ask('ROLLBACK').then(() => (connection.role === 'primary' ? this.#askPrimary(connection) : undefined));
     this.#wait.during(work.catch((error: unknown) => connection.destroy(error as Error)));
   }
 
-  /** A read-only transaction on a replica is over: what it has set for the session is asked for there. */
+  /** After a read-only transaction on a replica, queries that replica for any session settings that it changed. */
   #settleReplica(replica: ServerConnection): void {
     const { state, servers, evidence } = this.#parts;
     const { settings } = state;
@@ -227,7 +231,7 @@ export class Outcomes implements FlightObserver {
     noteRefusal(this.#parts, unit, from, cause);
   }
 
-  /** A library that another client's statement has loaded: this session has its own connection from here on, to which its settings fit. */
+  /** Another client loaded a library on the connection. From now on this session keeps a connection of its own, which accepts its settings. */
   onLeftover(): void {
     this.#parts.state.pins.add('loaded libraries');
     this.#mustRenew = true;
@@ -237,7 +241,7 @@ export class Outcomes implements FlightObserver {
     const { context, state, queue, servers } = this.#parts;
     for (let i = 0; i < units.length; i++) context.freshness.abandoned(from.member);
     if (state.transaction?.on === from) state.transaction.on = null;
-    // Only the first has failed; what was learned from that holds for the others, too.
+    // Only the first request failed. The others get their attempt back, and are reclassified with what that failure revealed.
     for (const follower of units.slice(1)) {
       follower.attempts -= 1;
       follower.generation = -1;
@@ -254,7 +258,7 @@ export class Outcomes implements FlightObserver {
     servers.forget(from);
     this.losses += 1;
     if (this.#loop.ended) return;
-    // The client waits for the rest of a row: whatever it is told would be taken for that.
+    // The client is waiting for the rest of a row, and would read any further message as part of it.
     if (from.isMidRow && lost[0]?.answered) {
       for (const flight of lost) context.freshness.abandoned(flight.from.member);
       return this.#loop.end();
@@ -289,10 +293,7 @@ export class Outcomes implements FlightObserver {
     this.#loop.flushClient();
   }
 
-  /**
-   * Why the transaction that was open there cannot be done again elsewhere, together with the units that were lost with the server; null: it can. For people.
-   * `isUndone`: what they would have committed surely is not.
-   */
+  /** Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or null if they can. `isRolledBack` means that their commit certainly did not happen. */
   #obstacle(from: ServerConnection, lost: readonly Flight[], isUndone: boolean): string | null {
     const { transaction, pins, wishes, wrote } = this.#parts.state;
     const commit = lost.find(({ unit, before }) => from.role === 'primary' && mayCommit(unit, before, wrote || before !== 'I'));
@@ -302,7 +303,7 @@ export class Outcomes implements FlightObserver {
     if (lost.some(({ unit, answered, split }) => !unit.complete || answered || split)) return 'a part of an answer had been sent';
     if (lost.some(({ unit }) => unit.attempts >= MAX_ATTEMPTS)) return 'its statement was lost with several servers';
     if (from.role === 'replica') return null;
-    // What was sent behind its end is run again without a replay, which would look at it.
+    // Requests sent after the end of the transaction are retried without the checks of a replay.
     const end = lost.findIndex(({ after }) => after === 'I');
     if (!isUndone && end >= 0 && lost.slice(end + 1).some(({ unit }) => mayReachBeyond(unit)))
       return 'what was sent behind it may have done what reaches beyond the database';
@@ -310,7 +311,7 @@ export class Outcomes implements FlightObserver {
     return pins.holdsState ? `the session held ${pins.list} there` : null;
   }
 
-  /** The outcomes of commits are asked for, one after the other, as soon as there is another primary. What else the session held is lost, and told after that. */
+  /** Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any other session state is lost, which is reported to the client afterwards. */
   #seek(from: ServerConnection, sought: readonly Sought[], again: readonly ClientUnit[]): void {
     const { context, state, queue } = this.#parts;
     state.connectionLost(from, true);
@@ -346,7 +347,7 @@ export class Outcomes implements FlightObserver {
       if (verdict === undefined) return;
       context.freshness.failed(from.member, 'started');
       noteLoss(unit, from.member, performance.now());
-      // What is run again is answered later than what is told now.
+      // Keep responses in order: a retried request responds later than an error that is sent now.
       const isGivenUp = lost.slice(i).every(each => wasGivenUp(each, why));
       if (!flight.again && !isGivenUp && verdict.kind === 'failed') own.tell(unit, flight.replaced ?? verdict.failure, verdict.status);
       else if (unit.attempts >= MAX_ATTEMPTS) own.tell(unit, noServer(why.message), 'I');
@@ -379,7 +380,7 @@ export class Outcomes implements FlightObserver {
     const { servers, state } = this.#parts;
     const base = servers.areLoggedInWith(state.settings.base) ? SettingsSet.EMPTY : state.settings.base;
     if (flight.failed) return resetsOf(committedAtOnce(flight), base);
-    // They were set again right behind the RESET, and code may have changed them since: what the server reports is right.
+    // The settings were restored right after the RESET, and code may have changed them since, so the backend's report is correct.
     const isServerRight = flight.unit.inserts !== null && flight.unit.runs.some(text => text.unit.leaves !== 'nothing');
     return lastingResets(flight.unit, isServerRight ? SettingsSet.EMPTY : base);
   }
@@ -389,7 +390,7 @@ export class Outcomes implements FlightObserver {
   }
 }
 
-/** Why what was all of its transaction is not run again by itself; of interest only where that is so. For people. */
+/** Explains why a request that was a whole transaction is not retried. Meaningful only if it is not. */
 function whyNotAlone(lost: readonly Flight[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
@@ -397,26 +398,23 @@ function whyNotAlone(lost: readonly Flight[], continuity: string): string {
   return 'it may have done what reaches beyond the database';
 }
 
-/** Why it cannot be found out what has become of a commit that was under way; of interest only where that is so. For people. */
+/** Explains why the status of an in-flight commit cannot be resolved. Meaningful only if it cannot. */
 function whyUnknown({ commit, answered }: Flight, count: number): string {
   if (count > 1) return 'several statements had been sent at once';
   if (commit === null) return 'it was not known in time which transaction it was';
   return answered ? 'a part of its answer had been sent' : 'the server had not told yet which transaction it was';
 }
 
-/** A lost unit, with what is to be found out before it is answered or done again; null: nothing is. */
+/** A lost request, with the commit to resolve before it is completed or retried. `lostCommit` is null if there is none. */
 interface Sought {
   readonly unit: ClientUnit;
   readonly lostCommit: LostCommit | null;
 }
 
-/**
- * Of units that were lost together it can be found out one after the other what has become of them, if each was a transaction of its own; the first may be the end of one. Null: not
- * of all of them.
- */
+/** Plans how to resolve requests that were lost together. They can be resolved one by one if each was a transaction of its own; the first may also be the end of a longer one. Returns null if any of them cannot be resolved, or if none needs it. */
 function whatToSeek(lost: readonly Flight[]): readonly Sought[] | null {
   const sought: Sought[] = [];
-  // What the server has not done it has not passed over either.
+  // Once a request is known not to have committed, the backend has not reached the later ones either.
   let isUndone = false;
   for (const flight of lost) {
     const { unit, before, after, answered, commit, split } = flight;
@@ -432,10 +430,10 @@ function whatToSeek(lost: readonly Flight[]): readonly Sought[] | null {
   return sought.some(({ unit, lostCommit }) => lostCommit !== null || mayCommitAlone(unit)) ? sought : null;
 }
 
-/** A read that ran while definitions were in doubt may have been made to write just before. */
+/** Also true for a read that ran with a stale catalog, because recent DDL may have turned it into a write. */
 const mayCommitAlone = (unit: ClientUnit): boolean => mayCommit(unit, 'I', false) || (unit.isUnproven && looksLikeRead(unit));
 
-/** It counts as a write only because its names are new. */
+/** Returns true for a request that counts as a write only because its names are not in the catalog cache yet. */
 const isUnknownRead = (unit: ClientUnit): boolean => looksLikeRead(unit) && unknownNames(unit).length > 0 && unit.attempts < MAX_ATTEMPTS;
 
 function lostCommitOf({ from, commit, held, tag }: Flight, isUndone: boolean): LostCommit {
@@ -444,18 +442,12 @@ function lostCommitOf({ from, commit, held, tag }: Flight, isUndone: boolean): L
   return { ...pending, id, answer, life: from.life, isUndone };
 }
 
-/**
- * The server has committed nothing of the unit, nor taken up what was sent after it: it said that it gives the statement up, or it ended before it had told which
- * transaction it is, which it does before it commits.
- */
+/** Returns true if the backend committed nothing of the request and did not start any later one. Either it reported that it aborted the statement, or it exited without sending the transaction ID, which it sends before it commits. */
 function hasNotCommitted({ fatal, answered, commit, from }: Flight): boolean {
   return !answered && (fatal || (commit !== null && commit.id === undefined && from.ending.hasSaidAll));
 }
 
-/**
- * The server has ended the session before it had done the statement, which is the first of its transaction: it goes down, or somebody has ended a connection that was given to
- * this client just now. A server that has committed says so first, or nothing (ProcessInterrupts and SyncRepWaitForLSN in postgres.c and syncrep.c).
- */
+/** Returns true if the server ended the session before it completed the first statement of a transaction. This happens at shutdown, or when an operator terminates a connection that this client has only just received. A backend that has committed reports that first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c). */
 function wasGivenUp(flight: Flight, why: Error): boolean {
   const { unit, fatal, answered, before, completed } = flight;
   if (completed || mayCommitMidway(unit)) return false;
@@ -471,12 +463,12 @@ function wasGivenUp(flight: Flight, why: Error): boolean {
 
 const isKnownToLeave = (unit: ClientUnit): boolean => !unit.isUnproven && unknownNames(unit).length === 0;
 
-/** A block of code is often a migration. */
+/** DO blocks count too, because they are often migrations. */
 function changesDefinitions({ reason }: Statement): boolean {
   return reason.code === 'ddl' || reason.code === 'do-block';
 }
 
-/** Notes what the run of a single statement was like. */
+/** Records the duration and response size of a single-statement request, which decide whether it may use a lane. */
 function learn({ unit, from, bytes }: Flight, tookMs: number): void {
   const [text] = unit.texts;
   if (text !== undefined && unit.statements.length === 1) learnRun(text, aloneMs(tookMs, from.pool?.busyCount ?? 1), bytes);

@@ -1,3 +1,5 @@
+// Responds to requests that no backend sees: router commands, transaction control before the first statement, requests that follow a lost transaction, and errors raised by the router.
+
 import { backend, type TransactionStatus } from '@understudy/wire';
 import type { ClientStream } from './client-stream.ts';
 import { type ClientUnit, endsTransaction, newUnit, passOver } from '../units/client-unit.ts';
@@ -8,10 +10,10 @@ import { runRouterUnit } from './router-answers.ts';
 import type { SessionContext } from './session-context.ts';
 import type { SessionState } from './session-state.ts';
 
-/** It fails before a snapshot is taken, which on a late replica would be an old one. The words are for whoever reads the server's log. */
+/** Invalid SQL that aborts a transaction. It fails before taking a snapshot, which would be stale on a lagging replica. The wording is for readers of the server log. */
 const NO_SQL = 'a statement of this transaction has failed in the router';
 
-/** Answers to one client that no server gives: to what it says to the router itself, after a loss, and the errors of the router. */
+/** Sends one client the responses that the router generates itself. */
 export class OwnAnswers {
   readonly #context: SessionContext;
   readonly #state: SessionState;
@@ -23,19 +25,16 @@ export class OwnAnswers {
     this.#client = client;
   }
 
-  /**
-   * Answers the unit, and returns null. A promise: others must be asked first; results are to be given, a failure is for {@link failStatement}, and with
-   * null the unit is to be answered anew.
-   */
+  /** Responds to the request and returns null, or returns a promise if the response is not available yet. The promise resolves to results for {@link sendResults}, a failure for {@link failStatement}, or null if the caller must call this method again. */
   answer(unit: ClientUnit): Promise<readonly LocalResult[] | RouterFailure | null> | null {
     if (unit.skipped) {
-      // What remains of a unit that has failed is passed over up to its Sync.
+      // The rest of a failed request is skipped up to its Sync.
       this.#end(unit, this.#state.status);
       passOver(unit);
       unit.sent = unit.messages.length;
       return null;
     }
-    // Ahead of a loss: drivers do not wait for the answer to a BEGIN, and without it their next statements would commit.
+    // Handle BEGIN before reporting a loss. Drivers do not wait for its response, and without it their next statements would autocommit.
     if (this.#state.isOfUnplaced(unit)) {
       this.give(unit, [tagOnly(this.#state.moveUnplaced(unit))]);
       return null;
@@ -59,18 +58,18 @@ export class OwnAnswers {
     if (this.#state.status === 'I') this.#client.transactionIsOver();
     for (const part of answerLocally(unit, results, this.#state.status)) this.#client.add(part);
     for (const { statement } of unit.messages) if (statement !== null) statement.state = 'accepted';
-    // What still comes of its group may be for a server.
+    // The remaining messages before the Sync may be meant for a backend.
     if (!unit.complete) Object.assign(unit, newUnit(unit.kind, unit.arrivedAtMs), { waitingBytes: unit.waitingBytes });
     unit.sent = unit.messages.length;
   }
 
-  /** Has the open transaction fail on its server, while nothing is under way. Nothing may be sent before this resolves: how depends on the status that the server has told. */
+  /** Puts the open transaction into the failed state on its backend. Nothing may be in flight. Nothing may be sent until this resolves, because sending depends on the status that the backend reports. */
   async failOnServer(unit: ClientUnit): Promise<void> {
     const on = this.#state.transaction?.on;
     if (on?.status === 'T' && unit.sent === 0) await on.ask(NO_SQL).catch(() => undefined);
   }
 
-  /** Where the transaction has failed on its server ({@link failOnServer}), the unit fails as a statement does there: the client can still go back to a savepoint. */
+  /** Fails the request like an ordinary statement error if the backend's transaction has failed ({@link abortBackendTransaction}), so that the client can still roll back to a savepoint. Otherwise behaves like {@link fail}. */
   failStatement(unit: ClientUnit, failure: RouterFailure): void {
     const { transaction, scopes, settings } = this.#state;
     const on = transaction?.on ?? null;
@@ -80,7 +79,7 @@ export class OwnAnswers {
     this.tell(unit, failure, 'E', on.parameters);
   }
 
-  /** The unit fails, and with it the transaction that is open. As on a server, a COMMIT that fails ends it, and a ROLLBACK does not fail. */
+  /** Fails the request and the open transaction. As in PostgreSQL, a failed COMMIT ends the transaction, and ROLLBACK never fails. */
   fail(unit: ClientUnit, failure: RouterFailure): void {
     const { status } = this.#state;
     const end = status !== 'I' && unit.complete && unit.sent === 0 ? endsTransaction(unit) : null;
@@ -90,7 +89,7 @@ export class OwnAnswers {
     this.tell(unit, failure, this.#state.status);
   }
 
-  /** The unit fails with this error; what remains of it is skipped. `settings`: of the server on which the failure has taken some back. */
+  /** Sends the error and skips the rest of the request. `settings` are the parameters of the backend on which the failure reverted some. */
   tell(unit: ClientUnit, failure: RouterFailure, status: TransactionStatus, settings: Reported | null = null): void {
     this.#state.status = status;
     this.#client.add(failure.frame());

@@ -1,6 +1,8 @@
+// Tracks the state that pins a session to its backend on the primary, such as temporary tables, advisory locks and LISTEN. A pinned session keeps its connection between transactions.
+
 import type { SessionEffect } from '@understudy/core/sql';
 
-/** State of a session that lives on its backend at the primary and cannot be made again elsewhere. A loss of the primary loses it. */
+/** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. It is lost with the primary. */
 export type Pin =
   | 'temporary objects'
   | 'advisory locks'
@@ -12,48 +14,45 @@ export type Pin =
   | 'loaded libraries'
   | 'what ends with its connection';
 
-/** What an audit of the backend has found. */
+/** The session state that an audit found on a backend. */
 export interface Findings {
   readonly pins: readonly Pin[];
   readonly channels: readonly string[];
   /** Every setting that was set in the session. */
   readonly settings: ReadonlyMap<string, string>;
-  /** Of the settings of an application's own that were asked for, those that have a value. */
+  /** The requested custom settings that have a value. */
   readonly custom: ReadonlyMap<string, string>;
-  /** Statements are prepared there over the protocol. */
+  /** The backend has protocol-level prepared statements. */
   readonly hasStatements: boolean;
 }
 
-/** What no command takes back: it stays until the backend ends. */
+/** State that no command undoes. It lasts until the backend exits. */
 const UNTIL_THE_END: readonly Pin[] = ['a random seed', 'loaded libraries', 'what ends with its connection'];
-/** Some state can be seen by reads, which then stay with the primary. */
+/** State that reads can observe, so that they must stay on the primary. */
 const SEEN_BY_READS: ReadonlySet<Pin> = new Set<Pin>([
   'temporary objects',
   'settings that cannot be known',
   'a random seed',
   'loaded libraries',
 ]);
-/** What an audit of the backend cannot find out: the statement that makes it is believed. */
+/** State that an audit cannot detect. The statement that creates it is taken at face value. */
 const NOT_AUDITED: ReadonlySet<Pin> = new Set<Pin>(['settings that cannot be known', 'sequence values', ...UNTIL_THE_END]);
 
-/**
- * What ties a session to its backend. A statement that may make or drop such state leaves the session in doubt; an audit of the backend
- * at the end of the transaction settles it, so that state that rolled back, or was made or dropped inside a function, is seen as it is.
- */
+/** The pins of one session. A statement that may create or drop such state sets `needsAudit`. The audit at the end of the transaction then finds the actual state, including changes that were rolled back or made inside a function. */
 export class Pins {
   readonly #pins = new Set<Pin>();
-  /** Channels that the session listens on; they can be listened to again on a new primary. */
+  /** Channels that the session listens on. They can be restored on a new primary. */
   #channels: ReadonlySet<string> = NO_CHANNELS;
-  /** Those that it may have listened on when the open transaction began. */
+  /** Channels that the session may have been listening on when the open transaction began. */
   #channelsBefore: ReadonlySet<string> = NO_CHANNELS;
-  /** The backend must be asked before it can be shared again. */
+  /** The backend must be audited before it can be shared again. */
   inDoubt = false;
 
   add(pin: Pin): void {
     this.#pins.add(pin);
   }
 
-  /** Takes a statement's effect into account, at once and over-cautiously. */
+  /** Applies a statement's effect immediately and conservatively, until an audit corrects it. */
   note(effect: SessionEffect): void {
     const held = this.holds;
     const pin = pinOf(effect);
@@ -88,7 +87,7 @@ export class Pins {
     }
   }
 
-  /** The backend was asked. */
+  /** Replaces the assumed state with the result of an audit. */
   settle(findings: Pick<Findings, 'pins' | 'channels'>): void {
     for (const pin of this.#pins) if (!NOT_AUDITED.has(pin)) this.#pins.delete(pin);
     for (const pin of findings.pins) this.#pins.add(pin);
@@ -97,40 +96,41 @@ export class Pins {
     this.inDoubt = false;
   }
 
-  /** A transaction is over, and may have committed: until an audit, it is safer to hear too much. */
+  /** Records the end of a transaction. If its outcome is unknown, the channels from before and after it are both kept until an audit: extra notifications are safer than missed ones. */
   transactionEnded(outcome: 'committed' | 'unknown'): void {
     if (this.#channels === this.#channelsBefore) return;
     this.#channelsBefore = outcome === 'committed' ? this.#channels : new Set([...this.#channelsBefore, ...this.#channels]);
   }
 
-  /** Takes back each LISTEN and UNLISTEN that no end of a transaction has covered, as when the open one is lost. True: there was one. */
+  /** Reverts every LISTEN and UNLISTEN since the last end of a transaction, for example when the open one is lost. Returns true if there was any. */
   keepChannels(): boolean {
     const hadOne = this.#channels !== this.#channelsBefore;
     this.#channels = this.#channelsBefore;
     return hadOne;
   }
 
-  /** Nobody else can be given the backend, whatever is done to clean it. */
+  /** True if no cleanup can make the backend fit for another client. */
   get spoilBackend(): boolean {
     return UNTIL_THE_END.some(pin => this.#pins.has(pin)) || this.#pins.has('settings that cannot be known');
   }
 
-  /** The session must stay on its backend. */
+  /** True if the session must stay on its backend. */
   get holds(): boolean {
     return this.#pins.size > 0 || this.#channels.size > 0;
   }
 
-  /** There is something of the session on its backend, besides the channels that it listens on. */
+  /** True if the backend holds session state other than LISTEN channels. */
   get holdsState(): boolean {
     return this.#pins.size > 0;
   }
 
+  /** True if reads must run on the session's backend too. */
   get holdReads(): boolean {
     for (const pin of this.#pins) if (SEEN_BY_READS.has(pin)) return true;
     return false;
   }
 
-  /** For people. */
+  /** The pins as a human-readable list. */
   get list(): string {
     return [...this.#pins].join(', ');
   }
@@ -143,7 +143,7 @@ export class Pins {
     return this.#pins.has(pin);
   }
 
-  /** The backend is gone with all that it held. */
+  /** Forgets all pins and channels, after the backend was closed. */
   drop(): void {
     this.#pins.clear();
     this.#channels = NO_CHANNELS;
@@ -151,7 +151,7 @@ export class Pins {
     this.inDoubt = false;
   }
 
-  /** The backend is gone. What was lost with it, for people; '' when nothing was. */
+  /** Clears the pins after the backend was lost, but keeps the channels. Returns a human-readable list of what was lost, or '' if nothing was. */
   takeLost(): string {
     const lost = this.list;
     this.#pins.clear();
@@ -162,7 +162,7 @@ export class Pins {
 
 const NO_CHANNELS: ReadonlySet<string> = new Set();
 
-/** After this the session stays on its connection. */
+/** Returns true if the effect pins the session to its connection. */
 export const isPinning = (effect: SessionEffect): boolean => effect.kind === 'listen' || pinOf(effect) !== null;
 
 function pinOf(effect: SessionEffect): Pin | null {
@@ -188,7 +188,7 @@ function pinOf(effect: SessionEffect): Pin | null {
   }
 }
 
-/** What the effect drops every one of. */
+/** Returns the pin that the effect removes entirely, or null. */
 function dropsAll(effect: SessionEffect): Pin | null {
   switch (effect.kind) {
     case 'advisory-unlock':

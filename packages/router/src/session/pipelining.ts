@@ -1,21 +1,23 @@
+// Decides when a session's pipeline must pause until its in-flight requests have completed, mainly after a SET or RESET.
+
 import type { SessionEffect } from '@understudy/core/sql';
 import type { ClientUnit } from '../units/client-unit.ts';
 import type { Flight } from './flight.ts';
 import { resetsOf } from './resets.ts';
 import type { SessionSettings } from './settings.ts';
 
-/** Says when a session's next unit must not be sent ahead of the answers to those under way. */
+/** Holds back a session's next request when it must not be sent ahead of the outstanding responses. */
 export class Pipelining {
-  /** One of those changes a setting of the session. */
+  /** An in-flight request changes a session setting. */
   #sets = false;
 
-  /** To be asked before each unit is sent; `last`: the one before it, if that is still under way. */
+  /** Returns true if the request must wait. Call this before sending each request. `last` is the previous request, if that is still in flight. */
   mustWait(unit: ClientUnit, last: Flight | undefined, settings: SessionSettings): boolean {
     this.#sets = last !== undefined && (this.#sets || last.unit.effects.some(setsForSession));
     if (last === undefined) return false;
-    // What is run again is answered first. What is sent in pieces cannot be run again with it.
+    // A retried request must respond first. An incomplete request could not be retried together with it.
     if (last.again || (!unit.complete && last.from.role === 'replica')) return true;
-    // Settings are learned when nothing is under way. Until then they would be lost with the server, and the unit done again without them.
+    // Settings are read back only while nothing is in flight. Until then they would be lost with the server, and this request would be retried without them.
     if (last.after === 'I' && (this.#sets || settings.hasTouched)) return true;
     return resetsOf(last.unit.effects, settings.base).size > 0;
   }

@@ -1,6 +1,8 @@
+// A fast path for reading from client sockets that bypasses Node's stream machinery. It relies on undocumented internals, and is not used where they are missing.
+
 import { Socket } from 'node:net';
 
-/** What a socket of Node's has beside its documented parts. */
+/** Undocumented properties of a Node socket. */
 interface Insides {
   [key: symbol]: unknown;
   readonly _handle?: { useUserBuffer?: (buffer: Buffer) => void } | null;
@@ -8,12 +10,12 @@ interface Insides {
   readonly readableLength?: number;
 }
 
-/** All sockets of a thread read into it, one after the other. */
+/** All sockets of a thread read into this buffer, one at a time. */
 const SHARED = Buffer.allocUnsafeSlow(64 * 1024);
-/** So few bytes are copied one by one sooner than a view of them is made. */
+/** Up to this size, copying byte by byte is faster than creating a view. */
 const BYTEWISE = 160;
 
-/** Under which keys a socket keeps what its option `onread` was given; null: this runtime does it in another way. */
+/** The symbols under which a socket stores its `onread` option. Null if this runtime stores it differently. */
 const KEYS = ((): { readonly buffer: symbol; readonly callback: symbol } | null => {
   const onread = { buffer: SHARED, callback: (): boolean => true };
   const made = new Socket({ onread } as object) as unknown as Insides;
@@ -24,8 +26,9 @@ const KEYS = ((): { readonly buffer: symbol; readonly callback: symbol } | null 
 })();
 
 /**
- * Has what comes from now on told past the socket's stream, which would allocate 64 KiB and a turn of its own for each read: Node's `onread`, which accepted sockets cannot be
- * given otherwise. Pausing, the end and errors stay as they are. False for all but a plain socket with nothing unread: that goes on with its `data` events.
+ * Delivers incoming data directly to `onChunk`, bypassing the socket's stream, which allocates 64 KiB and takes an extra tick per read. This enables Node's `onread` option, which has no public API for accepted sockets. Pausing, end and errors work as usual.
+ *
+ * Returns false unless the socket is unencrypted and has no unread data. The caller must then use `data` events.
  */
 export function readNow(socket: object, onChunk: (chunk: Buffer) => void): boolean {
   const insides = socket as Insides;

@@ -1,3 +1,5 @@
+// The asynchronous steps of recovering a session after its server was lost. `OutcomeHandler` marks and requeues the affected requests. When one reaches the head of the queue, the dispatcher calls the matching method here to resolve its commit, check that it may be retried, or replay its transaction.
+
 import { performance } from 'node:perf_hooks';
 import { isEndOfTransaction } from '@understudy/core/sql';
 import { backend } from '@understudy/wire';
@@ -16,10 +18,10 @@ import type { DoneUnit, OpenTransaction } from './open-transaction.ts';
 import { failOn, mayDoAgain, replay } from './replay.ts';
 import type { SessionParts } from './session-parts.ts';
 
-/** A new primary is asked for its catalogue; as long as nobody has, what a transaction has done may reach anywhere. */
+/** Polling interval while waiting for a new primary's catalog. Without the catalog, any statement may have had effects outside the database. */
 const CATALOG_LOOK_MS = 200;
 
-/** What becomes of the head of a session's queue after the server that had it, or its transaction, was lost: its outcome is found out, or it is done again. */
+/** Recovers the request at the head of a session's queue after its server, or its transaction's server, was lost. */
 export class Recovery {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
@@ -29,7 +31,7 @@ export class Recovery {
     this.#wait = wait;
   }
 
-  /** One query that needs too much memory must not cost one server after the other. */
+  /** Fails the request if its backend crashed while running it. A query that exhausts memory must not take down one server after another. */
   async clear(unit: ClientUnit, { server, atMs, ledTerm }: NonNullable<ClientUnit['suspectedSince']>): Promise<void> {
     const { watch } = this.#parts.context;
     const isReplaced = (): boolean => ledTerm !== null && watch.topology.term > ledTerm && watch.topology.primary.kind === 'open';
@@ -38,7 +40,7 @@ export class Recovery {
     if (isCause && (unit.lostCommit === null || unit.lostCommit.isUndone)) this.#wait.fail(unit, crashed());
   }
 
-  /** The primary was lost before it confirmed a commit: the next one knows. */
+  /** Resolves a commit that the lost primary did not confirm. Sends the client the result or an error, or leaves a rolled-back request in the queue to be retried. */
   async findOut(unit: ClientUnit, commit: LostCommit): Promise<void> {
     const { context, state, client, own, queue } = this.#parts;
     const fate = commit.isUndone ? ROLLED_BACK : await this.#fateOf(unit, commit);
@@ -63,7 +65,7 @@ export class Recovery {
     queue.served(unit);
   }
 
-  /** The connection on which a commit was asked for listens as if all of its transaction had taken effect. */
+  /** Drops the connection used for the status query, because its LISTEN channels no longer match the session's. */
   #leavePrimary(): void {
     const { servers } = this.#parts;
     const { primary } = servers;
@@ -73,7 +75,7 @@ export class Recovery {
     primary.destroy(new Error('it listens on other channels than its session'));
   }
 
-  /** What is written beyond the database, as to a foreign table, has no ID by which it could be asked for, and is committed ahead of the rest. */
+  /** Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, has no transaction ID to look up, and commits before the local transaction. */
   async #fateOf(unit: ClientUnit, commit: LostCommit): Promise<CommitFate> {
     const { state, evidence } = this.#parts;
     const { transaction } = state;
@@ -84,20 +86,20 @@ export class Recovery {
     return why === null || (commit.id !== null && evidence.facts.evidence?.hasForeignTables === false) ? fate : { kind: 'unknown', why };
   }
 
-  /** Nothing runs without what code may have set on the lost server, unless its client has been told. */
+  /** Checks whether code may have changed settings on the lost server. If so, the client gets an error before anything runs without them. */
   async auditInHindsight(): Promise<void> {
     const { state } = this.#parts;
     if (await haveLeftSomething(state.unaudited.splice(0), this.#parts)) state.settingsLost();
   }
 
-  /** The next primary's catalogue tells whether what looked like a read was one. */
+  /** Uses the next primary's catalog to check that an apparent read did not write. Otherwise the request fails with an unknown outcome. */
   async proveRead(unit: ClientUnit): Promise<void> {
     const isUnknown = await mayHaveWritten(unit, this.#parts);
     unit.mayHaveOnlyRead = false;
     if (isUnknown) this.#wait.fail(unit, outcomeUnknown('it may have written by way of a view or a function'));
   }
 
-  /** A transaction that was lost whole, from its BEGIN on, is sent again only if all of it stays within the database. */
+  /** A transaction that was lost entirely, from its BEGIN on, is resent only if it has no effects outside the database. Otherwise its first request fails. */
   async proveRepeatable(begin: ClientUnit): Promise<void> {
     const { context, queue } = this.#parts;
     const sent = [...queue].filter(unit => unit === begin || unit.attempts > 0).map(unit => ({ unit }));
@@ -108,12 +110,12 @@ export class Recovery {
     this.#wait.fail(begin, rolledBack(obstacle));
   }
 
-  /** A client waits for the catalogue as long as it would for a primary. */
+  /** A request waits for the catalog as long as it would wait for a primary. */
   #heldUntilMs(unit: ClientUnit): number {
     return unit.arrivedAtMs + this.#parts.context.options.holdTimeoutMs;
   }
 
-  /** Why what was rolled back with the lost primary cannot be done once more, as if for the first time; null: it can. */
+  /** Returns why a request that was rolled back with the lost primary cannot be retried, or null if it can. */
   async #whyNotAgain(unit: ClientUnit): Promise<string | null> {
     const { transaction, hasLoss, wishes } = this.#parts.state;
     if (wishes.continuity !== 'on') return `understudy.continuity is ${wishes.continuity}`;
@@ -123,10 +125,10 @@ export class Recovery {
     return await this.#whyUnrepeatable([...(transaction?.done ?? []), { unit }], this.#heldUntilMs(unit));
   }
 
-  /** By the definitions of the database, which the lost primary may not have told yet. Null: all of it can be done again. */
+  /** Returns why these requests may have had effects that a rollback does not undo, or null if all can be replayed. Waits for the catalog, which may not have been loaded before the primary was lost. */
   async #whyUnrepeatable(done: readonly Pick<DoneUnit, 'unit'>[], untilMs: number): Promise<string | null> {
     const { classifier, evidence } = this.#parts;
-    // What is known may be older than the definitions that they ran under.
+    // The cached catalog may be older than the one under which the requests ran.
     const mayBeOutdated = evidence.facts.evidence !== null && done.some(({ unit }) => unit.isUnproven);
     while (!mayDoAgain(done, classifier) || (mayBeOutdated && evidence.isInDoubt)) {
       const unknown = done.flatMap(({ unit }) => unknownNames(unit));
@@ -138,7 +140,7 @@ export class Recovery {
     return null;
   }
 
-  /** As far as they can be known in time. */
+  /** Waits until a catalog snapshot is loaded or the deadline passes. */
   async #definitionsKnown(untilMs: number): Promise<void> {
     const { evidence } = this.#parts;
     while (evidence.facts.evidence === null && performance.now() < untilMs) {
@@ -147,10 +149,10 @@ export class Recovery {
     }
   }
 
-  /** The transaction goes on at this server if all that its client was told is the same there. */
+  /** Replays the transaction on this connection. The transaction continues there if every response matches what the client received. Otherwise the request fails. */
   async doAgain(unit: ClientUnit, transaction: OpenTransaction, on: ServerConnection): Promise<void> {
     const { sending, servers, state, evidence, queue } = this.#parts;
-    // The lost server may have come to all that it was sent of the transaction.
+    // The lost server may have executed every request of the transaction that was sent to it.
     const sent = [...queue].filter(each => each.attempts > 0 && (each === unit || each.inTransaction));
     const again = [...transaction.done, ...sent.map(each => ({ unit: each }))];
     const obstacle = transaction.hasBeenOnPrimary ? await this.#whyUnrepeatable(again, this.#heldUntilMs(unit)) : null;
@@ -159,14 +161,14 @@ export class Recovery {
       return this.#wait.fail(unit, rolledBack(obstacle));
     }
     if (transaction.done.some(({ rows }) => rows.length > 0)) await this.#definitionsKnown(this.#heldUntilMs(unit));
-    // The connection may be another client's by now.
+    // The connection may belong to another client by now.
     if (servers.hasEnded || on.lost) return;
-    // Code that asks for the number drawn last would find another one than the new row has.
+    // Code that calls currval() or lastval() would see a value that differs from the one in the new row.
     const numbers = evidence.facts.evidence?.asksSequences === false ? 'given' : 'drawn';
     const [first] = namedStatements(unit);
     const onlyEnds = !transaction.hasBeenOnPrimary && first !== undefined && unit.statements[0] === first && isEndOfTransaction(first);
     const outcome = await replay(transaction, on, sending, numbers, onlyEnds ? 'end' : 'go-on');
-    // The read that had failed it may be among those that are not run again.
+    // The read that failed the transaction may be among those that are not replayed.
     if (outcome.kind === 'same' && state.status === 'E') await failOn(on);
     switch (outcome.kind) {
       case 'same':

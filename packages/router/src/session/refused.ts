@@ -1,9 +1,11 @@
+// Handles a replica's rejection of a request, on a dedicated connection or on a lane.
+
 import type { ErrorFields } from '@understudy/wire';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import type { ClientUnit } from '../units/client-unit.ts';
 import type { SessionParts } from './session-parts.ts';
 
-/** A replica has refused a unit that the primary may take: notes why, and what is to be learned of it. */
+/** Redirects the request to the primary, and remembers what the error reveals: that the statement writes, or that replicas reject the session's settings. */
 export function noteRefusal(
   { context, classifier, state }: SessionParts,
   unit: ClientUnit,
@@ -15,7 +17,7 @@ export function noteRefusal(
   if (cause.code === '25006') {
     for (const text of unit.texts) classifier.learnRefusedReadOnly(text);
     unit.demand = 'primary';
-    // It is judged anew before it is sent again: as what may write.
+    // Force reclassification before the retry, so that the request counts as a possible write.
     unit.generation = -1;
   }
   if (cause.code === '0A000' && cause.message.includes('hot standby')) state.refusedByReplicas = state.settings.current;

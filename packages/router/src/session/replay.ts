@@ -1,3 +1,9 @@
+// Transaction replay: continues an open transaction on another server, after a failover or when a read-only transaction must leave its replica.
+//
+// `OpenTransaction` records each request with a digest of the response that the client received. Replay begins a new transaction, pipelines the recorded requests and compares the digests. If all match, the client has seen nothing that the new transaction would not have shown, so it can continue and notices only a pause. If one differs, the caller discards the connection and the client gets 40001.
+//
+// Two adjustments avoid needless mismatches. INSERTs reuse their original sequence values. At READ COMMITTED, plain reads before the first write are skipped, because each had its own snapshot. The caller must first check that the transaction had no effects outside the database.
+
 import { showsRowsOnly, type SqlClassifier, type Statement } from '@understudy/core/sql';
 import { Backend } from '@understudy/wire';
 import type { Answer } from '../servers/expectations.ts';
@@ -10,12 +16,12 @@ import type { DoneUnit, OpenTransaction } from './open-transaction.ts';
 
 const FAIL = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 
-/** Has the transaction that is open on the connection fail, unless it has. */
+/** Puts the connection's open transaction into the failed state, unless it is there already. */
 export async function failOn(on: ServerConnection): Promise<void> {
   if (on.status !== 'E') await on.ask(FAIL).catch(() => undefined);
 }
 
-/** Whether nothing of it reaches beyond its transaction, by what is known of the database now: then it can be done once more after a rollback. */
+/** Returns true if, according to the current catalog, none of the requests has effects that survive a rollback. */
 export function mayDoAgain(done: readonly Pick<DoneUnit, 'unit'>[], classifier: SqlClassifier): boolean {
   return done.every(({ unit }) => {
     judgeAnew(unit, classifier);
@@ -23,18 +29,19 @@ export function mayDoAgain(done: readonly Pick<DoneUnit, 'unit'>[], classifier: 
   });
 }
 
-/** How a transaction came to be on another server. */
+/** Result of replaying a transaction on another server. */
 export type ReplayOutcome =
-  /** All that its client was told is the same there: it can go on. */
+  /** Every response matched, so the transaction can continue. */
   | { readonly kind: 'same' }
-  /** `at`: of {@link OpenTransaction.done}. */
+  /** A response differed. `at` is its index in {@link OpenTransaction.recorded}. */
   | { readonly kind: 'differs'; readonly at: number }
   | { readonly kind: 'lost'; readonly why: Error };
 
 /**
- * Does on this connection, on which nothing is under way, what the transaction has done so far, and compares what its client would have been told. The
- * connection has its owner back afterwards; where the outcome is not `same`, the transaction may be open on it. `numbers`: whether new rows keep those that their client was told.
- * `purpose`: `end` for a read-only transaction that comes only to be ended, so that nothing rests on what it was shown.
+ * Replays the recorded requests on an idle connection, and compares the responses with those that the client received. The connection's owner is restored afterwards. Unless the outcome is `same`, a transaction may be left open on it.
+ *
+ * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
+ * @param purpose `end` for a read-only transaction that is replayed only to be ended, so that nothing depends on its reads
  */
 export async function replay(
   transaction: OpenTransaction,
@@ -51,7 +58,7 @@ export async function replay(
     if (transaction.modes !== null) {
       beginOn(transaction, on);
       const mayDiffer = done.some(({ unit }) => unit.statements.some(setsModes));
-      // A query chooses the state that is seen, and with it the modes are settled: here, too, though it may not be asked again.
+      // A query takes a snapshot and thereby fixes the transaction's modes. Do the same here, even if the original query is skipped.
       const hasAsked = !mayDiffer && done.some(({ unit }) => unit.demand === 'replica');
       const [isolation] = await on.ask(
         hasAsked ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
@@ -63,7 +70,7 @@ export async function replay(
   }
   if (done.length === 0) return { kind: 'same' };
   const again = done.map(each => numbered.get(each) ?? each.unit);
-  // Where the first begins the transaction, it may fail before it has: each of the others would then commit by itself.
+  // If the first request contains the BEGIN, send it alone. It could fail before the transaction starts, and the others would then autocommit.
   const alone = transaction.modes === null ? 1 : 0;
   const starts = done.flatMap(({ followsFailure }, i) => (i <= alone || followsFailure ? [i] : []));
   for (const [i, from] of starts.entries()) {
@@ -77,13 +84,13 @@ export async function replay(
   return on.lost ? { kind: 'lost', why: new Error('the connection was lost') } : { kind: 'same' };
 }
 
-/** It may change what the transaction is: a BEGIN within it does, too. */
+/** Returns true if the statement may change the transaction's modes. A nested BEGIN can do that too. */
 function setsModes(statement: Statement): boolean {
   if (statement.kind === 'transaction') return statement.control.kind === 'begin';
   return statement.kind === 'session' && (statement.effect.kind === 'set-transaction' || statement.effect.kind === 'set-config');
 }
 
-/** What the transaction was shown before its first change was right when it was told, and nothing rests on it. */
+/** Drops the plain reads before the first write. Their results were correct when they were returned, and no later statement shares their snapshot. */
 function withoutOldReads(done: readonly DoneUnit[]): readonly DoneUnit[] {
   const firstChange = done.findIndex(({ unit }) => mayWrite(unit));
   return done.filter(
@@ -96,11 +103,11 @@ function redo(again: readonly ClientUnit[], done: readonly DoneUnit[], on: Serve
     const { owner } = on;
     on.owner = new Replay(done, outcome => {
       on.owner = owner;
-      // Whoever has the connection must not keep one that is gone.
+      // The previous owner must learn that the connection is lost.
       if (outcome.kind === 'lost') owner?.onLost(on, outcome.why);
       resolve(outcome);
     });
-    // One after the other without waiting: where one answer differs, all of it is rolled back.
+    // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
     for (const unit of again) {
       unit.sent = 0;
       sendUnit(unit, on, sending);
@@ -109,6 +116,7 @@ function redo(again: readonly ClientUnit[], done: readonly DoneUnit[], on: Serve
   });
 }
 
+/** Owns the connection during a replay, and compares each response's digest with the recorded one. */
 class Replay implements ServerConnectionOwner {
   readonly #done: readonly DoneUnit[];
   readonly #settle: (outcome: ReplayOutcome) => void;
@@ -142,7 +150,7 @@ class Replay implements ServerConnectionOwner {
   }
 }
 
-/** Begins the transaction on the connection, in one group with what is sent next: without the one there is no other. */
+/** Queues the transaction's BEGIN under the same Sync as the next request, so that the request cannot run if BEGIN fails. */
 export function beginOn({ beginStatements }: OpenTransaction, on: ServerConnection): void {
   for (const statement of beginStatements) on.tellFirst(statement);
 }

@@ -1,3 +1,7 @@
+// Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search path, but a shared connection logged in without them and would return to the server's defaults.
+//
+// The router therefore sets them again right after a RESET. If server-side code may hide a RESET, the client gets connections that log in with its startup settings.
+
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { literal, settingIdentifier, type SettingsSet } from '../servers/settings-set.ts';
@@ -6,22 +10,18 @@ import { doneBy, undoes } from './done.ts';
 import type { Flight } from './flight.ts';
 import type { SessionSettings } from './settings.ts';
 
-/*
- * RESET goes back to the settings that a client came with, such as a tenant's search path. A connection that is shared was logged in without them, and would go back to
- * the server's defaults. So they are set again right behind a RESET; where code may hide one, the client gets connections that are logged in as it is itself.
- */
 
-/** By name: settings of the client's login that are in force again, and for how long. */
+/** The startup settings that were reset, by name, each with the scope of the reset. */
 export type Resets = ReadonlyMap<string, 'session' | 'transaction'>;
 
 const NONE: Resets = new Map();
 
-/** RESET ALL leaves them alone (GUC_NO_RESET_ALL in guc_tables.c). */
+/** RESET ALL does not affect these (GUC_NO_RESET_ALL in guc_tables.c). */
 const IDENTITY: ReadonlySet<string> = new Set(['session_authorization', 'role']);
 
 function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string[] {
   const { values } = base;
-  // Last: the role decides what may be set.
+  // These come last, because the role determines what may be set.
   const identity = (): string[] => [...IDENTITY].filter(name => values.has(name));
   if (effect.kind === 'discard' && effect.target === 'all') return [...namesResetBy({ kind: 'reset-all' }, base), ...identity()];
   if (effect.kind === 'reset-all') return [...values.keys()].filter(name => !IDENTITY.has(name));
@@ -30,7 +30,7 @@ function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string
   return isReset && values.has(effect.name) ? [effect.name] : [];
 }
 
-/** Those of `base` that are reset once all these effects have happened. */
+/** Returns the settings of `base` that are reset after all these effects. */
 export function resetsOf(effects: readonly SessionEffect[], base: SettingsSet): Resets {
   if (effects.length === 0 || base.values.size === 0) return NONE;
   const resets = new Map<string, 'session' | 'transaction'>();
@@ -42,7 +42,7 @@ export function resetsOf(effects: readonly SessionEffect[], base: SettingsSet): 
   return resets;
 }
 
-/** Those of a unit that has gone well, as far as no end of a transaction or savepoint in it has taken them back. */
+/** Returns the resets of a successful request, except those undone by a later rollback or end of transaction in the same request. */
 export function lastingResets({ effects, statements }: ClientUnit, base: SettingsSet): Resets {
   const all = resetsOf(effects, base);
   if (all.size === 0) return NONE;
@@ -54,11 +54,11 @@ export function lastingResets({ effects, statements }: ClientUnit, base: Setting
   return new Map([...all].filter(([name, scope]) => since(each => undoes(each) || (scope === 'transaction' && commits(each))).has(name)));
 }
 
-/** Whether something of the unit itself runs behind such a RESET, or may yet come. */
+/** Returns true if anything in the request runs, or may still arrive, after a RESET of a startup setting. */
 function goesOnBehindReset({ statements, texts, runs, complete }: ClientUnit, base: SettingsSet): boolean {
   const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
   if (at === -1) return false;
-  // Texts may be parsed behind it, and deferred triggers run last.
+  // Texts may be parsed after the RESET, and deferred triggers run last.
   return !complete || texts.at(-1) !== runs.at(-1) || statements.some((each, i) => each.kind === 'write' || (i > at && usesSettings(each)));
 }
 
@@ -69,7 +69,7 @@ function usesSettings(statement: Statement): boolean {
   );
 }
 
-/** Whether code may reset a setting of `base` while the unit, or its transaction, runs. `byCode`: what the database's own code resets. */
+/** Returns true if code may reset a setting of `base` during the request or its transaction. `resetByCode` holds the names that the database's functions reset. */
 export function codeMayReset(
   unit: ClientUnit,
   status: TransactionStatus,
@@ -83,14 +83,14 @@ export function codeMayReset(
   return false;
 }
 
-/** Those of `base` that an answered unit may have left at the server's default. `byCode`: as above. */
+/** Returns the settings of `base` that a completed request may have left at the server's default. `resetByCode` is as in {@link codeMayReset}. */
 export function lapsedBy(flight: Flight, byCode: ReadonlySet<string> | undefined, base: SettingsSet): readonly string[] {
   const { unit } = flight;
   const leaves = leftovers(unit);
   const done = doneBy(flight);
   const resets = unit.inserts === null ? resetsOf(done, base) : NONE;
   const resetsAny = leaves === 'unknown' || byCode?.has('all') === true;
-  // The effects of a block name only settings of an application's own.
+  // The effects of a DO block list only custom settings.
   const mayBeByText = (name: string): boolean =>
     (IDENTITY.has(name) && leaves !== 'nothing' && unit.statements.some(isBlock)) ||
     done.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
@@ -98,7 +98,7 @@ export function lapsedBy(flight: Flight, byCode: ReadonlySet<string> | undefined
   return [...base.values.keys()].filter(name => resets.get(name) === 'session' || mayBeByText(name) || mayBeByCode(name));
 }
 
-/** Whether the unit resets what the session's role may not be allowed to set again. */
+/** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
 export function mayLackRights({ effects }: ClientUnit, { base, current }: SessionSettings): boolean {
   if (effects.length === 0 || ![...IDENTITY].some(name => current.values.has(name))) return false;
   return [...resetsOf(effects, base).keys()].some(name => !ANYBODYS.has(name));
@@ -116,33 +116,30 @@ const ANYBODYS: ReadonlySet<string> = new Set([
 
 const isBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** Not worth pools of their own: there would be one for each process of an application. */
+/** These do not justify separate pools: there would be one for each application process. */
 const OF_EVERY_CLIENT: ReadonlySet<string> = new Set(['application_name']);
 
-/**
- * For {@link ClientUnit.inserts}. `after`: the status that the unit leaves. Where the RESET is the last thing in its transaction nothing is needed: the server is asked what has become
- * of the settings before it gets anything else.
- */
+/** Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET. `after` is the transaction status after the request. Returns null if the RESET is the last thing in its transaction, because the settings are then read back before the backend runs anything else. */
 export function restoring(unit: ClientUnit, after: TransactionStatus, base: SettingsSet): ClientUnit['inserts'] {
   if (unit.effects.length === 0 || (after === 'I' && !goesOnBehindReset(unit, base))) return null;
   return statement => {
     if (statement.kind !== 'session') return [];
     const sets = [...resetsOf([statement.effect], base)].map(([name, scope]) => setStatement(name, base.values.get(name)!, scope));
-    // DISCARD ALL commits by itself: no later rollback may take these back.
+    // DISCARD ALL commits by itself, so a later rollback must not undo these either.
     return statement.effect.kind === 'discard' && sets.length > 0 ? ['BEGIN', ...sets, 'COMMIT'] : sets;
   };
 }
 
-/** SET takes the elements of these one by one (GUC_LIST_QUOTE). */
+/** SET takes the elements of these settings as separate values (GUC_LIST_QUOTE). */
 const LISTS: ReadonlySet<string> = new Set(['search_path', 'temp_tablespaces']);
 
-/** Not set_config(): a query would take the snapshot of the client's transaction before its time. */
+/** Uses SET and not set_config(), because a query would take the transaction's snapshot too early. */
 function setStatement(name: string, value: string, scope: 'session' | 'transaction'): string {
   const elements = LISTS.has(name) ? value.match(/"(?:[^"]|"")*"|[^\s,]+/g)?.map(unquoted) : null;
   return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}${settingIdentifier(name)} TO ${(elements ?? [value]).map(literal).join(', ')}`;
 }
 
-/** As SplitIdentifierString in varlena.c. */
+/** Follows SplitIdentifierString in varlena.c. */
 function unquoted(word: string): string {
   return word.startsWith('"') ? word.slice(1, -1).replaceAll('""', '"') : word.replaceAll(/[A-Z]/g, letter => letter.toLowerCase());
 }

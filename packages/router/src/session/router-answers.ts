@@ -1,3 +1,5 @@
+// Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend. This includes tokens, which carry a session's floor to another session for read-your-writes.
+
 import { formatToken, noteToken, readToken, writesElsewhere } from '@understudy/core/routing';
 import type { RouterCommand } from '@understudy/core/sql';
 import type { ClientUnit } from '../units/client-unit.ts';
@@ -9,12 +11,12 @@ import type { SessionState } from './session-state.ts';
 
 const invalid = (sqlState: string, message: string): RouterFailure => new RouterFailure({ severity: 'ERROR', code: sqlState, message });
 
-/** A result, or one that other workers must be asked for. */
+/** A result, or a promise of one that must be collected from other workers. */
 type Result = LocalResult | Promise<LocalResult>;
 
-/** The results of a unit that speaks to the router itself; `wait` when the primary must be asked first. */
+/** Runs a request that consists of router commands. Returns `wait` if the primary must be probed first. */
 export function runRouterUnit(unit: ClientUnit, state: SessionState, context: SessionContext): readonly Result[] | RouterFailure | 'wait' {
-  // Parsed and described only: the shape of the answer is asked for.
+  // A request that only parses and describes still needs the result's columns.
   const statements = unit.statements.length > 0 ? unit.statements : unit.texts.flatMap(t => t.unit.statements);
   const results: Result[] = [];
   for (const statement of statements) {
@@ -37,7 +39,7 @@ function runRouterCommand(command: RouterCommand, state: SessionState, context: 
     }
     case 'show': {
       const elsewhere = writesElsewhere(context.watch.topology);
-      // The newest commits are made elsewhere: what the session has seen cannot be told by a position that anybody here gives.
+      // The newest commits happen in the source cluster, so no position available here describes what the session has seen.
       if (command.variable === 'token' && elsewhere !== null) return standbyLevel(elsewhere);
       const token = command.variable === 'token' ? tokenOf(state, context) : '';
       return token === null ? 'wait' : showVariable(command.variable, state.wishes, token, state.last);
@@ -49,7 +51,7 @@ function runRouterCommand(command: RouterCommand, state: SessionState, context: 
   }
 }
 
-/** The session's reads see from now on what the token's did. */
+/** Raises the session's floor, so that its reads see everything that the token's session saw. */
 export function takeToken(text: string, state: SessionState, { freshness, watch }: SessionContext): LocalResult | RouterFailure {
   if (text === '') return tagOnly('SET');
   if (freshness.systemIdentifier === null)
@@ -60,7 +62,7 @@ export function takeToken(text: string, state: SessionState, { freshness, watch 
   return tagOnly('SET');
 }
 
-/** The session's floor as text; null while the primary is being asked for it. */
+/** Returns the session's floor as a token, or null while the primary is being probed for it. */
 function tokenOf(state: SessionState, { freshness }: SessionContext): string | null {
   const floor = freshness.sessionFloor(state.causality);
   const { systemIdentifier } = freshness;

@@ -1,3 +1,5 @@
+// The per-session router settings (`understudy.route`, `understudy.consistency` and others): their initial values at login, and how SET and SHOW apply to them.
+
 import type { ConsistencyLevel } from '@understudy/core/routing';
 import {
   type ConsistencyWish,
@@ -10,7 +12,7 @@ import {
 } from '@understudy/core/sql';
 import type { LocalResult } from './local-answer.ts';
 
-/** What a session has asked of the router (`SET understudy.…`). */
+/** A session's values of the `understudy.…` settings. */
 export interface RouterWishes {
   readonly route: RouteWish;
   readonly consistency: ConsistencyWish;
@@ -18,13 +20,13 @@ export interface RouterWishes {
   readonly maxLagMs: number;
 }
 
-/** Where the last statement went and why. */
+/** Where the last statement was sent, and why. */
 export interface LastRoute {
   readonly member: string;
   readonly because: string;
 }
 
-/** The wishes after a SET of anything but the token. */
+/** Returns the settings after a SET or RESET of anything but the token. */
 export function applySetting(
   wishes: RouterWishes,
   setting: Exclude<RouterSetting, { name: 'token' }>,
@@ -46,7 +48,7 @@ export function levelOf(consistency: ConsistencyWish, maxLagMs: number): Consist
   return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
 }
 
-/** The answer to `SHOW understudy.…`. `token` is the session's own floor in text form. */
+/** Returns the result of `SHOW understudy.…`. `token` is the session's floor in text form. */
 export function showVariable(variable: RouterVariable, wishes: RouterWishes, token: string, last: LastRoute | null): LocalResult {
   const column = `understudy.${variable}`;
   return { columns: [column], rows: [[valueOf(variable, wishes, token, last)]], tag: 'SHOW' };
@@ -71,13 +73,13 @@ function valueOf(variable: RouterVariable, wishes: RouterWishes, token: string, 
 
 const OPTION = /(?:^|\s)(?:-c\s*|--)understudy\.([a-z_]+)=(?:'([^']*)'|(\S+))/g;
 
-/** What a client asks of the router when it connects. */
+/** The router settings and token of a new session, or the reason why they are invalid. */
 export type LoginWishes =
   | { readonly ok: true; readonly wishes: RouterWishes; readonly token: string | null }
-  /** In the words of SET. */
+  /** `message` is the error that SET would give. */
   | { readonly ok: false; readonly message: string };
 
-/** What the configuration says of sessions that ask for nothing. */
+/** Configured defaults for sessions that set nothing themselves. */
 export interface LevelDefaults {
   readonly continuity: ContinuityWish;
   readonly consistency: ConsistencyWish;
@@ -89,9 +91,11 @@ export interface LevelDefaults {
 }
 
 /**
- * The wishes of a new session: `understudy.…` of the startup message, as parameters or as `-c` in its options; else what its role and its database are set to
- * (`stored`, see LoginFacts), where a value that is not valid counts as none, as in PostgreSQL; else the level of its role, else of its database, else of the
- * cluster.
+ * Computes the router settings of a new session. In order of precedence:
+ *
+ * 1. `understudy.…` in the startup message, as parameters or as `-c` in `options`.
+ * 2. Values stored for the role and database (`stored`, see `LoginFacts`). As in PostgreSQL, invalid ones are ignored.
+ * 3. The consistency level configured for the role, then for the database, then for the cluster.
  */
 export function wishesAtLogin(
   parameters: ReadonlyMap<string, string>,

@@ -1,3 +1,5 @@
+// The last step of dispatch: writes a request to the connection chosen for it. It first replays or begins the transaction and validates prepared statements where necessary, and adds the query for the transaction ID to a commit.
+
 import { performance } from 'node:perf_hooks';
 import { observe } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
@@ -22,10 +24,10 @@ import { reasonOf } from './route.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
 import { learnTransactionId, pendingCommit } from './transaction-asked.ts';
 
-/** Whether the head of the queue was sent or answered, or must wait. */
+/** Whether the head of the queue was sent or responded to (`served`), or must wait (`blocked`). */
 export type Dispatch = 'served' | 'blocked';
 
-/** Sends units to servers that were chosen for them, with what must be known there or go before. */
+/** Sends requests on their chosen connections, together with any internal commands that must precede them. */
 export class Sender {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
@@ -39,18 +41,18 @@ export class Sender {
     this.#recovery = recovery;
   }
 
-  /** Transaction status once all that is under way has gone well. */
+  /** The transaction status after all in-flight requests, if they succeed. */
   get predictedStatus(): TransactionStatus {
     return this.#parts.flights.last?.after ?? this.#parts.state.status;
   }
 
-  /** What the open transaction has done was done on a server that it has left. */
+  /** Returns true if the open transaction has run on a server that it has since left. */
   isElsewhere(unit: ClientUnit): boolean {
     const { transaction } = this.#parts.state;
     return transaction?.on === null && (transaction.done.length > 0 || unit.attempts > 0);
   }
 
-  /** The unit, or what has come of it since, goes there: all that had to be done before is done, or is done first. */
+  /** Sends the request, or its messages that have arrived since the last call. Returns `blocked` if a replay or a validation must finish first. */
   send(unit: ClientUnit, to: ServerConnection, because: string): Dispatch {
     const { context, sending, noteRoute, state, servers, flights } = this.#parts;
     let commit: PendingCommit | null = null;
@@ -63,7 +65,7 @@ export class Sender {
         const unconfirmed = toConfirm(unit, to);
         if (unconfirmed.length > 0 && flights.size > 0) return 'blocked';
         if (unconfirmed.length > 0) {
-          // What is refused fails the transaction, which has to be there for that; but not yet where the unit is to say what it is.
+          // A rejected statement must fail the transaction, so the transaction has to be open first. The exception is a request that sets the transaction's modes.
           if (isUnplaced && !mustBeFirst(unit)) placeOn(transaction, to);
           return this.#wait.during(this.#confirm(unit, unconfirmed, to));
         }
@@ -101,7 +103,7 @@ export class Sender {
     return 'served';
   }
 
-  /** The unit does more than to read: that its statements give what the client was told must be known before they run. */
+  /** For a request that does more than read, checks before it runs that its prepared statements still have the result types described to the client. */
   async #confirm(unit: ClientUnit, statements: readonly PreparedStatement[], to: ServerConnection): Promise<void> {
     const { context, own, queue, sending, state } = this.#parts;
     try {
@@ -115,21 +117,21 @@ export class Sender {
     } catch (error) {
       if (to.lost) return;
       if (!(error instanceof StatementRefused) || to.status !== 'E') throw error;
-      // The transaction has failed on its server, where savepoints of it may still be gone back to.
+      // The transaction has failed on its backend, where the client can still roll back to a savepoint.
       state.transaction?.forget('a statement of it could not be prepared');
       own.tell(unit, new RouterFailure(error.fields), 'E', to.parameters);
       queue.served(unit);
     }
   }
 
-  /** What was held is on its way. */
+  /** Records how long the request waited for a primary, if it did. */
   noteHold(unit: ClientUnit): void {
     if (unit.heldAtMs === 0) return;
     observe(this.#parts.context.stats.holds, performance.now() - unit.heldAtMs);
     unit.heldAtMs = 0;
   }
 
-  /** More of a unit whose beginning is already on a server. */
+  /** Sends further messages of a request that has already started on a backend. */
   continueOpen(unit: ClientUnit): Dispatch {
     const flight = this.#parts.flights.last;
     if (flight === undefined || flight.unit !== unit) return 'blocked';
@@ -140,7 +142,7 @@ export class Sender {
     return this.send(unit, flight.from, '');
   }
 
-  /** A unit began with reads on a replica and goes on with something for the primary: nothing ties the two together but the answers' order. */
+  /** Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is ended with a hidden Sync. Only the order of the responses connects the two parts. */
   split(unit: ClientUnit, flight: Flight, because: string): Dispatch {
     flight.split = true;
     for (const message of unit.messages.splice(0, unit.sent)) unit.bytes -= message.end - message.start;
@@ -163,7 +165,7 @@ export class Sender {
   }
 }
 
-/** It only reads, and neither prepares nor closes a statement: its answer can be thrown away for an error. */
+/** Returns true if the request only reads, and neither prepares nor closes a statement. Its response can then be discarded in favour of an error. */
 const leavesNoTrace = ({ demand, messages }: ClientUnit): boolean =>
   demand === 'replica' && messages.every(({ change }) => change === null);
 

@@ -1,3 +1,5 @@
+// The services that all sessions of one router share, and the messages that routers in different workers exchange.
+
 import type { RouterTable } from '@understudy/core/sql';
 import type { LocalResult } from './local-answer.ts';
 import type { Databases } from '../statements/databases.ts';
@@ -11,21 +13,21 @@ import type { RouterEvent } from '../topology/ports.ts';
 import type { StatementWatch } from '../telling/statement-watch.ts';
 import type { StatsCounter } from '../telling/stats.ts';
 
-/** Answers to `SHOW understudy.clients` and the like, which only the door can give. */
+/** Provides the results of `SHOW understudy.clients` and similar commands, which only the frontend has. */
 export interface Tables {
   show(table: RouterTable): LocalResult | Promise<LocalResult>;
 }
 
-/** What one router tells others that work beside it in the same process group. */
+/** A message from one router to the others in the same process group. */
 export type RouterNews =
-  /** The database's definition has changed: what was prepared, and what is known of it, may not hold. */
+  /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string }
-  /** A transaction was prepared for two phases: any client may commit it, and with it the definitions that it has changed. */
+  /** A transaction was prepared for two-phase commit. Any client may commit it, together with any DDL that it ran. */
   | { readonly kind: 'prepared'; readonly name: string; readonly hasRedefined: boolean }
-  /** A statement is about to run for which nobody else may be connected to its database. */
+  /** A statement is about to run that requires its database to have no other connections. */
   | { readonly kind: 'close-idle' };
 
-/** What the sessions of one router share. */
+/** The services shared by all sessions of one router. */
 export interface SessionContext {
   readonly options: RouterOptions;
   readonly watch: ClusterWatch;
@@ -34,15 +36,15 @@ export interface SessionContext {
   readonly statements: StatementWatch;
   readonly tables: Tables;
   readonly onEvent: (event: RouterEvent) => void;
-  /** Statements are classified per database: functions differ. */
+  /** Statements are classified per database, because each has its own functions. */
   readonly databases: Databases;
   readonly pools: Pools;
   readonly lanes: Lanes;
   readonly greetings: Greetings;
   readonly longReads: {
-    /** Has reads on replicas hold their tables on the primary, too, before these are changed; null: there are none. */
+    /** Makes reads on replicas lock their tables on the primary too, before DDL changes them. Returns null if there are no such reads. */
     hold(): Promise<void> | null;
   };
-  /** Routers that serve the same clients beside this one. */
+  /** The routers of the other workers. */
   readonly peers: { tell(news: RouterNews): void };
 }

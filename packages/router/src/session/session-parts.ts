@@ -1,3 +1,5 @@
+// The interfaces through which the components of one session (dispatcher, sender, outcome handler, recovery) reach its state and its loop without depending on `Session`.
+
 import type { SqlClassifier } from '@understudy/core/sql';
 import type { RouterFailure } from '../errors.ts';
 import type { EvidenceWatch } from '../statements/evidence-watch.ts';
@@ -12,10 +14,10 @@ import type { SessionContext } from './session-context.ts';
 import type { SessionServers } from './session-servers.ts';
 import type { SessionState } from './session-state.ts';
 
-/** Hears where each unit is sent, once for each time that it is. */
+/** Called each time a request is sent to a server, including retries. */
 export type OnRoute = (unit: ClientUnit, route: LastRoute) => void;
 
-/** What one client's session is made of; those who do its work share it. */
+/** The objects that make up one client's session, shared by its components. */
 export interface SessionParts {
   readonly context: SessionContext;
   readonly database: string;
@@ -24,23 +26,23 @@ export interface SessionParts {
   readonly sending: SendContext;
   readonly client: ClientStream;
   readonly state: SessionState;
-  /** Units that no server has yet, in order. */
+  /** Requests not yet sent to a backend, in order. */
   readonly queue: UnitQueue;
-  /** Units that a server works on. */
+  /** Requests that a backend is working on. */
   readonly flights: Flights;
   readonly servers: SessionServers;
   readonly own: OwnAnswers;
   readonly noteRoute: OnRoute;
 }
 
-/** The session as those who do its work see it: whatever lets it go on ends in one of these calls. */
+/** The session as its components see it. Every event that lets it make progress ends in one of these calls. */
 export interface SessionLoop {
   readonly ended: boolean;
-  /** Decides anew about the head of the queue, from the state as it is now. */
+  /** Serves the queue as far as the current state allows. */
   pump(): void;
-  /** Writes to the client what there is for it; pauses the servers when it takes no more. */
+  /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
-  /** Ends the session with this error. */
+  /** Sends this error and ends the session. */
   fail(failure: RouterFailure): void;
   end(): void;
 }

@@ -1,3 +1,5 @@
+// Checks backend connections out of the pools for one session, and returns or cleans them when it is done. Also has the functions that read session state back from a backend.
+
 import type { RoutableServer } from '@understudy/core/routing';
 import { audit, readAudit } from './audit.ts';
 import type { ServerRole } from '../servers/open-pooled.ts';
@@ -11,29 +13,29 @@ import type { SessionState } from './session-state.ts';
 import { readSettings } from './settings.ts';
 import { SettingsSet } from '../servers/settings-set.ts';
 
-/** Units that a session may run on a connection without giving it back, while others wait for one. */
+/** Number of requests that a session may run on one checkout while other clients wait for a connection. */
 const FAIR_UNITS = 64;
-/** To take the leftovers of a client that is gone off its connection. */
+/** Timeout for cleaning a connection after its client has disconnected. */
 const CLEAN_TIMEOUT_MS = 5_000;
 
-/** The connections that a session has on loan from the pools: at most one to the primary and one to a replica. */
+/** The connections that a session has checked out: at most one to the primary and one to a replica. */
 export class SessionServers {
   readonly #context: SessionContext;
   readonly #owner: ServerConnectionOwner;
   readonly #user: PoolUser;
-  /** As whom its connections are logged in. */
+  /** The pool user with which the session's connections log in. */
   #login: PoolUser;
-  /** The client's settings that they are logged in with; null: they are anybody's. */
+  /** The client's settings with which its connections log in. Null if it uses the shared connections. */
   #atLogin: SettingsSet | null = null;
   #primary: ServerConnection | null = null;
   #replica: ServerConnection | null = null;
   #acquisition: Acquisition | null = null;
-  /** Units sent since the connection was taken. */
+  /** Number of requests sent since the last checkout. */
   #units = 0;
   #ended = false;
-  /** What others have left on the connections to the primary, or to replicas, is in this session's way. */
+  /** The server role for which the session needs a new connection, because state left by other clients is in its way. */
   #wantsNew: ServerRole | null = null;
-  /** On the free connections to the primary others may still ask what they drew from sequences. */
+  /** The idle connections to the primary hold sequence state that other clients may still read, so a new connection is preferred. */
   #spares = false;
 
   constructor(context: SessionContext, owner: ServerConnectionOwner, user: PoolUser) {
@@ -44,12 +46,12 @@ export class SessionServers {
     user.clients += 1;
   }
 
-  /** Its connections are logged in with these settings of the client's, which grow when defaults that it has to keep are changed. */
+  /** Returns true if the session's connections log in with exactly these settings. The client's startup settings grow when login defaults that it must keep are changed. */
   areLoggedInWith(settings: SettingsSet): boolean {
     return this.#atLogin?.equals(settings) === true;
   }
 
-  /** From now on they are. Those on loan go back: nothing of the session may be on them. */
+  /** Switches to connections that log in with these settings. Current connections are released, so they must hold no session state. */
   logInWith(settings: SettingsSet): void {
     this.each(connection => this.release(connection));
     this.#login = withSettingsAtLogin(this.#user, settings.values);
@@ -72,13 +74,13 @@ export class SessionServers {
     return this.#replica;
   }
 
-  /** Does something with each connection on loan. */
+  /** Calls `action` for each checked-out connection. */
   each(action: (connection: ServerConnection) => void): void {
     if (this.#primary !== null) action(this.#primary);
     if (this.#replica !== null) action(this.#replica);
   }
 
-  /** A free connection at once; null: it takes a wait. */
+  /** Checks out an idle connection. Returns null if the caller must wait for one. */
   take(
     server: RoutableServer,
     role: ServerRole,
@@ -91,10 +93,7 @@ export class SessionServers {
     return connection === null ? null : this.#keep(connection);
   }
 
-  /**
-   * The same at the primary: the connection on which the session may have drawn from sequences, or else one on which nobody did who may ask for it. Where few are open
-   * a new one is made rather than somebody's taken.
-   */
+  /** Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state, and then one whose sequence state no other client may need. While few connections are open, a new one is preferred to taking another client's. */
   takePrimary(
     server: RoutableServer,
     term: number,
@@ -108,7 +107,7 @@ export class SessionServers {
     return connection === null ? null : this.#keep(connection);
   }
 
-  /** Waits for a connection. Rejects with RouterFailure, LoginRefused, Superseded or what went wrong on the way. */
+  /** Waits for a connection. Rejects with `RouterFailure`, `LoginRefused`, `Superseded` or a connection error. */
   async acquire(server: RoutableServer, role: ServerRole, term: number): Promise<ServerConnection> {
     const reach = this.#wantsNew === role ? 'new' : this.#spares && role === 'primary' ? 'rather-new' : 'address';
     const acquisition = this.#context.pools.of(server, role, term, this.#login).acquire(reach);
@@ -123,7 +122,7 @@ export class SessionServers {
     }
   }
 
-  /** Ends the wait for a connection. */
+  /** Cancels the wait for a connection. */
   cancelAcquisition(): void {
     this.#acquisition?.cancel();
   }
@@ -144,18 +143,18 @@ export class SessionServers {
     this.#units += 1;
   }
 
-  /** Others have waited long enough for this connection. */
+  /** Returns true if the session has had its share of this connection and other clients are waiting. */
   mustYield(connection: ServerConnection): boolean {
     return this.#units >= FAIR_UNITS && (connection.pool?.waitingCount ?? 0) > 0;
   }
 
-  /** Gives a connection back on which nothing is under way. */
+  /** Returns a connection with nothing in flight to its pool. */
   release(connection: ServerConnection): void {
     this.forget(connection);
     this.#context.pools.release(connection);
   }
 
-  /** Gives the connection back for one that nobody has had. */
+  /** Releases the connection, and makes the next checkout for its role use one that no client has used. */
   renew(connection: ServerConnection): void {
     this.release(connection);
     this.#wantsNew = connection.role;
@@ -166,10 +165,7 @@ export class SessionServers {
     if (this.#replica === connection) this.#replica = null;
   }
 
-  /**
-   * The client is gone. What carries nothing of it goes back; what is at work for it is cut, as PostgreSQL itself notices a client that is gone; the rest
-   * is cleaned first.
-   */
+  /** Disposes of the connections after the client has disconnected. A clean connection goes back to its pool. A busy one is closed, which PostgreSQL handles like any lost client. Others are cleaned first, if that is possible. */
   end(state: SessionState): void {
     if (!this.#ended) this.#user.clients -= 1;
     this.#ended = true;
@@ -180,7 +176,7 @@ export class SessionServers {
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
     const clean = primary.idle && !state.pins.holds && !state.pins.inDoubt && !state.settings.hasTouched;
-    // Code whose doings no audit has seen may have made names of settings known, which DISCARD ALL does not take back.
+    // Code that was not audited may have defined custom setting names, which DISCARD ALL does not remove.
     if (clean || primary.expectations.size > 0 || state.pins.spoilBackend || state.pins.inDoubt) {
       if (clean) this.#context.pools.release(primary);
       else {
@@ -191,7 +187,7 @@ export class SessionServers {
   }
 }
 
-/** Makes a connection as it was after its login, and gives it back. */
+/** Resets a connection to its state after login, and returns it to the pool. */
 async function cleanUp(connection: ServerConnection, { pools }: SessionContext): Promise<void> {
   connection.owner = connection.pool;
   const timer = setTimeout(() => connection.destroy(new Error('the connection could not be cleaned in time')), CLEAN_TIMEOUT_MS);
@@ -210,7 +206,7 @@ async function cleanUp(connection: ServerConnection, { pools }: SessionContext):
   }
 }
 
-/** Learns from the connection what the settings that were touched are now. */
+/** Queries the connection for the current values of the settings that the session has touched. */
 export async function learnSettings(connection: ServerConnection, { settings }: SessionState): Promise<void> {
   const question = settings.takeQuestion();
   if (question === null) return;
@@ -218,7 +214,7 @@ export async function learnSettings(connection: ServerConnection, { settings }: 
   connection.applied = settings.learn(readSettings(question.names, row), connection.applied, connection.givenAtLogin);
 }
 
-/** Learns from the connection all that the session holds there. `named`: settings of an application's own that code of the database sets. */
+/** Audits the connection, and updates the session's settings and pins. `namesSetByCode` holds the custom settings that the database's functions set. */
 export async function auditSession(
   connection: ServerConnection,
   state: SessionState,
@@ -228,7 +224,7 @@ export async function auditSession(
   state.pins.settle(await auditSettings(connection, state, user, named));
 }
 
-/** The same, but only the settings are taken for the session's: what else is found is gone with the connection. */
+/** Audits the connection, but updates only the session's settings. Any other state that is found ends with the connection. */
 export async function auditSettings(
   connection: ServerConnection,
   { settings, settingNames }: SessionState,
@@ -241,12 +237,12 @@ export async function auditSettings(
   const findings = readAudit(row);
   if (findings === null)
     throw new StatementRefused({ severity: 'ERROR', code: 'XX000', message: 'the audit of a session was not answered' });
-  // What was not known there before is the session's own.
+  // A name that the connection did not have before was defined by this session.
   for (const name of findings.custom.keys()) if (!connection.settingNames.has(name)) settingNames.add(name);
   for (const name of findings.custom.keys()) connection.settingNames.add(name);
   connection.applied = settings.learnAll(findings.settings, findings.custom, connection.givenAtLogin);
   if (findings.pins.includes('temporary objects')) connection.prepared.hasTemporary = true;
-  // Code can drop them all, but none of them by its name.
+  // Server-side code can deallocate all prepared statements, but not a single one by name.
   if (!findings.hasStatements) connection.prepared.forgetAll();
   return findings;
 }

@@ -1,3 +1,5 @@
+// Gets the ParameterStatus values that a client expects after login, and classifies the errors that can prevent a session from starting.
+
 import { performance } from 'node:perf_hooks';
 import { holdFull, noServer, RouterFailure } from '../errors.ts';
 import type { Reported } from '../servers/reported.ts';
@@ -8,28 +10,25 @@ import { applySettings } from '../servers/server-settings.ts';
 import type { SessionServers } from './session-servers.ts';
 import type { SettingsSet } from '../servers/settings-set.ts';
 
-/** Pause before a server that refused to be connected to is tried again, when no news comes before. */
+/** Delay before reconnecting to a server that refused a connection, unless the topology changes sooner. */
 export const RECONNECT_MS = 100;
-/** What a server says while it starts or stops: another try may do. */
+/** Errors of a server that is starting or stopping. A retry may succeed. */
 const TRANSIENT_LOGIN: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
 
-/** A refusal that will not change by waiting: a wrong password, a database that is not there, a setting that does not exist. */
+/** Returns true for an error that waiting will not fix, such as a wrong password, a missing database or an unknown setting. */
 export function isFinal(error: unknown): error is LoginRefused | StatementRefused | RouterFailure {
   if (error instanceof LoginRefused) return !TRANSIENT_LOGIN.has(error.fields.code);
   return error instanceof StatementRefused || error instanceof RouterFailure;
 }
 
-/** What a client is told whose session could not begin. */
+/** Encodes the FATAL ErrorResponse for a session that could not start. */
 export function refusalOf(error: Error): Buffer {
   const told = error instanceof RouterFailure || error instanceof LoginRefused || error instanceof StatementRefused;
   const { fields } = told ? error : noServer(error.message);
   return new RouterFailure({ ...fields, severity: 'FATAL' }).frame();
 }
 
-/**
- * What a new session is told of the servers' settings: known from a session like it, else asked of the primary, else of a replica, since reads
- * go on without a primary, and so do logins. Throws RouterFailure, or what a server refused.
- */
+/** Returns the parameters to report to a new session. They come from the cache, else from the primary, else from a replica, so that logins continue without a primary just as reads do. Throws `RouterFailure`, or the error with which a server rejected the login or the settings. */
 export async function greet(
   context: SessionContext,
   servers: SessionServers,
@@ -56,11 +55,11 @@ async function ask(context: SessionContext, servers: SessionServers, settings: S
         const connection = servers.take(server, role, topology.term, settings) ?? (await servers.acquire(server, role, topology.term));
         try {
           await applySettings(connection, settings);
-          // A connection at rest says what the configuration has changed only when it is asked something.
+          // An idle backend reports configuration changes only in response to a query.
           await connection.ask('');
           return connection.parameters;
         } finally {
-          // A replica may have taken settings under which it can do nothing any more.
+          // A replica may have accepted settings under which it cannot run anything.
           if (role === 'replica' && settings.values.size > 0) connection.destroy(new Error('used for a greeting only'));
           else if (servers.user.logins === 'shared') servers.release(connection);
         }

@@ -1,3 +1,5 @@
+// The state of a client's session that is independent of any connection: settings, pins, the open transaction, and losses still to be reported. Because the router keeps it, a session can change backends between transactions and survive a failover.
+
 import { type ConsistencyLevel, newSessionCausality, ROUTE_IS_PRIMARY, type SessionCausality } from '@understudy/core/routing';
 import {
   type Hints,
@@ -36,13 +38,13 @@ import type { SettingsSet } from '../servers/settings-set.ts';
 import { READ_FOR_MS } from '../servers/statements.ts';
 import { WishScopes } from './wish-scopes.ts';
 
-/** What the client of a lost transaction is told. Null failure: its ROLLBACK is done, there is nothing left to roll back. */
+/** The response to a request that follows a loss. A null `failure` means that the client's ROLLBACK succeeds, as nothing is left to roll back. */
 export interface LostAnswer {
   readonly failure: RouterFailure | null;
   readonly status: TransactionStatus;
 }
 
-/** What a transaction may leave on its connection, beyond its settings. */
+/** Effects, other than settings, that a transaction may leave on its connection. */
 const STAYS_ON_CONNECTION: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffect['kind']>([
   'prepare',
   'deallocate',
@@ -55,40 +57,40 @@ const STAYS_ON_CONNECTION: ReadonlySet<SessionEffect['kind']> = new Set<SessionE
   'bind',
 ]);
 
-/** What a session has done, set and seen, apart from any connection. */
+/** The connection-independent state of one session. */
 export class SessionState {
   readonly settings: SessionSettings;
   readonly pins: Pins = new Pins();
-  /** Settings of an application's own that the client has used: a server would know their names. */
+  /** Custom setting names that the client has used. A dedicated backend would have them defined. */
   readonly settingNames: Set<string> = new Set();
-  /** Units that were done on a server which was lost before anybody knew whether they leave something in the session. */
+  /** Requests that completed on a server that was lost before their session side effects were audited. */
   readonly unaudited: ClientUnit[] = [];
   causality: SessionCausality = newSessionCausality();
   readonly scopes: WishScopes;
   last: LastRoute | null = null;
-  /** Settings that a replica would not take; reads stay on the primary as long as they are in force. */
+  /** Settings that a replica rejected. Reads stay on the primary while they are in effect. */
   refusedByReplicas: SettingsSet | null = null;
-  /** A read-only transaction could not leave its replica when it had to: run again it must go well, so the next ones begin on the primary. */
+  /** A read-only transaction needed the primary but could not leave its replica. Later transactions start on the primary, so that the client's retry succeeds. */
   wasStranded = false;
-  /** Transaction status that the client was told last. */
+  /** The transaction status last reported to the client. */
   status: TransactionStatus = 'I';
-  /** The transaction that is open; null: there is none, or it is lost. */
+  /** The open transaction. Null if there is none, or if it was lost. */
   transaction: OpenTransaction | null = null;
-  /** The transaction on the replica leaves something on its connection that no other session may meet. */
+  /** The transaction on the replica leaves state on its connection that no other session may see. */
   #spoilsReplica = false;
-  /** Code of a user's, which may have changed definitions, ran at this time (monotonic). */
+  /** When the session last ran user code, which may have included DDL (monotonic clock). */
   #redefinedAtMs = Number.NEGATIVE_INFINITY;
   /** The open transaction may have written. */
   wrote = false;
-  /** The open transaction may have written though it is not proven to. */
+  /** The open transaction may have written although no statement is classified as a write. */
   #unsure = false;
-  /** The transaction that the client believes to be open was lost with its primary; null when there is none. */
+  /** Set if the transaction that the client believes to be open was lost, and shows whether the client has received the error yet. */
   #lostTransaction: 'untold' | 'told' | null = null;
-  /** What is chained to it begins with these. */
+  /** The modes for a transaction chained to the lost one. */
   #lostModes: TransactionModes = NO_MODES;
-  /** Why it did not go on elsewhere, for people. */
+  /** Human-readable reason why the lost transaction was not replayed. */
   #lostBecause = '';
-  /** What else was lost and not yet told, for people. */
+  /** Human-readable list of other lost session state that has not been reported yet. */
   #lostState = '';
 
   constructor(wishes: RouterWishes, settings: SessionSettings) {
@@ -104,12 +106,12 @@ export class SessionState {
     this.#redefinedAtMs = nowMs;
   }
 
-  /** The session's own statements may have made something else of a text than others know yet. */
+  /** Returns true if the session recently ran code that may have changed the meaning of a text, so that cached parse results must not be used. */
   parsesAnew(nowMs: number): boolean {
     return nowMs - this.#redefinedAtMs < READ_FOR_MS;
   }
 
-  /** Why a unit must go to the primary; null: a replica may take it. */
+  /** Returns why a request must go to the primary, or null if a replica may run it. */
   whyPrimary(unit: ClientUnit): string | null {
     if (unit.primaryBecause !== null) return unit.primaryBecause;
     if (this.wishes.route === 'primary') return ROUTE_IS_PRIMARY;
@@ -121,10 +123,7 @@ export class SessionState {
     return null;
   }
 
-  /**
-   * Whether the open transaction, which has done nothing yet, may run on a replica. Only what the session holds on the primary is against it; in a standby
-   * cluster there is none, and each transaction is read only that does not say otherwise.
-   */
+  /** Returns true if the open transaction, which has run nothing yet, may run on a replica. Session state on the primary rules that out. In a standby cluster there is no such state, and every transaction is read-only unless it declares otherwise. */
   mayRunOnReplica({ modes, hints }: OpenTransaction, cluster: 'takes-writes' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
     const { readOnly, ...defaults } = transactionDefaults(this.settings.current.values);
@@ -132,47 +131,47 @@ export class SessionState {
     return !this.pins.holdsState && !this.wasStranded && mayRunOnReplica(modes, { ...defaults, readOnly });
   }
 
-  /** How fresh a read must be: as its hint says, that of its transaction, or the session's wish. */
+  /** Returns the consistency level of a read: from its hint, else from its transaction's hint, else from the session's setting. */
   levelOf(unit: ClientUnit): ConsistencyLevel {
     const hint = unit.texts[0]?.unit.hints.consistency ?? this.transaction?.hints.consistency;
     return levelOf(hint ?? this.wishes.consistency, this.wishes.maxLagMs);
   }
 
-  /** The open transaction is on a replica, or on no server yet and may begin on one. */
+  /** True if the open transaction is on a replica, or is on no server yet and may start on a replica. */
   get isForReplica(): boolean {
     const { status, transaction } = this;
     if (status !== 'T' || transaction === null) return false;
     return this.onReplica || (transaction.on === null && this.mayRunOnReplica(transaction, 'takes-writes'));
   }
 
-  /** Transactions of this session see one state of the data, whatever is committed meanwhile. */
+  /** True if the default isolation level uses one snapshot per transaction (REPEATABLE READ or SERIALIZABLE). */
   get seesOneState(): boolean {
     return (this.settings.current.values.get('default_transaction_isolation') ?? 'read committed') !== 'read committed';
   }
 
-  /** The open transaction sees one state of the data, and has chosen it. */
+  /** True if the open transaction is REPEATABLE READ and has taken its snapshot. */
   get hasSnapshot(): boolean {
     const { transaction } = this;
     if (transaction === null || transaction.modes === null || !transaction.hasRead) return false;
     return (transaction.isolation ?? this.settings.current.values.get('default_transaction_isolation')) === 'repeatable read';
   }
 
-  /** All of the unit runs under that snapshot. */
+  /** Returns true if the whole request runs under the transaction's existing snapshot. */
   keepsSnapshot({ statements }: ClientUnit): boolean {
     return this.hasSnapshot && !statements.some(isEndOfTransaction);
   }
 
-  /** The open transaction is a read-only one on a replica. */
+  /** True if the open transaction is a read-only one on a replica. */
   get onReplica(): boolean {
     return this.transaction?.on?.role === 'replica';
   }
 
-  /** A transaction is open on a server. One that no server has yet holds nothing there. */
+  /** True if a transaction is open on a backend. A deferred BEGIN does not count, because it holds nothing there. */
   get isPlaced(): boolean {
     return this.status !== 'I' && this.transaction?.on !== null;
   }
 
-  /** A replica has answered a unit of a transaction whole. `spoiled`: its connection must not serve anybody else. */
+  /** Applies a request of a transaction that completed on a replica. Returns `spoiled` if the connection must not serve another client. */
   finishedOnReplica(flight: Flight, status: TransactionStatus): 'clean' | 'spoiled' {
     for (const effect of this.#finished(flight, status)) this.#spoilsReplica ||= STAYS_ON_CONNECTION.has(effect.kind);
     if (status !== 'I') return 'clean';
@@ -181,31 +180,31 @@ export class SessionState {
     return spoiled ? 'spoiled' : 'clean';
   }
 
-  /** The primary has answered a unit whole. True: a transaction has been committed that may have written. */
+  /** Applies a request that completed on the primary. Returns true if it committed a transaction that may have written. */
   finishedOnPrimary(flight: Flight, status: TransactionStatus, leaves: Leftover): boolean {
     const { unit } = flight;
     for (const effect of this.#finished(flight, status)) this.pins.note(effect);
     this.wrote ||= mayWrite(unit);
     this.#unsure ||= mayWriteUnseen(unit);
     if (leaves === 'unknown') this.pins.add('settings that cannot be known');
-    // What the session holds may be gone: DDL drops temporary objects, code gives locks back.
+    // The pinned state may be gone: DDL drops temporary objects, and code releases locks.
     this.pins.inDoubt ||= leaves !== 'nothing' || (this.pins.holds && unit.statements.some(s => s.reason.code === 'ddl' || runsCode(s)));
     if (status !== 'I' && !unit.statements.some(isEndOfTransaction)) return false;
     this.pins.transactionEnded('unknown');
     const committed = (this.wrote || this.#unsure) && (status === 'I' || unit.statements.some(commits));
-    // What stands behind the COMMIT may have written in the next transaction.
+    // Statements after the COMMIT may have written in the next transaction.
     this.wrote = status !== 'I' && mayWrite(unit);
     this.#unsure = status !== 'I' && mayWriteUnseen(unit);
     return committed;
   }
 
-  /** Takes an answered unit into account, wherever it ran. Returns what it has done to the session. */
+  /** Applies a completed request, whichever server ran it. Returns its effects on the session. */
   #finished(flight: Flight, status: TransactionStatus): readonly SessionEffect[] {
     const { unit, failed } = flight;
     const mayUndo = failed || this.status === 'E' || unit.statements.some(undoes);
     this.#follow(flight, status);
     this.status = status;
-    // What came before the statement that failed has been done.
+    // The statements before the failing one did run.
     if (failed) this.scopes.ran(unit.statements.slice(0, flight.tags), false, true);
     this.scopes.ran(unit.statements, failed, status !== 'I');
     const done = doneBy(flight);
@@ -214,13 +213,13 @@ export class SessionState {
     return done;
   }
 
-  /** Keeps what the open transaction has done, or forgets it when it is over. */
+  /** Records the request in the open transaction, or drops the record when the transaction has ended. */
   #follow({ unit, from, digest, rows, failed }: Flight, status: TransactionStatus): void {
     if (status === 'I') {
       this.transaction = null;
       return;
     }
-    // What the one before has set for the session is asked for only when no transaction is open: until then this one cannot leave its server.
+    // The previous transaction's session changes are read back only when no transaction is open. If there are any, the next transaction cannot leave its server.
     const isLone = !this.settings.hasTouched && !this.pins.inDoubt && unit.effects.length === 0;
     const next = isLone ? (this.#chained(unit) ?? this.#begun(unit)) : null;
     if (next !== null) {
@@ -228,7 +227,7 @@ export class SessionState {
       next.on = from;
       return;
     }
-    // Also where none was open before the unit: what that has committed must not be done again.
+    // This also applies if no transaction was open before the request: what the request committed must not be replayed.
     const isNext = unit.statements.some(isEndOfTransaction);
     if (this.transaction === null || isNext) {
       this.transaction = new OpenTransaction(null, hintsOf(unit), isNext ? null : NO_MODES);
@@ -239,11 +238,11 @@ export class SessionState {
     this.transaction.noteSnapshot(unit.statements, failed ? 'failed' : 'done');
   }
 
-  /** The transaction that COMMIT or ROLLBACK AND CHAIN has begun, with the modes of the one before; null where these are not known. */
+  /** Returns the transaction begun by COMMIT or ROLLBACK AND CHAIN, with the previous one's modes. Returns null if those are unknown. */
   #chained(unit: ClientUnit): OpenTransaction | null {
     const before = this.transaction;
     if (before === null || unit.statements.length !== 1 || !unit.statements.every(isEndOfTransaction)) return null;
-    // What BEGIN and SET TRANSACTION have said is taken back with a transaction that has failed.
+    // A failed transaction reverts the modes set by BEGIN and SET TRANSACTION.
     if (this.status === 'E')
       return before.inherited === null ? null : new OpenTransaction(before.inherited, before.hints, before.inherited);
     if (before.modes === null || before.unrepeatable !== null) return null;
@@ -253,7 +252,7 @@ export class SessionState {
     return isOther ? null : new OpenTransaction(before.modes, before.hints, before.modes);
   }
 
-  /** The transaction that a BEGIN at the end of the unit has begun, after the end of the one before; null: there is none, or it has done something. */
+  /** Returns the transaction begun by a BEGIN at the end of the request, outside any other transaction. Returns null if there is none, or if it has already run a statement. */
   #begun(unit: ClientUnit): OpenTransaction | null {
     const last = unit.statements.at(-1);
     if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
@@ -262,7 +261,7 @@ export class SessionState {
     return isFirst ? new OpenTransaction(last.control.modes, hintsOf(unit)) : null;
   }
 
-  /** Whether the unit only moves a transaction that no server has yet, so that none is needed for it. */
+  /** Returns true if the request only begins, configures or ends a transaction that is on no backend yet. The router handles such a request itself. */
   isOfUnplaced(unit: ClientUnit): boolean {
     if (!unit.complete || unit.runsUnknown || unit.statements.length !== 1 || !unit.messages.every(isOrdinary)) return false;
     if (this.status === 'I') return unit.texts.every(text => loneControl(text.unit)?.kind === 'begin');
@@ -270,7 +269,7 @@ export class SessionState {
     return unit.texts.every(text => ENDS.has(loneControl(text.unit)?.kind ?? '') || loneTransactionModes(text.unit) !== null);
   }
 
-  /** Does what {@link isOfUnplaced} is true of. Returns the tag of its answer. */
+  /** Applies a request for which {@link isDeferredTransactionControl} is true. Returns its command tag. */
   moveUnplaced(unit: ClientUnit): string {
     const control = loneControl(unit);
     const modes = loneTransactionModes(unit);
@@ -290,7 +289,7 @@ export class SessionState {
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
   }
 
-  /** A connection is gone, with the transaction that was open on it. `inFlight`: units were under way there, which are told by themselves. `why` it does not go on elsewhere. */
+  /** Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in flight, which get their own errors. `reason` explains why the transaction is not replayed. */
   connectionLost(from: ServerConnection, inFlight: boolean, why: string = ''): void {
     this.#lostBecause = why;
     if (from.role === 'primary') this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
@@ -298,19 +297,19 @@ export class SessionState {
     if (!inFlight && this.transaction?.on === from) this.#lostTransaction = 'untold';
   }
 
-  /** Nobody knows what the last transaction has set for the session: its server was lost with that. */
+  /** Records that the server was lost before the last transaction's settings were read back. */
   settingsLost(): void {
     this.#lostState = [this.#lostState, 'settings of the last transaction'].filter(Boolean).join(', ');
     this.settings.forgetTouched();
   }
 
-  /** Its last unit has committed, though the server was lost before it said so. `hasLeft`: code of the transaction may have left something in the session there. */
+  /** Applies the last request of a transaction that committed although its server was lost before confirming. `hasSideEffects` means that the transaction's code may have changed session state there. */
   committedElsewhere({ statements, effects }: ClientUnit, hasLeft: boolean): void {
     for (const effect of effects) {
       if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
       this.pins.note(effect);
     }
-    // A savepoint may have taken an UNLISTEN back.
+    // A rollback to a savepoint may have undone an UNLISTEN.
     const { transaction } = this;
     const isWhole =
       transaction === null || (transaction.unrepeatable === null && !transaction.done.some(({ unit }) => unit.statements.some(undoes)));
@@ -324,16 +323,16 @@ export class SessionState {
     this.#unsure = false;
   }
 
-  /** The router has refused a unit: the transaction that it is of, or begins, has failed as on a server. What was sent behind it must not commit by itself. */
+  /** Records that the router rejected a request. As on a server, the transaction that it belongs to or begins has failed, so that pipelined statements behind it do not autocommit. */
   refused(unit: ClientUnit): void {
     if (this.status !== 'I' || opensTransaction(unit)) this.lossTold('E');
   }
 
-  /** The client was told that its unit failed with the primary; `status` is what it believes now. */
+  /** Records that the client has received the error for a lost request. `status` is the transaction status that it now assumes. */
   lossTold(status: TransactionStatus): void {
     this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'told';
-    // As after any failure, what BEGIN has said is taken back.
+    // As after any failure, the modes set by BEGIN are reverted.
     if (this.transaction !== null) this.#lostModes = this.transaction.inherited ?? NO_MODES;
     this.transaction = null;
     this.scopes.ran([], true, status !== 'I');
@@ -346,7 +345,7 @@ export class SessionState {
     return this.#lostTransaction !== null || this.#lostState !== '';
   }
 
-  /** The answer to the next unit after a loss. PostgreSQL's rules for a failed transaction apply: only its end ends it. */
+  /** Returns the response to the next request after a loss. PostgreSQL's rules for a failed transaction apply: only COMMIT or ROLLBACK ends it. */
   answerLoss(unit: ClientUnit): LostAnswer {
     if (this.#lostTransaction === null) {
       const what = this.#lostState;
@@ -357,7 +356,7 @@ export class SessionState {
     }
     const told = this.#lostTransaction === 'told';
     const end = endsTransaction(unit);
-    // For a client that has heard of no failure the transaction is as it has made it.
+    // A client that has seen no error expects the modes that it set.
     const modes = told ? this.#lostModes : (this.transaction?.modes ?? NO_MODES);
     this.lossTold(end === null ? 'E' : 'I');
     if (end === 'rollback' || (end === 'commit' && told)) {
@@ -381,7 +380,7 @@ const chains = (statement: Statement): boolean =>
 
 const hintsOf = (unit: ClientUnit): Hints => unit.texts[0]?.unit.hints ?? NO_HINTS;
 
-/** Nothing about names that only a server could say. */
+/** Returns true if the message raises no question about statement names that only a backend could answer. */
 function isOrdinary({ type, statement, ofPortal }: ClientMessage): boolean {
   if (statement === null) return type !== Frontend.bind && (type !== Frontend.describe || ofPortal);
   return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;

@@ -1,3 +1,5 @@
+// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has the dispatcher serve them in order. It also handles cancellation, topology changes and backpressure.
+
 import { performance } from 'node:perf_hooks';
 import type { SessionCausality } from '@understudy/core/routing';
 import { backend, FrameScanner, Frontend, ProtocolError } from '@understudy/wire';
@@ -29,11 +31,11 @@ import { SessionState } from './session-state.ts';
 import { SessionSettings } from './settings.ts';
 
 const STREAMED: ReadonlySet<number> = new Set([Frontend.copyData]);
-/** A client that does not close its side after the router has ended the session is cut off. */
+/** A client that has not closed its side this long after the session ended is disconnected. */
 const LINGER_MS = 5_000;
-/** So long it is waited for the end of a deposed primary that owes the ID of a transaction. */
+/** How long to wait for the connection to a deposed primary to close while its transaction ID is outstanding. */
 const UNTOLD_MS = 5_000;
-/** What a server on the same machine has said is here after this time, however busy that is. */
+/** Output from a server on the same machine arrives within this time, even under load. */
 const ON_ITS_WAY_MS = 200;
 
 const isClogged = (connection: ServerConnection | null): boolean => connection !== null && connection.socket.writableNeedDrain;
@@ -42,27 +44,23 @@ export interface SessionRequest {
   readonly context: SessionContext;
   readonly socket: ClientSocket;
   readonly user: PoolUser;
-  /** What the client set when it connected. */
+  /** The client's startup settings. */
   readonly settings: SettingsSet;
   readonly wishes: RouterWishes;
-  /** The token that the client connected with. */
+  /** The read-your-writes token that the client connected with. */
   readonly token: string | null;
-  /** A unit is sent to a server. */
+  /** Called each time a request is sent to a server. */
   readonly onRoute?: OnRoute;
   readonly onEnd: () => void;
 }
 
-/**
- * One client from its first ReadyForQuery on: takes its messages, and serves its units of work strictly in order. The next one is sent ahead only to
- * the connection that works already. Everything that may let the head of the queue go on ends in {@link pump}, which decides anew from the state as it
- * is then.
- */
+/** One client, from its first ReadyForQuery on. Requests are served strictly in order, and are pipelined only to the connection that is already busy. Every event that may unblock the queue ends in {@link pump}, which decides from the current state. */
 export class Session implements UnitReceiver, SessionLoop, TimedClient, LongReader {
   readonly #socket: ClientSocket;
   readonly #parts: SessionParts;
   readonly #scanner: FrameScanner;
   readonly #reader: ClientReader;
-  /** The last term whose primary was seen open, and since when. */
+  /** The latest term whose primary was seen accepting work, and when that was first seen. */
   #openSince = { term: 0, atMs: 0 };
   readonly #wait: HeadWait;
   readonly #ride: LaneRide;
@@ -114,7 +112,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     });
   }
 
-  /** Tells the client its settings and the key for cancels, and begins to serve. Throws RouterFailure, or what a server refused. */
+  /** Sends the startup parameters and the cancel key, and starts serving. Throws `RouterFailure`, or the error with which a server rejected the login or the settings. */
   async begin(key: Buffer, early: Buffer): Promise<void> {
     const { context, client, servers, state } = this.#parts;
     this.#socket.on('close', () => this.end());
@@ -134,13 +132,13 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     this.#socket.resume();
   }
 
-  // ---- the client's messages
+  // ---- Client messages
 
   #onData(chunk: Buffer): void {
     if (!this.#ended) this.#read(() => this.#scanner.push(chunk));
   }
 
-  /** Takes messages of the client. */
+  /** Runs `consume` to process client messages, then flushes the output in both directions. */
   #read(take: () => void): void {
     try {
       take();
@@ -153,7 +151,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     this.#updateReading();
   }
 
-  /** An error of the router itself must cost one client its session, never all of them. */
+  /** An error in the router must end only this session, never all of them. */
   #giveUp(error: unknown): void {
     if (error instanceof ProtocolError) return this.fail(protocolViolation(error.message));
     this.#parts.context.onEvent({
@@ -175,7 +173,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     const waiting = queue.last;
     const flight = flights.last;
     if (waiting !== undefined && waiting.sent === 0) {
-      // Sent ahead of the answer that invites it: it goes right behind its statement.
+      // The data arrived before the CopyInResponse, so it is sent right behind its statement.
       waiting.messages.push(message);
       waiting.bytes += message.end - message.start;
       queue.put(waiting);
@@ -184,7 +182,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
       flight.from.out.range(message.chunk, message.start, message.end);
       if (flight.before !== 'I') keepCopied(flight.unit, message);
     }
-    // Otherwise nothing runs: like PostgreSQL, ignore what is left of a copy that has failed.
+    // Otherwise nothing is running. Like PostgreSQL, ignore the rest of a failed COPY.
   }
 
   takesLoneSync(message: ClientMessage): boolean {
@@ -206,7 +204,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     const { queue, flights } = this.#parts;
     if (this.#ride.isUnderWay || queue.size > (queue.last === unit ? 1 : 0)) return false;
     const { last } = flights;
-    // A COPY takes what comes next, whatever that is.
+    // A COPY consumes the next message, whatever it is.
     return last === undefined || (last.unit === unit && flights.size === 1) || last.from.expectations.copyingIn;
   }
 
@@ -222,10 +220,10 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     return performance.now();
   }
 
-  // ---- the loop
+  // ---- Main loop
 
   pump(): void {
-    // A connection that breaks while a unit is sent on it calls back in here: the loop that runs goes on with what is left.
+    // A connection that breaks during a send re-enters this method. The running loop handles what remains.
     if (this.#pumping) return;
     this.#pumping = true;
     try {
@@ -239,17 +237,17 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     this.#updateReading();
   }
 
-  /** What the head waited for is over. */
+  /** Continues after a wait has ended. */
   #goOn(): void {
     this.pump();
     this.flushClient();
   }
 
-  /** True: look at the queue again. */
+  /** Serves the first queued request. Returns true if the loop should continue. */
   #serveHead(): boolean {
     const { queue } = this.#parts;
     const unit = queue.head;
-    // A client that does not read its answers gets no new ones.
+    // A client that does not read its responses gets no new ones.
     if (unit === undefined || this.#ride.isUnderWay || (unit.sent === 0 && this.#socket.writableNeedDrain)) return false;
     if (unit.messages.length === 0 || (unit.sent === 0 && this.#mustYield())) return false;
     const { losses } = this.#outcomes;
@@ -258,7 +256,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     return unit.complete;
   }
 
-  /** Others wait for the connection that the session keeps busy: it is given back as soon as all is answered. */
+  /** Returns true if the pipeline must pause, so that its connection can drain and go to a waiting client. */
   #mustYield(): boolean {
     const { flights, servers } = this.#parts;
     const last = flights.last;
@@ -270,7 +268,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     return false;
   }
 
-  /** Gives back the connections that nothing is under way on and that hold nothing of the session. */
+  /** Releases the connections that have nothing in flight and hold no session state. */
   #releaseFree(): void {
     const { flights, servers, state } = this.#parts;
     if (flights.size > 0 || this.#wait.isWaiting || this.#ended) return;
@@ -293,7 +291,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
         return state.pins.holds;
       case 'transaction':
         if (!state.pins.holds) return false;
-        // What it holds is not kept for it, but not left to others either.
+        // Transaction mode does not preserve session state, but other clients must not see it either.
         state.pins.drop();
         servers.forget(primary);
         primary.owner = null;
@@ -302,9 +300,9 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     }
   }
 
-  // ---- from outside
+  // ---- External events
 
-  /** Connections of an older term carry nothing more, nor do those to a member that is no replica any more. */
+  /** Drops connections to the primary of an older term, and to members that are no longer replicas. */
   onTopology(): void {
     const { context, servers } = this.#parts;
     const { topology } = context.watch;
@@ -320,16 +318,13 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     keepListening(this.#parts, this.#wait, why => this.fail(why));
   }
 
-  /**
-   * A primary that hangs is killed soon by its agent, or goes on when another one is open. If it had not told by then which transaction it was to commit, it has not committed it where
-   * that counts.
-   */
+  /** Closes a connection to a deposed primary, but waits first if a commit's transaction ID is outstanding. A hung primary is soon killed by its agent, or resumes after the new one has opened. If it has not sent the ID by then, its commit cannot be on the new primary. */
   #leave(connection: ServerConnection, why: Error): void {
     const { head } = this.#parts.flights;
     const isUntold = head?.from === connection && head.commit !== null && head.commit.id === undefined;
     if (!isUntold) return connection.destroy(why);
     const { isFormerLost, primary } = this.#parts.context.watch.topology;
-    // Nothing more comes from a machine that is lost. What has come already is read first.
+    // Nothing more will arrive from a lost machine. Read what has already arrived before closing.
     if (isFormerLost && primary.kind === 'open' && connection.ending.way !== 'same-machine')
       setImmediate(() => setImmediate(() => connection.lost || connection.destroy(why)));
     connection.expire(
@@ -339,7 +334,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     );
   }
 
-  /** A transaction is open on the primary, or a statement is under way there, or what it has made of the session is still asked for: without the answer it would be lost. */
+  /** True while a transaction, a statement or an audit is in progress on the primary. Interrupting the audit would lose the session's state. */
   get busyOnPrimary(): boolean {
     const { state, flights } = this.#parts;
     const isOpen = state.isPlaced && !state.onReplica;
@@ -350,12 +345,12 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     return this.#parts;
   }
 
-  /** It keeps a connection of its own for what it has made there. */
+  /** True if the session keeps its connection because of state that it created there. */
   get pinned(): boolean {
     return this.#parts.state.pins.holds;
   }
 
-  /** Somebody else who used the same connection would find something of this client's there, beyond settings of the servers. */
+  /** True if another user of this client connection would find state from this session, apart from server settings. */
   get leavesTraces(): boolean {
     const { status, pins, scopes } = this.#parts.state;
     return status !== 'I' || pins.holds || !scopes.isUntouched;
@@ -367,12 +362,12 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
-  /** Whose reads and writes the next units count among: others than the client's own, where it speaks for several. */
+  /** Sets the causality state to which the next requests belong. Used when one connection serves several logical sessions. */
   belongTo(causality: SessionCausality): void {
     this.#parts.state.causality = causality;
   }
 
-  /** The connection that a server works on for the client; null: none, or one that it shares with others. */
+  /** The connection running a request for this client. Null if there is none, or if it is a lane. */
   get working(): ServerConnection | null {
     return this.#parts.flights.head?.from ?? null;
   }
@@ -386,13 +381,13 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     return last === null ? '' : `${last.member}: ${last.because}`;
   }
 
-  /** A cancel request: ends what runs, or the wait for a server. Resolves when the server has taken note. */
+  /** Handles a cancel request: aborts the running statement or the wait for a server. Resolves when the server has received the cancel. */
   async cancel(): Promise<void> {
     const { context, own, flights } = this.#parts;
     context.stats.cancels += 1;
     const riding = this.#ride.leave();
     if (riding !== null) {
-      // The server is not asked: it may be at another client's read by now.
+      // Do not cancel on the server, because the lane may be running another client's read by now.
       own.tell(riding, canceled(), 'I');
       this.pump();
       this.flushClient();
@@ -400,7 +395,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     else await flights.head?.from.cancel(context.options.connectTimeoutMs);
   }
 
-  /** Tells the client why, and ends the session. */
+  /** Sends the error to the client and ends the session. */
   fail(failure: RouterFailure): void {
     if (this.#ended) return;
     this.#parts.client.add(failure.frame());
@@ -418,21 +413,21 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     this.#ride.leave();
     for (const { from } of this.#parts.flights) {
       this.#parts.context.freshness.abandoned(from.member);
-      // Also where all is answered: before its Sync a group is an open transaction, which the next client would commit.
+      // Close the connection even if all responses have arrived. Before its Sync, a request is an open transaction that the next client would commit.
       from.owner = null;
       from.destroy(new Error('the client is gone'));
       this.#parts.servers.forget(from);
     }
     this.#parts.client.flush();
     this.#socket.end();
-    // What the client still says is read and dropped, so that its end is noticed.
+    // Keep reading and discarding input, so that the client's close is noticed.
     this.#socket.resume();
     this.#socket.setTimeout(LINGER_MS, () => this.#socket.destroy());
     this.#parts.servers.end(this.#parts.state);
     this.#onEnd();
   }
 
-  // ---- back-pressure
+  // ---- Backpressure
 
   flushClient(): void {
     if (!this.#ended && !this.#pumping && this.#reader.mayGoOn) this.#read(() => this.#reader.goOn());
@@ -444,7 +439,7 @@ export class Session implements UnitReceiver, SessionLoop, TimedClient, LongRead
     this.#goOn();
   }
 
-  /** The client is read from only while there is room for what it says. */
+  /** Pauses reading from the client while its queue is full, its messages are on hold or a backend has backpressure. */
   #updateReading(): void {
     const { context, queue, servers } = this.#parts;
     const full =

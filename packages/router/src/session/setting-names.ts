@@ -1,3 +1,7 @@
+// Keeps custom setting names (such as `app.tenant`) from leaking between clients that share a connection.
+//
+// Once a custom setting has been set, even for one transaction, the backend keeps its name until it exits. Reading it then returns '' where it used to return NULL or an error (add_placeholder_variable in src/backend/utils/misc/guc.c). The router therefore tracks the names that each session and each connection has defined.
+
 import type { SessionEffect } from '@understudy/core/sql';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { literal } from '../servers/settings-set.ts';
@@ -5,14 +9,10 @@ import type { ClientUnit } from '../units/client-unit.ts';
 import { isPinning } from './pins.ts';
 import type { SessionState } from './session-state.ts';
 
-/*
- * Once anybody has set a setting of an application's own, if only for a transaction, the server knows its name until the connection ends. Asked for it, it says '' from then on, where
- * it had said NULL or an error before (add_placeholder_variable in src/backend/utils/misc/guc.c). Clients who share a connection must not see that of each other.
- */
 
 const isCustom = (name: string | null): name is string => name !== null && name.includes('.');
 
-/** The names that a unit makes known. */
+/** Returns the custom setting names that these effects define. */
 export function namedBy(effects: readonly SessionEffect[]): readonly string[] {
   if (effects.length === 0) return NONE;
   return effects.flatMap(effect => {
@@ -23,7 +23,7 @@ export function namedBy(effects: readonly SessionEffect[]): readonly string[] {
 
 const NONE: readonly string[] = [];
 
-/** Whether the answer, or that of a later statement that is bound to the same connection, may tell which names are known. `codeAsks`: the database's definitions ask for settings. */
+/** Returns true if the request, or a later statement tied to the same connection, may reveal which custom names are defined. `codeReadsSettings` means that code stored in the database reads settings. */
 export function asksForSettings({ texts, statements, effects }: ClientUnit, inTransaction: boolean, codeAsks: boolean): boolean {
   if (effects.some(isPinning)) return true;
   if (inTransaction || statements.some(({ kind }) => kind === 'transaction' || (codeAsks && kind !== 'session'))) return true;
@@ -34,13 +34,13 @@ export function asksForSettings({ texts, statements, effects }: ClientUnit, inTr
   );
 }
 
-/** The client has used settings that are not in force any more. */
+/** Returns true if the client has used custom settings that are no longer set. */
 export function hasNamesLeft({ settings, settingNames }: SessionState): boolean {
   for (const name of settingNames) if (!settings.current.values.has(name)) return true;
   return false;
 }
 
-/** The connection knows a name that the client has never used, and the unit does not set. */
+/** Returns true if the connection defines a custom name that the client has never used and the request does not set. */
 export function hasStrangeNames(
   { settingNames }: ServerConnection,
   { settings, settingNames: own }: SessionState,
@@ -52,13 +52,13 @@ export function hasStrangeNames(
   return false;
 }
 
-/** Makes names known on the connection that the client has used elsewhere. Null: there are none. */
+/** Defines on this connection the custom names that the client has used on others. Returns null if none is missing. */
 export function tellNames(connection: ServerConnection, { settingNames }: SessionState): Promise<void> | null {
   const missing = [...settingNames].filter(name => !connection.settingNames.has(name));
   if (missing.length === 0) return null;
   for (const name of missing) connection.settingNames.add(name);
   const sql = `SELECT ${missing.map(name => `pg_catalog.set_config(${literal(name)}, '', false)`).join(', ')}`;
-  // Where a library has taken the prefix meanwhile, the name means something else.
+  // Ignore errors: a library may have reserved the prefix meanwhile, which gives the name another meaning.
   return connection.ask(sql).then(
     () => undefined,
     () => undefined,

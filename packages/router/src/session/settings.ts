@@ -1,34 +1,33 @@
+// Tracks the PostgreSQL settings of a session, so that they can be applied to whichever backend serves it. Includes the queries that read changed settings back.
+
 import type { SessionEffect } from '@understudy/core/sql';
 import { asHex, fromHex, literal, SettingsSet } from '../servers/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
 const CHARACTERISTICS = ['default_transaction_isolation', 'default_transaction_read_only', 'default_transaction_deferrable'];
 
-/** A setting as a backend has it. `own` false: nobody has set it in the session, or it was reset. */
+/** A setting as a backend reports it. `isSetInSession` is false if the session never set it, or has reset it. */
 export interface LearnedSetting {
   readonly name: string;
   readonly value: string | null;
   readonly own: boolean;
 }
 
-/**
- * What a client's session has set. The proxy does not interpret SET: it notes which names a statement touches and asks the backend for their
- * values when the transaction is over, so rollback, savepoints and functions are all right by construction.
- */
+/** The settings of a client's session. The router does not interpret SET. It records which names a statement touches, and reads their values from the backend after the transaction. Rollbacks, savepoints and functions are therefore correct by construction. */
 export class SessionSettings {
-  /** What the client asked for when it connected: RESET goes back to these. */
+  /** The client's startup settings, to which RESET returns. */
   #base: SettingsSet;
-  /** Defaults of its login that later ones do not find any more. */
+  /** Role and database defaults that applied at this client's login, but no longer apply to new connections. */
   #restored: SettingsSet = SettingsSet.EMPTY;
   readonly #user: string;
   #current: SettingsSet;
   #touched: Set<string> | null = null;
-  /** Something may have been reset, so the values alone do not tell whether they are the session's own. */
+  /** A setting may have been reset, so its value alone does not show whether the session set it. */
   #reset = false;
-  /** Those of the base that the backend may have taken back to its own default. */
+  /** Startup settings that the backend may have reverted to its own default. */
   #lapsed: Set<string> | null = null;
 
-  /** `user`: who logged in. */
+  /** `user` is the role that logged in. */
   constructor(base: SettingsSet, user: string) {
     this.#user = user;
     this.#base = base;
@@ -39,7 +38,7 @@ export class SessionSettings {
     return this.#base;
   }
 
-  /** The defaults of the client's login have changed since: it keeps them. */
+  /** Keeps the defaults that applied at the client's login, after they were changed on the server. */
   restore(defaults: SettingsSet): void {
     if (defaults === this.#restored) return;
     this.#restored = defaults;
@@ -55,7 +54,7 @@ export class SessionSettings {
     return this.#touched !== null;
   }
 
-  /** The question for what was touched; null when nothing was. */
+  /** Returns the query that reads back the touched settings, and clears them. Returns null if none was touched. */
   takeQuestion(): { readonly names: readonly string[]; readonly sql: string } | null {
     if (this.#touched === null) return null;
     const names = [...this.#touched];
@@ -69,33 +68,30 @@ export class SessionSettings {
     this.#reset = false;
   }
 
-  /** Something that touched them may not have happened, so their values may not be the session's own. */
+  /** Records that a statement that touched settings may have been rolled back, so that their source must be checked too. */
   mayBeUndone(): void {
     if (this.#touched !== null) this.#reset = true;
   }
 
-  /** These were reset, or may have been, and nobody has set them again as the client came with them. */
+  /** Records that these startup settings may have been reset without being restored to the client's values. */
   mayHaveLapsed(names: Iterable<string>): void {
     for (const name of names) (this.#lapsed ??= new Set()).add(name);
   }
 
-  /**
-   * No role, and an empty setting of an application's own, are what a RESET leaves, too, and the server does not tell which it was. True: the session has made it so,
-   * against a default. `given`: those for which the backend has one.
-   */
+  /** Returns true if the session explicitly cleared the setting, overriding a default. Role `none` and an empty custom setting are also what RESET leaves, and the backend does not show the difference. `loginDefaults` holds the names for which the backend has a default. */
   #isCleared(name: string, value: string | null, given: ReadonlySet<string>): boolean {
     if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
     return given.has(name) || (this.#base.values.has(name) && this.#lapsed?.has(name) !== true);
   }
 
-  /** Takes an effect into account. False: it changes a setting whose name cannot be known. */
+  /** Records the settings that an effect touches. Returns false if it changes a setting whose name cannot be determined. */
   note(effect: SessionEffect): boolean {
     switch (effect.kind) {
       case 'set':
         if (effect.scope === 'transaction') return true;
         if (effect.value === null) this.#noteReset([effect.name]);
         else this.#touch([effect.name]);
-        // The role is a part of the user: setting one changes the other.
+        // Setting the session user also resets the role.
         if (effect.name === 'session_authorization') this.#noteReset(['role']);
         return true;
       case 'reset':
@@ -104,12 +100,12 @@ export class SessionSettings {
       case 'set-config':
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
-        // With NULL for a value it is a reset, which only pg_settings tells.
+        // With a NULL value, set_config() is a reset, which only pg_settings shows.
         if (this.#base.values.has(effect.name) && (effect.resets || !isCustom(effect.name))) this.#noteReset([effect.name]);
         else this.#touch([effect.name]);
         return true;
       case 'set-characteristics':
-        // It names only some of them: the others are not the session's own.
+        // The command may name only some of these. The others do not count as set in the session.
         this.#noteReset(CHARACTERISTICS);
         return true;
       case 'reset-all':
@@ -132,7 +128,7 @@ export class SessionSettings {
     this.#touch(names);
   }
 
-  /** The backend has told. Returns what the backend itself has now, which differs where a RESET went past the client's start. */
+  /** Applies the values read back from a backend. Returns the backend's own settings, which differ from the session's where a RESET went to the server's default instead of the startup value. */
   learn(learned: readonly LearnedSetting[], applied: SettingsSet, given: ReadonlySet<string>): SettingsSet {
     const { base } = this;
     const changes = learned.map(({ name, value, own }) => [name, own || this.#isCleared(name, value, given) ? value : null] as const);
@@ -141,15 +137,12 @@ export class SessionSettings {
     return applied.with(changes);
   }
 
-  /** Settings of an application's own that the session has, or may have since it touched them. The server lists them nowhere. */
+  /** Custom settings that the session has, or may have because it touched them. The server does not list these anywhere. */
   get customNames(): readonly string[] {
     return [...new Set([...this.base.values.keys(), ...this.#current.values.keys(), ...(this.#touched ?? [])])].filter(isCustom);
   }
 
-  /**
-   * All settings of the backend's session are known: `own`, by name, and the values of {@link customNames}. Returns what the backend has. A setting of an
-   * application's own is empty once it was reset: whether it is the session's then, only the session knows.
-   */
+  /** Replaces all settings with the result of an audit: `sessionValues`, and in `custom` the values of {@link customNames}. Returns the backend's own settings. A custom setting is empty after a reset, so only the session's history shows whether an empty value was set on purpose. */
   learnAll(own: ReadonlyMap<string, string>, custom: ReadonlyMap<string, string>, given: ReadonlySet<string>): SettingsSet {
     const stays = (name: string, value: string): boolean =>
       this.#isCleared(name, value, given) || (!this.#base.values.has(name) && this.#current.values.get(name) === value);
@@ -162,10 +155,10 @@ export class SessionSettings {
   }
 }
 
-/** The halves of a DateStyle, as check_datestyle in variable.c reads them. German brings its own order. */
+/** The format and order parts of DateStyle, as check_datestyle in variable.c reads them. German implies an order. */
 const DATE_HALVES = [/\b(?:iso|sql|postgres|german|default)/i, /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i] as const;
 
-/** `own`, and `defaults` for what it leaves open. */
+/** Returns `overrides`, with `defaults` for everything that it leaves unspecified. */
 function over(defaults: SettingsSet, own: SettingsSet): SettingsSet {
   const values = new Map([...defaults.values, ...own.values]);
   const style = own.values.get('datestyle');
@@ -174,19 +167,19 @@ function over(defaults: SettingsSet, own: SettingsSet): SettingsSet {
   return SettingsSet.of(values);
 }
 
-/** The question for the values of settings, which are taken to be the session's own; an unknown name is no error. */
+/** Builds the query for the values of settings that are assumed to be set in the session. An unknown name is not an error. */
 export function askSettings(names: readonly string[]): string {
   return `SELECT ${names.map(name => `${asHex(valueOf(name))}, true`).join(', ')}`;
 }
 
-/** The same, with whether each was set in the session and not reset. */
+/** Like {@link buildSettingsQuery}, but also checks whether each setting was set in the session and not reset. */
 function askSettingsAndSources(names: readonly string[], user: string): string {
   return `SELECT ${names.map(name => `${asHex(valueOf(name))}, ${isOwn(name, user)}`).join(', ')}`;
 }
 
 const valueOf = (name: string): string => `pg_catalog.current_setting(${literal(name)}, true)`;
 
-/** pg_settings does not show the role and the user, but their values say it. */
+/** pg_settings does not list role and session_authorization, but their values show whether they were set. */
 function isOwn(name: string, user: string): string {
   if (name === 'role') return `${valueOf(name)} OPERATOR(pg_catalog.<>) 'none'`;
   if (name === 'session_authorization') return `${valueOf(name)} OPERATOR(pg_catalog.<>) ${literal(user)}`;
@@ -194,7 +187,7 @@ function isOwn(name: string, user: string): string {
   return isListedAsOwn(name);
 }
 
-/** With a dot: an extension's, or an application's own, of which pg_settings says nothing. */
+/** A name with a dot belongs to an extension or to the application. pg_settings does not list the latter. */
 const isCustom = (name: string): boolean => name.includes('.');
 
 const listed = (name: string): string =>
@@ -202,6 +195,7 @@ const listed = (name: string): string =>
 const isListed = (name: string): string => `EXISTS (${listed(name)})`;
 const isListedAsOwn = (name: string): string => `EXISTS (${listed(name)} AND s.source OPERATOR(pg_catalog.=) 'session')`;
 
+/** Parses the row of a read-back query, which has two columns per name. */
 export function readSettings(names: readonly string[], row: readonly (string | null)[] | undefined): LearnedSetting[] {
   return names.map((name, i) => {
     const value = fromHex(row?.[2 * i]);

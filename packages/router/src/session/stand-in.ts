@@ -1,3 +1,5 @@
+// A shadow query represents on the primary a long read that runs on a replica. It is the same statement, modified to sleep before it reads any row. `LongReadMonitor` starts and ends these queries.
+
 import { rowsQuery, type SessionEffect } from '@understudy/core/sql';
 import { type ErrorFields, Frontend, frontend, HEADER_BYTES, readErrorFields } from '@understudy/wire';
 import type { Answer } from '../servers/expectations.ts';
@@ -8,31 +10,27 @@ import type { ClientMessage, ClientUnit } from '../units/client-unit.ts';
 import type { DoneUnit } from './open-transaction.ts';
 import type { SessionSettings } from './settings.ts';
 
-/** Evaluated before the first row is looked for, so that the statement sleeps where it would begin to read. A day is longer than any statement that is waited for. */
+/** OFFSET is evaluated before the first row is fetched, so the statement sleeps where it would start to read. A day is longer than any client waits for a statement. */
 const SLEEPS = Buffer.from('\nOFFSET (SELECT 0 FROM pg_catalog.pg_sleep(86400))');
 const NO_TYPES = Buffer.alloc(3);
 const CANCELED = '57014';
 
-/** What an operator has done to the stand-in, and so means for the statement that it stands for. */
+/** Reports an operator's action on the shadow query, which must be applied to the real read. */
 export interface StandInObserver {
   onCancel(): void;
   onTerminate(why: ErrorFields): void;
 }
 
-/**
- * A long read on a replica, as the primary shows it: the same statement on a connection of the same user, which sleeps. It is found in pg_stat_activity through
- * the address, ended by its process id, and holds the locks and the snapshot that the read would hold there: no change of the tables and no vacuum has to cancel
- * the read on the replica.
- */
+/** The sleeping copy of a replica read, on a primary connection of the same user. An operator who connects through the router finds it in pg_stat_activity, and can cancel or terminate it by process ID. It holds the locks and snapshot that the read would hold on the primary, so neither DDL nor vacuum forces the replica to cancel the read. */
 export class StandIn implements ServerConnectionOwner {
   readonly isSession = true;
   readonly #connection: ServerConnection;
   readonly #observer: StandInObserver;
   #isOver = false;
-  /** Resolves when it holds its locks and its snapshot, or never will. */
+  /** Resolves when the query holds its locks and snapshot, or has failed. */
   readonly begun: Promise<void>;
 
-  /** `connection`: one to the primary that is free, and has the settings of the client. */
+  /** `connection` must be an idle connection to the primary with the client's settings. */
   constructor(connection: ServerConnection, messages: readonly Buffer[], observer: StandInObserver) {
     this.#connection = connection;
     this.#observer = observer;
@@ -49,25 +47,25 @@ export class StandIn implements ServerConnectionOwner {
     connection.out.flush();
   }
 
-  /** The statement has been answered. */
+  /** Cancels the shadow query after the real read has completed. */
   end(timeoutMs: number): void {
     if (this.#isOver) return;
     this.#isOver = true;
     void this.#connection.cancel(timeoutMs);
   }
 
-  /** The router stops, and waits for no server. */
+  /** Closes the connection without waiting for the server. Used at shutdown. */
   abandon(): void {
     if (this.#isOver) return;
     this.#isOver = true;
     this.#connection.destroy(new Error('the router stops'));
   }
 
-  /** The connection is as it was. */
+  /** Returns the connection to its pool. The query has left no state on it. */
   #leave(): void {
     this.#isOver = true;
     const connection = this.#connection;
-    // Its ReadyForQuery is still being taken into account.
+    // The connection is still processing its ReadyForQuery.
     queueMicrotask(() => {
       if (!connection.lost) connection.pool?.release(connection);
     });
@@ -76,7 +74,7 @@ export class StandIn implements ServerConnectionOwner {
   onAnswer(_from: ServerConnection, answer: Answer, _type: number, chunk: Buffer, start: number, end: number): void {
     if (answer !== 'fails' || this.#isOver) return;
     const { severity, code } = readErrorFields(chunk, start, end);
-    // What it means that the server ends the session is known when the connection is gone.
+    // `onLost` handles a server that ends the session.
     if (severity !== 'ERROR') return;
     this.#isOver = true;
     if (code === CANCELED) this.#observer.onCancel();
@@ -93,21 +91,21 @@ export class StandIn implements ServerConnectionOwner {
   onDrain(): void {}
 }
 
-/** The first PostgreSQL that has transaction_timeout. */
+/** The first PostgreSQL major version with transaction_timeout. */
 const TIMES_TRANSACTIONS = 17;
 
-/** The client's settings without its time limits: the read has its own, which its transaction may have lifted, and what ends the stand-in ends the read. */
+/** Returns the client's settings without timeouts. The real read has its own, which its transaction may have lifted, and a timeout of the shadow query would cancel the read. */
 export function standInSettings({ parameters }: ServerConnection, client: SettingsSet): SettingsSet {
   const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
   return client.with([
     ['statement_timeout', '0'],
     ['transaction_timeout', version >= TIMES_TRANSACTIONS ? '0' : null],
-    // A server that sleeps does not notice by itself that the router is gone, and would keep the locks.
+    // Without this, a sleeping backend would not notice that the router is gone, and would keep its locks.
     ['client_connection_check_interval', '500'],
   ]);
 }
 
-/** The session's settings, with the search path and the role that its open transaction has SET: they say which tables are meant. */
+/** Returns the session's settings plus the search path and role set by its open transaction, which determine the tables that a query refers to. */
 export function settingsAfter(done: readonly DoneUnit[], { base, current }: SessionSettings): SettingsSet {
   let settings = current;
   const savepoints: { readonly name: string; readonly settings: SettingsSet }[] = [];
@@ -132,11 +130,11 @@ function namesSetBy(effect: SessionEffect, base: SettingsSet): readonly (readonl
   const words = effect.kind === 'set' ? effect.value?.match(/'(?:[^']|'')*'/g)?.map(word => word.slice(1, -1).replaceAll("''", "'")) : null;
   const value = words?.map(word => (name === 'search_path' ? `"${word.replaceAll('"', '""')}"` : word)).join(', ');
   const set = [name, value ?? base.values.get(name) ?? null] as const;
-  // The role is a part of the user.
+  // Setting the session user also resets the role.
   return name === 'session_authorization' ? [set, ['role', null]] : [set];
 }
 
-/** The messages with which the primary shows a statement without running it; null: it is none that could be shown. */
+/** Builds the protocol messages of the shadow query. Returns null if the request is not a single read or COPY TO. */
 export function standInMessages(unit: ClientUnit): readonly Buffer[] | null {
   const [statement] = unit.statements;
   if (unit.statements.length !== 1 || (statement?.kind !== 'read' && statement?.reason.code !== 'copy-out')) return null;

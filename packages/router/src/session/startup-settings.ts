@@ -1,16 +1,18 @@
+// Extracts the settings from a client's startup message, and separates those that can be applied to a shared backend from those that need a backend started with them.
+
 import { settingName } from '@understudy/core/sql';
 import type { LoginFacts } from '../servers/login-facts.ts';
 import { SettingsSet } from '../servers/settings-set.ts';
 
-/** What a client's startup message asks of the servers. */
+/** The server settings in a client's startup message. */
 export interface StartupSettings {
-  /** Settings as SET could make them: given to whichever backend serves the client. */
+  /** Settings that SET can make. They are applied to whichever backend serves the client. */
   readonly settings: SettingsSet;
-  /** What only the start of a backend can take: clients that differ in it share none. */
+  /** Settings that must be given when a backend starts. Clients that differ in these share no backend. */
   readonly fixed: ReadonlyMap<string, string>;
 }
 
-/** Settings of the contexts `backend` and `superuser-backend`: they cannot be changed after the start of a connection. */
+/** Settings with the context `backend` or `superuser-backend`, which cannot be changed after a connection has started. */
 const ONLY_AT_START: ReadonlySet<string> = new Set([
   'ignore_system_indexes',
   'jit_debugging_support',
@@ -23,7 +25,7 @@ const ONLY_AT_START: ReadonlySet<string> = new Set([
 
 const NOT_SETTINGS: ReadonlySet<string> = new Set(['user', 'database', 'replication', 'options']);
 
-/** Sorts the parameters of a startup message. Those of the router and of the protocol are left out. */
+/** Classifies the parameters of a startup message. Router settings and protocol options are left out. */
 export function startupSettings(parameters: ReadonlyMap<string, string>): StartupSettings {
   const settings = new Map<string, string>();
   const fixed = new Map<string, string>();
@@ -36,24 +38,25 @@ export function startupSettings(parameters: ReadonlyMap<string, string>): Startu
   const options = readOptions(parameters.get('options') ?? '');
   if (options === null) fixed.set('options', parameters.get('options') as string);
   else for (const [name, value] of options) take(name, value);
-  // As in PostgreSQL: what is said by name wins over the options.
+  // As in PostgreSQL, a named parameter overrides `options`.
   for (const [name, value] of parameters) if (!NOT_SETTINGS.has(name)) take(name, value);
   return { settings: SettingsSet.of(settings), fixed };
 }
 
-/** The same, but what would come out otherwise if it were set after this login is given at the start. */
+/** Moves settings into `fixed` if setting them after this login would give a different result. */
 export function forLogin({ settings, fixed }: StartupSettings, { hasLoginTrigger, hasDateStyle }: LoginFacts): StartupSettings {
-  // A trigger may look at all of them.
+  // A login trigger may read any of them.
   if (hasLoginTrigger) return { settings: SettingsSet.EMPTY, fixed: new Map([...settings.values, ...fixed]) };
-  // What a style such as `ISO` leaves open a login takes from the configuration, and SET from the default of the role or database.
+  // For a partial style such as `ISO`, a login takes the rest from the configuration, but SET takes it from the role or database default.
   const style = settings.values.get('datestyle');
   if (!hasDateStyle || style === undefined) return { settings, fixed };
   return { settings: settings.with([['datestyle', null]]), fixed: new Map([...fixed, ['datestyle', style]]) };
 }
 
 /**
- * The command-line options of a backend, as far as they are settings (`-c name=value`, `--name=value`); null when there are others.
- * A backslash makes the next character an ordinary one. Source: pg_split_opts in src/backend/utils/init/postinit.c
+ * Parses backend command-line options that are settings (`-c name=value`, `--name=value`). Returns null if there is any other option. A backslash escapes the next character.
+ *
+ * Source: pg_split_opts in src/backend/utils/init/postinit.c
  */
 function readOptions(text: string): (readonly [string, string])[] | null {
   const words = splitOptions(text);

@@ -1,3 +1,5 @@
+// Keeps work that began on a replica there while the replica is fresh enough for each statement, and moves it to the primary otherwise. The dispatcher calls it for each request of a read-only transaction, and for each continuation of a partly sent request.
+
 import { performance } from 'node:perf_hooks';
 import { writesElsewhere } from '@understudy/core/routing';
 import { goOnAfterFailure, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
@@ -12,7 +14,7 @@ import { fitsReplica } from './route.ts';
 import type { Dispatch, Sender } from './sender.ts';
 import type { SessionParts } from './session-parts.ts';
 
-/** Work that has begun on a replica stays there as long as the replica has what each of its statements must see. Then it goes on at the primary. */
+/** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
 export class Staying {
   readonly #parts: SessionParts;
   readonly #wait: HeadWait;
@@ -26,18 +28,18 @@ export class Staying {
     this.#outcomes = outcomes;
   }
 
-  /** A unit of the transaction that is open on this replica. At READ COMMITTED each statement sees what was committed before it. */
+  /** Dispatches a request of the transaction that is open on this replica. At READ COMMITTED, each statement must see what was committed before it began. */
   inTransaction(unit: ClientUnit, on: ServerConnection): Dispatch {
     const { context, state, flights } = this.#parts;
     if (!this.#readsAnew(unit) || this.#isFresh(unit, on)) return this.#sender.send(unit, on, 'in a read-only transaction');
     if (flights.size > 0) return 'blocked';
-    // One that cannot be done again elsewhere has to wait.
+    // A transaction that cannot be replayed elsewhere must wait longer for its replica.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waiting = this.#untilCloser(unit, state.transaction?.unrepeatable === null ? freshWaitMs : holdTimeoutMs);
     return waiting ?? this.move(unit, on, `${on.member} is behind`);
   }
 
-  /** More of a group whose beginning a server has. A read that comes behind a Flush must see what was committed since. */
+  /** Dispatches further messages of a request that has started on a backend. A read that follows a Flush must see what was committed in the meantime. */
   inGroup(unit: ClientUnit): Dispatch {
     const { context, flights } = this.#parts;
     const flight = flights.last;
@@ -47,13 +49,13 @@ export class Staying {
     if (unit.needsFor !== unit.messages.length) Object.assign(unit, { needsFor: unit.messages.length, need: null, beganAtMs: 0 });
     if (flight.before !== 'I') return this.#inGroupOfTransaction(unit, flight);
     if (unit.demand !== 'replica' || this.#isFresh(unit, flight.from)) return this.#sender.continueOpen(unit);
-    // A portal cannot be taken along.
+    // A portal cannot move to another server.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waiting = this.#untilCloser(unit, freshWaitMs) ?? (usesPortalLater(unit) ? this.#untilCloser(unit, holdTimeoutMs) : null);
     return waiting ?? this.#sender.split(unit, flight, `${flight.from.member} is behind`);
   }
 
-  /** In the middle of a group a transaction cannot move. What the replica must not answer costs it its connection, of which the client is told. */
+  /** A transaction cannot move in the middle of a request. If the replica must not run the rest, the connection is closed and the client gets an error. */
   #inGroupOfTransaction(unit: ClientUnit, { from, before }: Flight): Dispatch {
     const { context, state } = this.#parts;
     const fits = before === 'E' || fitsReplica(unit);
@@ -63,7 +65,7 @@ export class Staying {
     return 'blocked';
   }
 
-  /** The transaction leaves its replica for the primary, where all that it has done is done again. */
+  /** Rolls the transaction back on its replica, so that it is replayed on the primary. Fails the request if the transaction cannot be replayed. */
   move(unit: ClientUnit, from: ServerConnection, because: string): Dispatch {
     const { context, state, own } = this.#parts;
     const { transaction } = state;
@@ -79,7 +81,7 @@ export class Staying {
     return 'blocked';
   }
 
-  /** Something of the unit looks at the data as it is now. */
+  /** Returns true if a statement of the request takes a new snapshot. */
   #readsAnew(unit: ClientUnit): boolean {
     const statements = namedStatements(unit);
     if (onlyFetches(unit)) return false;
@@ -98,7 +100,7 @@ export class Staying {
     return context.freshness.mayFollow(on.member, state.levelOf(unit), unit.need, state.causality);
   }
 
-  /** Null: the unit has waited long enough. */
+  /** Waits for the replica to replay more WAL. Returns null when the request has waited for `timeoutMs`. */
   #untilCloser(unit: ClientUnit, limitMs: number): Dispatch | null {
     const now = performance.now();
     if (unit.beganAtMs === 0) unit.beganAtMs = now;

@@ -1,3 +1,7 @@
+// Obtains a transaction's ID before it commits, so that `resolveCommitStatus` can determine the outcome if the primary is lost.
+//
+// In an explicit transaction, the ID query accompanies the statement after the first write, or at the latest precedes the COMMIT. For an autocommit write, it goes between the statement and the Sync, for which a simple Query is converted to the extended protocol. Either way, the backend sends the ID before it starts to commit.
+
 import { type DatabaseEvidence, loneControl, type Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import type { ServerConnection } from '../servers/server-connection.ts';
@@ -9,7 +13,7 @@ import type { SessionParts } from './session-parts.ts';
 const changesRows = ({ kind, reason }: Statement): boolean => (kind === 'write' && CHANGES.has(reason.code)) || kind === 'read';
 const CHANGES: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte']);
 
-/** When to ask which transaction the unit is about to commit; null: it commits none, or none that could be asked for. */
+/** Returns the record that tracks the request's commit, including when to query its transaction ID. Returns null if the request commits nothing, or if its commit cannot be tracked. */
 export function pendingCommit(
   { context, state, flights, evidence }: SessionParts,
   unit: ClientUnit,
@@ -24,10 +28,10 @@ export function pendingCommit(
     const mayWriteLast = state.pins.has('cursors with hold');
     return state.wrote ? { id: state.transaction?.id ?? undefined, asked: 'before-commit', term, timeline, mayWriteLast } : null;
   }
-  // Behind what surely ends a transaction none is open, though the server has not said so yet.
+  // After a request that certainly ends its transaction, none is open, even if the backend has not reported that yet.
   const isIdle = to.status === 'I' || (flights.last !== undefined && flights.last.commit !== null);
   const isChange = before === 'I' && isIdle && unit.statements.every(changesRows) && mayWrite(unit);
-  // Of what rules make of a statement, the extended protocol shows one answer.
+  // Rules can expand one statement into several, and the extended protocol returns only one result for them.
   const mayBeParts =
     isOneChangeWithoutParameters(unit) &&
     !to.applied.hearsLog &&
@@ -36,10 +40,7 @@ export function pendingCommit(
   return isChange && (unit.kind === 'extended' || mayBeParts) ? { id: undefined, asked: 'after-statement', term, timeline } : null;
 }
 
-/**
- * Asks for the ID of the open transaction as soon as it has written, so that it is known long before the commit; together with what is sent next, which costs
- * nothing. A commit that comes before that is taken up by the server only when it has told.
- */
+/** Queries the ID of the open transaction as soon as it has written, so that the ID is known long before the commit. The query accompanies the next request and costs no round trip. If the commit comes first, the backend sends the ID before it commits. */
 export function learnTransactionId(
   { state, flights }: SessionParts,
   unit: ClientUnit,
@@ -53,7 +54,7 @@ export function learnTransactionId(
   }
   if (transaction === null || transaction.isAsked || !state.wrote || wishes.continuity === 'off') return;
   if (to.status !== 'T' || flights.size > 0) return;
-  // A question fixes what the transaction sees. Behind a LOCK that is still open: so it is asked only ahead of what would fix it anyway.
+  // The query would take the transaction's snapshot, which may not exist yet after a LOCK. Send it only before a statement that takes one anyway.
   const [first] = unit.statements;
   if (first === undefined || !changesRows(first)) return;
   transaction.isAsked = true;
@@ -62,7 +63,7 @@ export function learnTransactionId(
   });
 }
 
-/** In a fingerprint constants are folded: what is left of dollar signs is a parameter, or part of a name. */
+/** A fingerprint has its constants folded, so any remaining dollar sign is a parameter or part of a name. */
 function isOneChangeWithoutParameters(unit: ClientUnit): boolean {
   const { kind, statements, texts } = unit;
   const [text] = texts;
@@ -72,7 +73,7 @@ function isOneChangeWithoutParameters(unit: ClientUnit): boolean {
 
 const DOLLAR = 0x24;
 
-/** In parts, a statement is younger than its transaction. */
+/** In the extended protocol, statement_timestamp() is later than the start of the transaction, so the conversion would be visible. */
 function asksStatementTime({ texts }: ClientUnit, evidence: DatabaseEvidence | null): boolean {
   return (
     evidence?.asksStatementTime !== false || texts.some(({ unit }) => unit.functions.some(({ name }) => name === 'statement_timestamp'))

@@ -1,24 +1,23 @@
+// Gives the router settings (`SET understudy.…`) the transactional behaviour of PostgreSQL's own settings. Backends never see these settings, so the router applies the rules itself.
+
 import type { RouterSetting, SessionEffect, Statement } from '@understudy/core/sql';
 import { applySetting, type RouterWishes } from './router-state.ts';
 
 type Setting = Exclude<RouterSetting, { readonly name: 'token' }>;
 
-/** The wishes inside an open transaction. */
+/** The router settings inside an open transaction. */
 interface Scope {
-  /** What stays when it commits. */
+  /** The values that remain after a commit. */
   readonly session: RouterWishes;
-  /** What is in force now, SET LOCAL included. */
+  /** The values in effect now, including SET LOCAL. */
   readonly current: RouterWishes;
 }
 
-/**
- * What a session has asked of the router, with the rules of PostgreSQL's own settings (guc.c): SET is undone when its transaction or its savepoint is
- * rolled back, SET LOCAL ends with the transaction. The servers know nothing of these settings, so the rules are kept here.
- */
+/** A session's router settings, following the rules in guc.c: SET is undone when its transaction or savepoint is rolled back, and SET LOCAL ends with the transaction. */
 export class WishScopes {
   readonly #defaults: RouterWishes;
   #session: RouterWishes;
-  /** Null: no transaction that has touched a wish. What had been set before its first SET is `#session`. */
+  /** Null unless the open transaction has changed a router setting. `#session` holds the values from before its first SET. */
   #open: Scope | null = null;
   #failed = false;
   #savepoints: { readonly name: string; readonly scope: Scope }[] = [];
@@ -28,7 +27,7 @@ export class WishScopes {
     this.#session = defaults;
   }
 
-  /** Nothing has been asked of the router since the session began. */
+  /** True if the session still has its initial router settings. */
   get isUntouched(): boolean {
     return this.current === this.#defaults;
   }
@@ -37,7 +36,7 @@ export class WishScopes {
     return this.#open?.current ?? this.#session;
   }
 
-  /** SET or RESET outside a transaction block, or inside one. SET LOCAL outside has no effect, as in PostgreSQL. */
+  /** Applies SET or RESET, outside or inside a transaction block. As in PostgreSQL, SET LOCAL outside a block has no effect. */
   set(setting: Setting, scope: 'session' | 'transaction', where: 'outside' | 'inside'): void {
     const changed = (wishes: RouterWishes): RouterWishes => applySetting(wishes, setting, this.#defaults);
     if (where === 'outside') {
@@ -48,7 +47,7 @@ export class WishScopes {
     this.#open = { session: scope === 'session' ? changed(before.session) : before.session, current: changed(before.current) };
   }
 
-  /** Statements have run that may end a transaction or move within it. `failed`: one of them did; `open`: a transaction block is open now. */
+  /** Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one of them failed, and `open` that a transaction block is open now. */
   ran(statements: readonly Statement[], failed: boolean, open: boolean): void {
     if (failed) this.#failed = true;
     else {
@@ -57,14 +56,14 @@ export class WishScopes {
         else if (statement.kind === 'session') this.#reset(statement.effect);
       }
     }
-    // What no COMMIT or ROLLBACK above has ended was an implicit transaction, or has failed.
+    // Anything not ended by a COMMIT or ROLLBACK above was an implicit transaction, or has failed.
     if (!open) this.#end(this.#failed ? 'rollback' : 'commit');
   }
 
   #control(control: Extract<Statement, { readonly kind: 'transaction' }>['control']): void {
     switch (control.kind) {
       case 'commit':
-        // COMMIT of a transaction that has failed rolls it back.
+        // COMMIT of a failed transaction rolls it back.
         return this.#end(this.#failed ? 'rollback' : 'commit');
       case 'rollback':
         return this.#end('rollback');
@@ -101,7 +100,7 @@ export class WishScopes {
 
   #reset(effect: SessionEffect): void {
     if (effect.kind === 'reset-all') this.#open = { session: this.#defaults, current: this.#defaults };
-    // It commits by itself.
+    // DISCARD ALL commits by itself.
     else if (effect.kind === 'discard' && effect.target === 'all') this.#session = this.#defaults;
   }
 }

@@ -1,3 +1,5 @@
+// Holds the per-database state that routing needs: the catalog cache, the SQL classifier and the query text cache.
+
 import { type FunctionOverrides, SqlClassifier, type SqlParser } from '@understudy/core/sql';
 import type { RouterOptions } from '../options.ts';
 import type { Identity } from '../servers/pool-users.ts';
@@ -8,36 +10,36 @@ import { LoginRefused } from '../servers/server-login.ts';
 import { type PreparedCounts, Texts } from '../servers/statements.ts';
 import { EvidenceWatch } from './evidence-watch.ts';
 
-/** Databases whose statements are kept classified. */
+/** Maximum number of databases whose state is cached. */
 const MAX_DATABASES = 100;
-/** Names of prepared transactions that are kept; the oldest go first. */
+/** Maximum number of prepared transaction names that are remembered. The oldest are evicted first. */
 const MAX_REDEFINING = 1_000;
 
 function overridesOf({ functions }: Pick<RouterOptions, 'functions'>): FunctionOverrides {
   return { allow: new Set(functions.allow), deny: new Set(functions.deny) };
 }
 
-/** What the router knows of one database. */
+/** The router's cached state for one database. */
 export interface Database {
   readonly classifier: SqlClassifier;
   readonly texts: Texts;
   readonly evidence: EvidenceWatch;
-  /** Who logged in to it last. */
+  /** The client that logged in last. Its credentials are used if the router's role may not connect. */
   client: Identity;
 }
 
-/** What statements mean, and where they lead, in each database. */
+/** Creates and caches a {@link DatabaseState} for each database that clients use. */
 export class Databases {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
   readonly #servers: () => readonly ServerAddress[];
-  /** The classifiers have it too: it is changed in place. */
+  /** Shared with the classifiers, and therefore updated in place. */
   readonly #overrides: FunctionOverrides;
   readonly #known = new Map<string, Database>();
-  /** Transactions that were prepared for two phases after they had changed definitions. Their names are of the whole cluster. */
+  /** Names of two-phase transactions that changed the schema before they were prepared. These names are cluster-wide. */
   readonly #redefining = new Set<string>();
   #statementId = 0;
-  /** Of all databases since the start. */
+  /** Totals for all databases since the router started. */
   readonly prepared: PreparedCounts = { sent: 0, reused: 0 };
 
   constructor(options: RouterOptions, parser: SqlParser, servers: () => readonly ServerAddress[]) {
@@ -47,18 +49,18 @@ export class Databases {
     this.#overrides = overridesOf(options);
   }
 
-  /** The options have changed. */
+  /** Applies changed options. */
   onOptions(): void {
     Object.assign(this.#overrides, overridesOf(this.#options));
     for (const { classifier } of this.#known.values()) classifier.functionsChanged();
   }
 
-  /** The servers are others. */
+  /** Called when the topology has changed. */
   onTopology(): void {
     for (const { evidence } of this.#known.values()) evidence.onTopology();
   }
 
-  /** The database that a client has logged in to. Nothing is known of it at first: its catalogue is read at once. */
+  /** Returns the state of the database that a client has logged in to. On first use, creates it and starts loading the catalog. */
   of(name: string, client: Identity): Database {
     const known = this.#known.get(name);
     if (known !== undefined) {
@@ -90,14 +92,14 @@ export class Databases {
     return database;
   }
 
-  /** The definition of the database has changed: until it is known anew, its statements run on the primary. */
+  /** Records a schema change. The database's statements run on the primary until its catalog has been reloaded. */
   definitionChanged(name: string): void {
     const database = this.#known.get(name);
     database?.texts.redefined();
     database?.evidence.changed();
   }
 
-  /** A transaction was prepared under this name. True: that is news. */
+  /** Records a PREPARE TRANSACTION. Returns true if other workers need to be notified. */
   notePrepared(name: string, hasRedefined: boolean): boolean {
     if (!hasRedefined) return this.#redefining.delete(name);
     if (this.#redefining.size >= MAX_REDEFINING) this.#redefining.delete(this.#redefining.values().next().value as string);
@@ -105,12 +107,12 @@ export class Databases {
     return true;
   }
 
-  /** The transaction that was last prepared under this name has changed definitions. */
+  /** True if the transaction last prepared under this name changed the schema. */
   hasPreparedDefinitions(name: string): boolean {
     return this.#redefining.has(name);
   }
 
-  /** Nobody may be connected to a database that is to be dropped, renamed or copied. */
+  /** Closes the catalog connections, because they would block dropping, renaming or copying a database. */
   closeIdle(): void {
     for (const { evidence } of this.#known.values()) evidence.rest();
   }
@@ -120,7 +122,7 @@ export class Databases {
     this.#known.clear();
   }
 
-  /** Sessions that still use it know nothing any more, and so run on the primary. */
+  /** Sessions that still use the evicted state have no catalog, so their statements run on the primary. */
   #forget(name: string): void {
     const database = this.#known.get(name);
     this.#known.delete(name);
@@ -133,7 +135,7 @@ export class Databases {
     try {
       return await openAsRouter(address, { ...this.#options, router: { ...router, database: name, otherDatabases: [] } });
     } catch (error) {
-      // Many databases let in only those whom they know.
+      // Many databases grant CONNECT only to specific roles, so try the client's role.
       if (!(error instanceof LoginRefused) || error.fields.code === '3D000') throw error;
       return await openAsClient(address, client, name, this.#options);
     }

@@ -1,32 +1,36 @@
+// Keeps a snapshot of one database's catalog up to date. The SQL classifier uses it to find out whether a statement can write through a function, view or other object.
+//
+// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router has seen DDL. The loop stops when the database is no longer used.
+
 import { performance } from 'node:perf_hooks';
 import { ASK_FINGERPRINT, DatabaseEvidence, LearnedFacts, readCatalog, type SourceCache } from '@understudy/core/sql';
 import type { ServerAddress } from '../servers/dial.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 
-/** Definitions that were changed past the router are noticed within this. */
+/** Schema changes that bypass the router are detected within this interval. */
 const LOOK_INTERVAL_MS = 1_000;
-/** A look whether a large catalogue has changed takes its server no more than one part in so many of its time, */
+/** The pause between polls is at least this many times the duration of a poll, which limits the load from a large catalog. */
 const LOOK_SHARE = 20;
-/** and as long as it took to read it, it is not read again. */
+/** The pause between reloads is at least this many times the duration of the last reload. */
 const READ_SHARE = 1;
-/** The next reading may take so much less than the last. */
+/** The next reload is optimistically assumed to be up to this many times faster than the last. */
 const HOPE = 3;
-/** Names that are not there are looked for once more after this. */
+/** Names that were not found are looked up again after this long. */
 const FORGET_MISSING_MS = 10_000;
 const MAX_MISSING = 1_000;
-/** A database that no client has used for so many looks is left alone. */
+/** Polling stops when no client has used the database for this many polls. */
 const IDLE_LOOKS = 60;
-/** A question to a catalogue of any size. */
+/** Long enough for a catalog of any size. */
 const ANSWER_TIMEOUT_MS = 30_000;
 
 const SERVER_GONE = new Error('the server is no longer part of the cluster');
 
-/** Rules of users for anything but SELECT, which are views. */
+/** Finds user-defined rules other than the SELECT rules of views. */
 const ASK_RULES =
   "SELECT 1 FROM pg_catalog.pg_rewrite WHERE ev_type OPERATOR(pg_catalog.<>) '1' AND oid OPERATOR(pg_catalog.>=) 16384 LIMIT 1";
 
-/** Collations of one name, or relations of one name with a column that differs in its collation. Most columns have none or the default (OID 100), and need not be compared. */
+/** Finds collations with the same name in several schemas, and same-named relations whose columns differ in collation. Most columns have no collation or the default one (OID 100), and need not be compared. */
 const ASK_COLLATIONS = `WITH columns AS NOT MATERIALIZED (
     SELECT relname, attname, atttypid, attcollation FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
     WHERE attrelid >= 16384 AND attcollation <> 0 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't')
@@ -34,10 +38,7 @@ const ASK_COLLATIONS = `WITH columns AS NOT MATERIALIZED (
   UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
-/**
- * The same for domains, of which a description tells only the base type: a column has another one in each schema, or a name that a cast or a function may have for its result means several.
- * A column of another base type shows in the description.
- */
+/** The same check for domains, which a RowDescription reports as their base type. Finds columns that have a different domain in each schema, and domain names (possible result types of casts and functions) that exist in several schemas. A different base type would show in the description. */
 const ASK_DOMAINS = `WITH domains AS MATERIALIZED (SELECT oid, typname, typbasetype FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
   columns AS NOT MATERIALIZED (
     SELECT relname, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
@@ -49,17 +50,14 @@ const ASK_DOMAINS = `WITH domains AS MATERIALIZED (SELECT oid, typname, typbaset
   LIMIT 1`;
 
 export interface EvidenceWatchOptions {
-  /** Who can be asked, the primary first. */
+  /** Returns the servers that can be queried, the primary first. */
   readonly servers: () => readonly ServerAddress[];
   readonly open: (address: ServerAddress) => Promise<ServerConnection>;
-  /** What is known has changed. */
+  /** Called when the snapshot or its validity has changed. */
   readonly onLearned: () => void;
 }
 
-/**
- * Knows where the definitions of one database lead, and notices when they change. It has a connection of its own to the primary as long as clients use the
- * database.
- */
+/** Caches the catalog of one database and detects changes to it. Holds an internal connection to the primary while clients use the database. */
 export class EvidenceWatch {
   readonly facts: LearnedFacts = new LearnedFacts();
   readonly #options: EvidenceWatchOptions;
@@ -67,61 +65,61 @@ export class EvidenceWatch {
   #fingerprint: string | null = null;
   #hasRules = true;
   #differsByPath = false;
-  /** Changes that this router knows of, and how many of them what is known takes into account. */
+  /** Number of schema changes that this router has seen, and how many of them the snapshot reflects. */
   #changes = 1;
   #seenChanges = 0;
-  /** Nobody has looked for a while, or what was seen to have changed could not be read. */
+  /** True if the catalog has not been polled recently, or if a detected change could not be loaded. */
   #isStale = true;
-  /** Names that statements use and nobody knows, until the catalogue has been read. */
+  /** Unknown names that statements use, to be resolved by the next poll. */
   readonly #wanted = new Set<string>();
-  /** Names that the catalogue did not have when it was read for them. */
+  /** Names that were looked up and do not exist in the catalog. */
   readonly #missing = new Set<string>();
   #missingSinceMs = 0;
   readonly #waiting = new Set<() => void>();
   #used = true;
   #connection: ServerConnection | null = null;
   #running = false;
-  /** The connection is given up until a statement runs. */
+  /** True if the connection was closed on request. The next statement reopens it. */
   #resting = false;
-  /** The last attempt to ask has failed: nobody waits for the next. */
+  /** True if the last poll failed. Statements then do not wait for the next one. */
   #failing = false;
   #stopped = false;
   #lastReadAtMs = Number.NEGATIVE_INFINITY;
   #lastReadTookMs = 0;
   #readingSinceMs: number | null = null;
-  /** Ends the pause between two looks. */
+  /** Ends the pause between two polls. */
   #wake: (() => void) | null = null;
 
   constructor(options: EvidenceWatchOptions) {
     this.#options = options;
   }
 
-  /** The definitions may be others than those that are known. */
+  /** True if the snapshot may not match the database's current catalog. */
   get isInDoubt(): boolean {
     return this.#isStale || this.#seenChanges !== this.#changes;
   }
 
-  /** Statements have run in the database of late. */
+  /** True if statements have run in the database recently. */
   get isInUse(): boolean {
     return this.#running;
   }
 
-  /** A change may be rewritten into several statements, each with an answer. */
+  /** True if a rule may rewrite a DML statement into several statements, each with its own result. */
   get mayHaveRules(): boolean {
     return this.isInDoubt || this.#hasRules;
   }
 
-  /** A text may have columns of other collations or domains under another search path: no description tells that, but a server refuses to run it. */
+  /** True if a text's result columns can have other collations or domains under another search path. A description does not show this, but the server would refuse to execute the prepared statement. */
   get differsByPath(): boolean {
     return this.#differsByPath;
   }
 
-  /** Settings of an application's own that the database's code sets. */
+  /** Names of the custom settings that the database's functions set. */
   get settings(): ReadonlySet<string> {
     return this.facts.evidence?.settings ?? NO_SETTINGS;
   }
 
-  /** A statement is about to run, in which these names are not known. True: the catalogue is being asked, or will be in a moment. */
+  /** Call this before running a statement, with the names in it that the snapshot lacks. Returns true if a poll is running or about to start, so that waiting for it may help. */
   use(unknownNames: readonly string[]): boolean {
     this.#used = true;
     this.#resting = false;
@@ -136,33 +134,33 @@ export class EvidenceWatch {
     return (this.isInDoubt || wanted.length > 0) && !this.#failing;
   }
 
-  /** Each of these names was looked for, and is not there: a temporary table, or a mistake. */
+  /** True if all these names were looked up and do not exist. They are temporary tables or mistakes. */
   lacks(names: readonly string[]): boolean {
     return names.every(name => this.#readingSinceMs === null && this.#missing.has(name));
   }
 
-  /** Leaves the database, until a statement runs in it. */
+  /** Closes the connection to the database until the next statement runs in it. */
   rest(): void {
     this.#resting = true;
     this.#connection?.destroy(new Error('nobody may be connected to the database'));
     this.#wake?.();
   }
 
-  /** A server that is no longer there may never answer what it was asked. */
+  /** Drops the connection if its server has left the topology, since it may never respond. */
   onTopology(): void {
     const { host, port } = this.#connection?.address ?? {};
     if (!this.#options.servers().some(server => server.host === host && server.port === port)) this.#connection?.destroy(SERVER_GONE);
   }
 
-  /** Whether the catalogue may be read by then, going by how long it took the last time. */
+  /** True if a reload may finish within `ms`, judging by the duration of the last one. */
   isDueWithin(ms: number): boolean {
     const now = performance.now();
     return (this.#readingSinceMs ?? now) + this.#lastReadTookMs - now <= HOPE * ms;
   }
 
-  /** Resolves when the catalogue has been read, or cannot be, or after so long. */
+  /** Resolves when the catalog has been loaded, when loading fails, or after `timeoutMs`. */
   learned(atMostMs: number): Promise<void> {
-    // Who asks again and again must let others come in between.
+    // Use a real timer, so that a caller that retries in a loop does not starve the event loop.
     if (this.#stopped) return new Promise(resolve => void setTimeout(resolve, atMostMs).unref());
     return new Promise(resolve => {
       const done = (): void => {
@@ -175,7 +173,7 @@ export class EvidenceWatch {
     });
   }
 
-  /** A definition was changed by way of this router or one beside it. */
+  /** Records a schema change made through this router or another worker. */
   changed(): void {
     this.#changes += 1;
     this.#wake?.();
@@ -199,9 +197,9 @@ export class EvidenceWatch {
         lookTookMs = await this.#look(await this.#connect());
       } catch (error) {
         if (this.#connection?.ending.why === SERVER_GONE) continue;
-        // It was dropped. Test suites drop hundreds, and each attempt would cost every server a process.
+        // The database was dropped. Stop polling: test suites drop hundreds of databases, and each attempt would start a process on every server.
         if (error instanceof LoginRefused && error.fields.code === '3D000' && !this.#used) this.#resting = true;
-        // What is known holds, what is not stays with the primary: no server answers, or this role may not read the catalogue.
+        // No server responds, or the role may not read the catalog. Keep the current snapshot; statements with unknown names stay on the primary.
         this.#connection?.destroy(error as Error);
         this.#connection = null;
       }
@@ -246,7 +244,7 @@ export class EvidenceWatch {
     throw failure;
   }
 
-  /** Returns how long it took to see whether anything has changed, in milliseconds: that alone is done again and again. */
+  /** Checks the fingerprint and reloads if necessary. Returns the duration of the fingerprint query alone, in milliseconds, because only that query is repeated regularly. */
   async #look(connection: ServerConnection): Promise<number> {
     const timer = setTimeout(() => connection.destroy(new Error('the catalogue was not read in time')), ANSWER_TIMEOUT_MS).unref();
     try {
@@ -255,7 +253,7 @@ export class EvidenceWatch {
       const wanted = [...this.#wanted];
       const [row] = await connection.ask(ASK_FINGERPRINT);
       const tookMs = performance.now() - beganAtMs;
-      // A reading that was cut off is made again.
+      // An interrupted reload is started again.
       const isDue = this.#readingSinceMs !== null || changes !== this.#seenChanges;
       if (isDue || (row?.[0] ?? '') !== this.#fingerprint) await this.#readOrDoubt(connection);
       else this.#noteMissing(wanted, beganAtMs);
@@ -267,12 +265,12 @@ export class EvidenceWatch {
     }
   }
 
-  /** Somebody waits for the catalogue to be read. */
+  /** True if statements may be waiting for the catalog to be reloaded. */
   get #isWanted(): boolean {
     return this.isInDoubt || this.#wanted.size > 0;
   }
 
-  /** What is known outlasts a server that does not answer, but not one that has told of a change. */
+  /** A snapshot stays valid while no server responds, but not once a change has been detected and the reload has failed. */
   async #readOrDoubt(connection: ServerConnection): Promise<void> {
     try {
       await this.#read(connection);
@@ -303,7 +301,7 @@ export class EvidenceWatch {
     this.#options.onLearned();
   }
 
-  /** These were wanted before the catalogue was asked: they are known after that, or not there. */
+  /** Records names that were requested before this poll. Afterwards they are either in the snapshot or known not to exist. */
   #noteMissing(names: readonly string[], nowMs: number): void {
     if (nowMs - this.#missingSinceMs > FORGET_MISSING_MS || this.#missing.size > MAX_MISSING) {
       this.#missing.clear();
@@ -315,7 +313,7 @@ export class EvidenceWatch {
     }
   }
 
-  /** Until the next look is due. Whoever waits for the catalogue has it read as soon as its size allows. */
+  /** Waits until the next poll is due. If statements are waiting, the pause is only as long as the reload backoff requires. */
   async #pause(tookMs: number, failed: boolean): Promise<void> {
     if (failed) return await this.#sleep(LOOK_INTERVAL_MS, 'undisturbed');
     if (!this.#isWanted) await this.#sleep(Math.max(LOOK_INTERVAL_MS, LOOK_SHARE * tookMs), 'until-wanted');

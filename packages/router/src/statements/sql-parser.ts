@@ -1,8 +1,10 @@
+// Lazily loads PostgreSQL's own SQL parser (libpg-query, compiled to WebAssembly).
+
 import type { ParseTree, SqlParser } from '@understudy/core/sql';
 
 let parseSync: typeof import('libpg-query').parseSync | null = null;
 
-/** PostgreSQL's own grammar (WebAssembly), loaded by whoever needs it first and kept for the process. */
+/** Returns the parser. The first call loads it, and it is then kept for the life of the process. */
 export async function sqlParser(): Promise<SqlParser> {
   if (parseSync === null) {
     const grammar = await import('libpg-query');

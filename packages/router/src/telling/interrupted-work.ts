@@ -1,4 +1,6 @@
-/** What became of work that the loss of a primary interrupted, by the causes of {@link StatsCounter.retries}. */
+// Summarizes, after each failover, what happened to the transactions and statements that it interrupted.
+
+/** Labels for the outcomes of work interrupted by the loss of a primary. The keys are causes in {@link RouterCounters.retries}. */
 const OUTCOMES = {
   'carried-over': 'open transactions that went on elsewhere',
   'commit-committed': 'commits without an answer that were there',
@@ -12,10 +14,10 @@ const OUTCOMES = {
 type Outcome = keyof typeof OUTCOMES;
 export type InterruptedCounts = Readonly<Partial<Record<Outcome, number>>>;
 
-/** Most of what can go on has gone on by the first time; clients that were idle in a transaction find out later. */
+/** Most work has been recovered by the first report. Clients that were idle in a transaction are affected later. */
 const LOOKS_AFTER_MS = [3_000, 30_000];
 
-/** Tells, some time after each change of the primary, what became of work that was interrupted since the one before. Without any there is nothing to tell. */
+/** Reports, some time after each change of primary, the outcomes of the work interrupted since the previous report. Reports nothing if there was none. */
 export class InterruptedWork {
   readonly #retries: ReadonlyMap<string, number>;
   readonly #tellOf: (term: number, counts: InterruptedCounts) => void;
@@ -27,7 +29,7 @@ export class InterruptedWork {
     this.#tellOf = tell;
   }
 
-  /** The primary of this term is open. */
+  /** Call this when the primary of `term` starts taking writes. */
   switched(term: number): void {
     this.stop();
     this.#timers = LOOKS_AFTER_MS.map(ms => setTimeout(() => this.#tell(term), ms).unref());
@@ -45,13 +47,13 @@ export class InterruptedWork {
   }
 }
 
-/** What has been added, without what has not. */
+/** Returns the increase of each count, omitting those that did not increase. */
 export function since(before: InterruptedCounts, now: InterruptedCounts): InterruptedCounts {
   const added = Object.entries(now).map(([outcome, count]) => [outcome, count - (before[outcome as Outcome] ?? 0)] as const);
   return Object.fromEntries(added.filter(([, count]) => count > 0));
 }
 
-/** For people. */
+/** Formats the counts as a sentence for the event log. */
 export function describeInterrupted(counts: InterruptedCounts): string {
   const parts = Object.entries(OUTCOMES).flatMap(([outcome, words]) => {
     const count = counts[outcome as Outcome];

@@ -1,11 +1,13 @@
+// Samples routed statements for live display.
+
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
 
-/** Statements that one message carries; of more, a fair sample. */
+/** Maximum number of statements in one sample. */
 export const SAMPLE_LIMIT = 40;
-/** Longer texts are cut: this is for looking at, not for running. */
+/** Longer texts are truncated, since they are only displayed. */
 const TEXT_LIMIT_BYTES = 400;
 
-/** A statement that was answered, as the session knows it. Its text is made only when it is kept. */
+/** A completed statement, as reported by its session. Its text is decoded only if it ends up in a sample. */
 export interface AnsweredStatement {
   readonly fingerprint: Uint8Array;
   readonly kind: RoutedStatement['kind'];
@@ -16,10 +18,7 @@ export interface AnsweredStatement {
   readonly endedAtMs: number;
 }
 
-/**
- * What is routed where, for whoever looks at it now. While nobody does, the cost of a statement is one look at `active`. The sample is drawn
- * so that each statement of the time since the last one has the same chance to be in it.
- */
+/** Collects a uniform random sample (reservoir sampling) of the statements since the last `takeSample`. While it is inactive, a statement costs only a check of `active`. */
 export class StatementWatch {
   #active = false;
   #kept: AnsweredStatement[] = [];
@@ -34,7 +33,7 @@ export class StatementWatch {
     return this.#active;
   }
 
-  /** Begins or ends to look; what was seen before is forgotten. */
+  /** Starts or stops sampling, and discards the current sample. */
   setActive(active: boolean): void {
     this.#active = active;
     this.#kept = [];
@@ -50,7 +49,7 @@ export class StatementWatch {
     }
   }
 
-  /** The sample since the last call; null when nothing was routed. */
+  /** Returns the sample since the last call, or null if no statement was routed. */
   take(nowMs: number): StatementSample | null {
     if (this.#seen === 0) return null;
     const statements = this.#kept.map(({ fingerprint, ...rest }) => ({ text: textOf(fingerprint), ...rest }));
@@ -61,7 +60,7 @@ export class StatementWatch {
   }
 }
 
-/** A fingerprint is the statement's own text without literals and comments. */
+/** Decodes and truncates a fingerprint, which is a statement's text without literals and comments. */
 export function textOf(fingerprint: Uint8Array): string {
   const text = Buffer.from(fingerprint.buffer, fingerprint.byteOffset, Math.min(fingerprint.length, TEXT_LIMIT_BYTES)).toString('utf8');
   return fingerprint.length > TEXT_LIMIT_BYTES ? `${text}…` : text;

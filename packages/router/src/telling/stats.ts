@@ -1,21 +1,23 @@
+// The router's counters and histograms, shown by `SHOW understudy.stats` and in the metrics.
+
 import { type Histogram, newHistogram, observe, observed } from '@understudy/core/routing';
 
-/** Why a statement that was held failed: nothing came in time, or too many were held already. */
+/** The reason why a held statement failed: no server became available in time, or too many statements were already held. */
 export type HoldFailure = 'timed-out' | 'full';
 
-/** Counters of a proxy since its start. */
+/** Counters of one router since it started. */
 export class StatsCounter {
   readonly reads: Map<string, number> = new Map();
   readonly retries: Map<string, number> = new Map();
   writes = 0;
-  /** Reads answered on connections that several clients share. */
+  /** Reads served on lanes (multiplexed connections). */
   laneReads = 0;
   refusedLogins = 0;
   cancels = 0;
 
-  /** How long members took to answer. */
+  /** Response times by member. */
   readonly answers: Map<string, Histogram> = new Map();
-  /** How long statements were held for a primary. */
+  /** Times for which statements were held while waiting for a primary. */
   readonly holds: Histogram = newHistogram();
   readonly holdFailures: Record<HoldFailure, number> = { 'timed-out': 0, full: 0 };
 
@@ -33,7 +35,7 @@ export class StatsCounter {
     this.retries.set(cause, (this.retries.get(cause) ?? 0) + 1);
   }
 
-  /** By name, for `SHOW understudy.stats`. */
+  /** Yields all counters by name, for `SHOW understudy.stats`. */
   *counts(): IterableIterator<readonly [name: string, value: number]> {
     yield ['writes', this.writes];
     yield ['refused_logins', this.refusedLogins];

@@ -1,18 +1,20 @@
+// A topology source for clusters that Understudy does not manage. It derives the topology by polling each server for its role.
+
 import { type Address, addressName, Discovery, type SelfReport, type Topology } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import { PatroniWatch } from './patroni-watch.ts';
 import type { WatchedTopology } from './ports.ts';
 import { ServerWatch, type WatchHost } from './server-watch.ts';
 
-/** Servers that nobody but they themselves can be asked about: named one by one, or by Patroni's REST API. */
+/** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
 export type ServerSource =
   | { readonly kind: 'addresses'; readonly addresses: readonly Address[] }
   | { readonly kind: 'patroni'; readonly apis: readonly Address[] };
 
-/** The start does not wait longer than this for servers that do not answer. */
+/** Maximum time that `start` waits for unresponsive servers. */
 const FIRST_ANSWERS_MS = 2_000;
 
-/** A cluster that somebody else runs: which of the servers is what, they are asked themselves. */
+/** Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. */
 export function askedTopology(options: RouterOptions, source: ServerSource): AskedTopology {
   switch (source.kind) {
     case 'addresses':
@@ -24,8 +26,9 @@ export function askedTopology(options: RouterOptions, source: ServerSource): Ask
   }
 }
 
+/** Runs one {@link RolePoller} per server and combines their reports into a topology. */
 export class AskedTopology implements WatchedTopology, WatchHost {
-  /** Nobody tells of a switchover before it is done. */
+  /** Always null: an unmanaged cluster does not announce switchovers. */
   readonly drainingFor: null = null;
   readonly #options: RouterOptions;
   readonly #patroni: PatroniWatch | null;
@@ -33,10 +36,10 @@ export class AskedTopology implements WatchedTopology, WatchHost {
   readonly #watches = new Map<string, ServerWatch>();
   readonly #listeners = new Set<(topology: Topology) => void>();
   readonly #addresses: readonly Address[];
-  /** The first questions, for whose answers the start waits. */
+  /** The first poll of each server, which `start` waits for. */
   #first: Promise<void>[] | null = [];
 
-  /** `patroni` names the servers where they are not known by their addresses. */
+  /** @param patroni Supplies the server addresses if they are not given in `addresses`. */
   constructor(options: RouterOptions, addresses: readonly Address[], patroni: PatroniWatch | null) {
     this.#options = options;
     this.#patroni = patroni;
@@ -65,7 +68,7 @@ export class AskedTopology implements WatchedTopology, WatchHost {
     await Promise.all(first);
   }
 
-  /** The servers confirm what they are by themselves. */
+  /** No-op: polling the servers keeps the view current. */
   confirm(): void {}
 
   stop(): void {
@@ -74,7 +77,7 @@ export class AskedTopology implements WatchedTopology, WatchHost {
     this.#listeners.clear();
   }
 
-  // ---- what the servers tell
+  // ---- Callbacks of the pollers
 
   get searching(): boolean {
     return this.current().primary.kind === 'absent';

@@ -1,9 +1,11 @@
+// Holds the router's current topology, and lets requests wait for the next one while there is no usable primary.
+
 import { performance } from 'node:perf_hooks';
 import { type Topology, XidBoundaries } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { RouterEvent, TopologySource } from './ports.ts';
 
-/** The topology as it is, and a place to wait for the next one. */
+/** Follows a topology source, wakes held requests on every change, and emits the `held`, `released` and `switched` events. */
 export class ClusterWatch {
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #options: Pick<RouterOptions, 'maxHeld'>;
@@ -13,7 +15,7 @@ export class ClusterWatch {
   readonly xidBoundaries: XidBoundaries = new XidBoundaries();
   #topology: Topology;
   #heldSinceMs: number | null = null;
-  /** Term of the last primary that was open; 0 before the first. */
+  /** Term of the last primary that accepted writes, or 0 before the first. */
   #openTerm = 0;
 
   constructor(
@@ -39,7 +41,7 @@ export class ClusterWatch {
     return this.#waiting.size;
   }
 
-  /** Why there is nothing to send to a primary. */
+  /** Explains why requests cannot be sent to a primary. */
   get reason(): string {
     const { primary } = this.#topology;
     switch (primary.kind) {
@@ -54,12 +56,12 @@ export class ClusterWatch {
     }
   }
 
-  /** Room for one more statement that waits. */
+  /** True if fewer than `maxHeld` statements are waiting. */
   get hasRoom(): boolean {
     return this.#waiting.size < this.#options.maxHeld;
   }
 
-  /** Waits for the next topology or until the time is up; `cancel` ends the wait early. */
+  /** Waits for the next topology or the timeout. `cancel` ends the wait early. */
   nextTopology(timeoutMs: number): { readonly over: Promise<void>; readonly cancel: () => void } {
     if (this.#heldSinceMs === null) {
       this.#heldSinceMs = performance.now();
@@ -96,7 +98,7 @@ export class ClusterWatch {
     for (const done of this.#waiting) done();
   }
 
-  /** A new term's primary is named first and opens later; the first one that this router ever meets is no switch. */
+  /** Emits `switched` when the primary of a new term opens for writes, not when it is first named. The first primary that the router sees does not count. */
   #noteSwitch({ primary, term }: Topology): void {
     if (primary.kind !== 'open' || term <= this.#openTerm) return;
     if (this.#openTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });

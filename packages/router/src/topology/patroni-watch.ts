@@ -1,10 +1,12 @@
+// Discovers the members of a Patroni cluster through its REST API.
+
 import { type Address, addressName, patroniMembers } from '@understudy/core/routing';
 
 const LOOK_MS = 2_000;
 const ANSWER_TIMEOUT_MS = 2_000;
 const MAX_ANSWER_BYTES = 4 * 1024 * 1024;
 
-/** Which servers a Patroni cluster has, by its REST API. Who of them is the primary is asked of themselves, which is quicker than Patroni's loop. */
+/** Polls Patroni for the cluster's member addresses. Roles come from the servers themselves, which is faster than Patroni's loop. */
 export class PatroniWatch {
   readonly #apis: readonly Address[];
   #known = '';
@@ -15,7 +17,7 @@ export class PatroniWatch {
     this.#apis = apis;
   }
 
-  /** Tells the members' addresses, and again whenever they are others. Resolves when the API has been asked once. */
+  /** Calls `onMembers` with the addresses, and again whenever they change. Resolves after the first poll. */
   async start(onMembers: (addresses: readonly Address[]) => void): Promise<void> {
     const addresses = await membersOf(this.#apis).catch(() => null);
     if (this.#stopped) return;
@@ -33,7 +35,7 @@ export class PatroniWatch {
   }
 }
 
-/** The members that the first API names that answers. Rejects, with what the last one said, when none does. */
+/** Returns the members from the first API that lists any. Rejects with the last API's error if none does. */
 export async function membersOf(apis: readonly Address[]): Promise<readonly Address[]> {
   let failure: Error = new Error('no API is named');
   for (const api of apis) {

@@ -1,30 +1,32 @@
+// The interfaces through which the router receives its topology and reports events.
+
 import type { Topology } from '@understudy/core/routing';
 
-/** Where the proxy learns which server is what. The value changes only as a whole. */
+/** Provides the current topology: which server is the primary and which are replicas. Each change replaces the whole value. */
 export interface TopologySource {
   current(): Topology;
   /** Calls the listener after each change, until the returned function is called. */
   subscribe(listener: (topology: Topology) => void): () => void;
-  /** Of a standby cluster: calls the listener with each position of the source that is heard of, and when it was there (this process's clock). */
+  /** For a standby cluster: calls the listener with each known position of the source, and the time at which the source was there (on this process's clock). */
   onSourcePosition?(listener: (lsn: bigint, atMs: number) => void): void;
 }
 
-/** A topology that a proxy's process keeps up to date by itself. */
+/** A topology source that the proxy process starts, stops and keeps up to date. */
 export interface WatchedTopology extends TopologySource {
-  /** The switchover that is being drained for; null when there is none. */
+  /** ID of the switchover that the router is draining for, or null. */
   readonly drainingFor: string | null;
-  /** Resolves when there is something to begin with, or that has taken too long. */
+  /** Resolves when an initial topology is available, or after a timeout. */
   start(): Promise<void>;
-  /** All that there was to hear at that moment (on this process's clock) has been heard. */
+  /** Records that all updates up to `atMs` (on this process's clock) have been received. */
   confirm(atMs: number): void;
   stop(): void;
 }
 
-/** Things that an operator should know; the caller makes events and log lines of them. */
+/** Events of interest to an operator. The router's host turns them into cluster events and log lines. */
 export type RouterEvent =
   | { readonly kind: 'switched'; readonly term: number; readonly primary: string }
   | { readonly kind: 'held'; readonly reason: string }
   | { readonly kind: 'released'; readonly heldMs: number }
-  /** What became of the work that a change of the primary interrupted, by outcome. */
+  /** Counts, by outcome, of the work that a change of primary interrupted. */
   | { readonly kind: 'interrupted'; readonly term: number; readonly counts: Readonly<Record<string, number>> }
   | { readonly kind: 'warning'; readonly message: string };

@@ -1,24 +1,23 @@
+// Polls one server of an unmanaged cluster for its role, timeline and system identifier.
+
 import { type Address, addressName, ASK_IDENTITY, ASK_ROLE, readRole, type SelfReport } from '@understudy/core/routing';
 import { Backend } from '@understudy/wire';
 import type { RouterOptions } from '../options.ts';
 import { openAsRouter } from '../servers/router-connection.ts';
 import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
 
-/** Between two questions while there is a primary, and while there is none: then somebody has to say that it has become one. */
+/** Polling intervals with and without a known primary. Without one, polling is faster so that a promotion is noticed quickly. */
 const SLOW_LOOK_MS = 250;
 const SEARCH_LOOK_MS = 50;
 
 export interface WatchHost {
-  /** There is no primary. */
+  /** True while there is no primary. */
   readonly searching: boolean;
-  /** The server said what it is; null: it cannot be reached. */
+  /** Called with the result of each poll, or with null if the server is unreachable. */
   onReport(id: string, report: SelfReport | null): void;
 }
 
-/**
- * Asks one server what it is, again and again on one connection. PostgreSQL says of itself when it is promoted (in_hot_standby is reported), and the
- * end of the connection is news as well: then it is asked at once.
- */
+/** Polls one server on a persistent connection. It also polls immediately when the connection is lost, or when the server reports a parameter change, which it does on promotion (in_hot_standby). */
 export class ServerWatch implements ServerConnectionOwner {
   readonly address: Address;
   readonly id: string;
@@ -28,7 +27,7 @@ export class ServerWatch implements ServerConnectionOwner {
   #identity: string | null = null;
   #timeline = 0;
   #asking = false;
-  /** There was news while the server was being asked. */
+  /** True if an event that calls for a new poll occurred during the current one. */
   #again = false;
   #timer: NodeJS.Timeout | null = null;
   #ended = false;
@@ -40,7 +39,7 @@ export class ServerWatch implements ServerConnectionOwner {
     this.#host = host;
   }
 
-  /** Asks now, and goes on asking. Resolves with the answer to this question, or when there is none to be had. */
+  /** Polls now and schedules the next poll. Resolves when this poll has completed or failed. */
   async look(): Promise<void> {
     if (this.#ended) return;
     if (this.#asking) {
@@ -52,7 +51,7 @@ export class ServerWatch implements ServerConnectionOwner {
     this.#asking = true;
     this.#again = false;
     let report = await this.#ask().catch(() => null);
-    // The end of a connection says little of the server: whether it takes a new one does.
+    // A lost connection does not mean that the server is down, so try a new one.
     if (report === null && this.#again) report = await this.#ask().catch(() => null);
     this.#asking = false;
     if (this.#ended) return;
@@ -76,7 +75,7 @@ export class ServerWatch implements ServerConnectionOwner {
       const [row] = await connection.ask(ASK_ROLE);
       const answer = row === undefined ? null : readRole(row);
       if (answer === null) return null;
-      // A server moves on to newer timelines only, for as long as it runs; while it receives nothing it may not know any more on which it is.
+      // A running server only moves to newer timelines, but a replica that is not streaming may fail to report its current one.
       this.#timeline = Math.max(this.#timeline, answer.timeline);
       return { role: answer.role, timeline: this.#timeline, systemIdentifier: this.#identity };
     } finally {
@@ -84,7 +83,7 @@ export class ServerWatch implements ServerConnectionOwner {
     }
   }
 
-  /** It hangs, which is no news: it has had its time. */
+  /** Clears the connection first, so that its loss does not trigger an immediate retry against a hung server. */
   #giveUp(connection: ServerConnection): void {
     if (this.#connection === connection) this.#connection = null;
     connection.destroy(new Error('the server did not answer in time'));
@@ -101,7 +100,7 @@ export class ServerWatch implements ServerConnectionOwner {
     return connection;
   }
 
-  // ---- what the connection tells
+  // ---- Connection events
 
   onAside(_from: ServerConnection, type: number): void {
     if (type === Backend.parameterStatus) void this.look();
@@ -114,19 +113,19 @@ export class ServerWatch implements ServerConnectionOwner {
   }
 
   onAnswer(): void {
-    // Its own questions are answered where they are asked.
+    // Responses to internal queries go to their callers.
   }
 
   onChunkEnd(): void {
-    // There is nothing to write.
+    // There is no output to flush.
   }
 
   onDrain(): void {
-    // There is nothing to write.
+    // There is no output to flush.
   }
 }
 
-/** Null where the role may not ask: servers of other clusters are not told from ours then. */
+/** Returns null if the role may not read it. Servers of other clusters then cannot be detected. */
 async function identityOf(connection: ServerConnection): Promise<string | null> {
   try {
     return (await connection.ask(ASK_IDENTITY))[0]?.[0] ?? null;

@@ -1,3 +1,5 @@
+// Groups a client's protocol messages into requests, classifies their SQL, and resolves the names of prepared statements and portals. This is the first step for everything that a client sends.
+
 import { type CachedStatement, isEndOfTransaction, type SqlClassifier } from '@understudy/core/sql';
 import { type FrameHandler, Frontend, frontend, HEADER_BYTES, ProtocolError } from '@understudy/wire';
 import { addText, type ClientMessage, type ClientUnit, forgets, forgetsAll, newUnit, onlyPrepares } from './client-unit.ts';
@@ -5,29 +7,29 @@ import { type NameChange, StatementNames } from './statement-names.ts';
 import type { PreparedStatement } from '../servers/prepared.ts';
 import type { KnownText, Texts } from '../servers/statements.ts';
 
-/** Prepared statements that one client may hold at once. */
+/** Maximum number of prepared statements per client. */
 const MAX_STATEMENTS = 10_000;
-/** Portals whose statement is remembered. */
+/** Maximum number of portals whose statement is remembered. */
 const MAX_PORTALS = 1_000;
-/** Names that may change their meaning ahead of their answers. */
+/** Maximum number of statement names with changes that the backend has not confirmed yet. */
 const MAX_OPEN_NAMES = 1_000;
-/** Close, Parse, Describe, Bind, Describe, Execute. */
+/** The longest sequence for one execution: Close, Parse, Describe, Bind, Describe, Execute. */
 const MESSAGES_OF_A_RUN = 6;
 
-/** Who takes a client's work. */
+/** The consumer of a client's requests, implemented by the session. */
 export interface UnitReceiver {
-  /** A unit is whole, or must be served as far as it goes (`complete` tells which). Called again for each further piece of it. */
+  /** A request is complete, or must be served as far as it has arrived (see `complete`). Called again for each further part. */
   onUnit(unit: ClientUnit): void;
-  /** A piece of COPY data, CopyDone or CopyFail, which belongs to the statement that runs. */
+  /** CopyData, CopyDone or CopyFail for the running statement. */
   onCopy(message: ClientMessage): void;
-  /** A Sync without anything before it. True: it belongs to the COPY that runs. */
+  /** A Sync without preceding messages. Returns true if it belongs to the running COPY. */
   takesLoneSync(message: ClientMessage): boolean;
   onTerminate(): void;
-  /** All that came before this unit is answered; null: all that came. */
+  /** Returns true if all requests before this one have completed. With null, all requests received so far. */
   isAnswered(unit: ClientUnit | null): boolean;
-  /** That is so, and the unit is of an open transaction that a replica serves or may serve. */
+  /** Returns true if all earlier requests have completed, and this one belongs to a transaction that is on a replica or may start on one. */
   isForReplica(unit: ClientUnit): boolean;
-  /** The server reads the text as the classifier does. */
+  /** Returns true if the classifier reads the text as the server does. */
   reads(chunk: Buffer, start: number, end: number): boolean;
   nowMs(): number;
 }
@@ -39,23 +41,19 @@ interface HeldMessage {
   readonly end: number;
 }
 
-/**
- * Makes units of work of a client's messages, and keeps what names mean: statements and portals. Names are given their meaning in the order
- * of arrival, so a pipeline means what it says even when its parts run on different servers. A message whose meaning rests on answers that are still
- * to come is held until then, with all behind it.
- */
+/** Builds requests from a client's messages, and tracks its statement and portal names. Names are resolved in order of arrival, so a pipeline keeps its meaning even if its parts run on different servers. A message whose meaning depends on an outstanding response is held until that arrives, together with all later messages. */
 export class ClientReader implements FrameHandler {
   readonly #receiver: UnitReceiver;
   readonly #classifier: SqlClassifier;
   readonly #texts: Texts;
-  /** An extended unit is served in pieces of this many bytes before its Sync comes, so that no client can fill the memory. */
+  /** An extended-protocol request is served in parts of this size before its Sync arrives, so that no client can exhaust memory. */
   readonly #maxOpenBytes: number;
   readonly #names = new StatementNames();
   readonly #portals = new Map<string, PreparedStatement | null>();
   #building: ClientUnit | null = null;
-  /** The unit that goes on with a transaction for a replica, behind a Flush. */
+  /** The request that continues a replica transaction after a Flush. */
   #ofReplica: ClientUnit | null = null;
-  /** Messages since a piece of it became due. */
+  /** Number of messages received since a part of the request became due. */
   #overdue = 0;
   #held: HeldMessage[] = [];
 
@@ -66,17 +64,17 @@ export class ClientReader implements FrameHandler {
     this.#maxOpenBytes = maxOpenBytes;
   }
 
-  /** The client is not to be read from until {@link goOn} has taken what is held. */
+  /** True while messages are held. The caller must not read from the client until {@link resume} has processed them. */
   get isHolding(): boolean {
     return this.#held.length > 0;
   }
 
-  /** What is held can be taken now. */
+  /** True if the held messages can be processed now. */
   get mayGoOn(): boolean {
     return this.#held.length > 0 && this.#receiver.isAnswered(this.#building);
   }
 
-  /** Throws as {@link onFrame} does. */
+  /** Processes the held messages. Throws as {@link onFrame} does. */
   goOn(): void {
     for (const { type, chunk, start, end } of this.#held.splice(0)) this.onFrame(type, chunk, start, end);
   }
@@ -85,7 +83,7 @@ export class ClientReader implements FrameHandler {
     if (this.#held.length > 0 || !this.#take(type, chunk, start, end)) this.#held.push({ type, chunk, start, end });
   }
 
-  /** False: it cannot be said yet what the message means. */
+  /** Returns false if the message cannot be interpreted yet. */
   #take(type: number, chunk: Buffer, start: number, end: number): boolean {
     switch (type) {
       case Frontend.query:
@@ -122,19 +120,19 @@ export class ClientReader implements FrameHandler {
     }
   }
 
-  /** Only COPY data comes in parts. */
+  /** Only COPY data arrives in parts. */
   onPart(type: number, chunk: Buffer, start: number, end: number, _last: boolean): void {
     this.onFrame(type, chunk, start, end);
   }
 
-  /** Data that comes before its statement was sent stays behind it. */
+  /** COPY data that arrives before its statement was sent is queued behind that statement. */
   #copy(sent: ClientMessage): void {
     const unit = this.#building;
     if (unit !== null && unit.sent < unit.messages.length) this.#add(unit, sent);
     else this.#receiver.onCopy(sent);
   }
 
-  /** What the name means rests on what has become of earlier units. */
+  /** Returns true if the name's meaning depends on the outcome of an earlier request. */
   #mustWait(name: string): boolean {
     if (!this.#names.isOpen(name, this.#building)) return false;
     if (!this.#receiver.isAnswered(this.#building)) return true;
@@ -158,7 +156,7 @@ export class ClientReader implements FrameHandler {
     return true;
   }
 
-  /** A message that needs no Sync. Messages of the extended protocol before it, without Sync, are one transaction with it. */
+  /** Completes a request with a message that needs no Sync. Earlier extended-protocol messages without a Sync belong to the same transaction. */
   #alone(unit: ClientUnit, sent: ClientMessage, sql: CachedStatement | null): void {
     this.#building = null;
     unit.complete = true;
@@ -167,7 +165,7 @@ export class ClientReader implements FrameHandler {
     this.#receiver.onUnit(withMessage(unit, sent));
   }
 
-  /** A text that runs takes names away. */
+  /** Removes the statement names that executing this text deallocates. */
   #forget(sql: CachedStatement, target: PreparedStatement | null, unit: ClientUnit): NameChange | null {
     if (target !== null) return this.#names.take([target.clientName], unit);
     if (!forgetsAll(sql)) return null;
@@ -193,7 +191,7 @@ export class ClientReader implements FrameHandler {
     return true;
   }
 
-  /** A client that prepares ever new statements without waiting for an answer. */
+  /** Limits a client that keeps preparing new statements without waiting for responses. */
   #hasTooManyOpen(): boolean {
     if (this.#names.openCount < MAX_OPEN_NAMES || !this.#receiver.isAnswered(this.#building))
       return this.#names.openCount >= MAX_OPEN_NAMES;
@@ -227,7 +225,7 @@ export class ClientReader implements FrameHandler {
     if (this.#mustWait(target.statement)) return false;
     const statement = this.#names.get(target.statement);
     this.#portals.set(target.portal, statement);
-    // Portals end with their transaction, which cannot be seen from here: the oldest go. What runs an unknown one goes to the primary.
+    // Portals end with their transaction, which is not visible here, so evict the oldest. Executing an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
     const unit = this.#unit();
     if (statement !== null) this.#addPrepared(unit, statement, false);
@@ -275,11 +273,11 @@ export class ClientReader implements FrameHandler {
 
   #flush(chunk: Buffer, start: number, end: number): void {
     const unit = this.#building;
-    // Right behind a cut there is nothing to ask for.
+    // Right after a split, there is nothing to flush.
     if (unit === null || unit.messages.length === 0) return;
-    // Cut there, each part can be seen to by itself: is the replica fresh enough, and may it run this?
+    // Splitting here lets each part be checked separately: whether the replica is fresh enough, and whether it may run the part.
     const isPart = unit.sent === 0 && (unit === this.#ofReplica || this.#receiver.isForReplica(unit)) && isSameWithSync(unit);
-    // With more behind it in the same packet the client does not wait for the answers.
+    // If more follows in the same packet, the client is not waiting for the responses.
     if (isPart || (onlyPrepares(unit) && end === chunk.length)) {
       unit.endsInFlush = true;
       unit.complete = true;
@@ -289,7 +287,7 @@ export class ClientReader implements FrameHandler {
     this.#receiver.onUnit(withMessage(unit, message(Frontend.flush, chunk, start, end, null)));
   }
 
-  /** The definitions behind a statement may have changed since it was prepared. */
+  /** Reclassifies the statement first, because the catalog may have changed since it was prepared. */
   #addPrepared(unit: ClientUnit, { sql }: PreparedStatement, runs: boolean): void {
     this.#classifier.bringUpToDate(sql);
     addText(unit, sql, runs);
@@ -308,7 +306,7 @@ export class ClientReader implements FrameHandler {
     const pieces = Math.floor(unit.bytes / this.#maxOpenBytes);
     withMessage(unit, added);
     if (this.#overdue === 0 && unit.bytes < (pieces + 1) * this.#maxOpenBytes) return;
-    // The next piece may go to another server: a Bind stays with its Execute.
+    // The next part may go to another server, so keep a Bind together with its Execute.
     this.#overdue += 1;
     if (added.type !== Frontend.execute && this.#overdue < MESSAGES_OF_A_RUN) return;
     this.#overdue = 0;
@@ -316,20 +314,20 @@ export class ClientReader implements FrameHandler {
   }
 }
 
-/** Of a unit in an open transaction: a Sync behind it would end nothing. In the middle of a COPY one is not even answered. */
+/** For a request in an open transaction, returns true if a Sync at this point would end nothing. During a COPY, the backend would not even respond to it. */
 function isSameWithSync({ statements, messages }: ClientUnit): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const end = statements.findIndex(isEndOfTransaction);
   return end < 0 || (end === statements.length - 1 && messages.at(-1)?.type === Frontend.execute);
 }
 
-/** What a lone DEALLOCATE names: the server may know it by another name. */
+/** Returns the name in a lone DEALLOCATE, or null. The backend may know the statement by another name. */
 function deallocatedName({ unit }: CachedStatement): string | null {
   const effect = unit.statements.length === 1 ? unit.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;
 }
 
-/** The unit runs something that the proxy has not seen the text of. */
+/** Marks a request as running something whose text the router has not seen. */
 function runUnknown(unit: ClientUnit): void {
   unit.runsUnknown = true;
   unit.demand = 'primary';

@@ -1,3 +1,5 @@
+// Defines `ClientRequest`, the unit in which the router queues, routes and retries a client's work, and the predicates that describe what a request may do.
+
 import {
   type CachedStatement,
   type Demand,
@@ -18,98 +20,98 @@ import type { LostCommit } from './pending-commit.ts';
 import type { PreparedStatement } from '../servers/prepared.ts';
 import type { NameChange } from './statement-names.ts';
 
-/** One message of a client, as a range of the chunk in which it came. */
+/** One client message, as a range of the chunk in which it arrived. */
 export interface ClientMessage {
   readonly type: number;
   readonly chunk: Buffer;
   readonly start: number;
   readonly end: number;
-  /** What Parse, Bind, Describe, Close and Execute refer to; null: nothing that the client prepared. */
+  /** The statement that a Parse, Bind, Describe, Close or Execute refers to. Null if the client prepared no such statement. */
   readonly statement: PreparedStatement | null;
-  /** Names the portal instead of the statement (Describe, Close). */
+  /** The Describe or Close names a portal, not a statement. */
   readonly ofPortal: boolean;
-  /** It gives or takes names of statements; null: it does neither. */
+  /** The statement names that the message defines or removes. Null if it changes none. */
   readonly change: NameChange | null;
 }
 
 /**
- * What PostgreSQL takes as one implicit transaction: a simple Query, a function call, or the messages up to a Sync. A unit runs on one
- * server. It is open while its Sync has not come: a client may ask for answers before (Flush). What has only been prepared by then is a unit of its own, and so is
- * any such part in a transaction that is for a replica.
+ * The messages that PostgreSQL treats as one implicit transaction: a simple Query, a function call, or extended-protocol messages up to a Sync. A request runs on one server.
+ *
+ * A request is incomplete until its Sync arrives, but a client may ask for responses earlier with Flush. If it has only prepared statements by then, or is in a replica transaction, the part up to the Flush becomes a request of its own.
  */
 export interface ClientUnit {
   readonly kind: 'query' | 'extended' | 'function';
   readonly messages: ClientMessage[];
   bytes: number;
-  /** The Sync is there, or the kind needs none. */
+  /** The Sync has arrived, or this kind of request needs none. */
   complete: boolean;
-  /** It ends in a Flush: its client is not told that it is over, and has more to say before its Sync. */
+  /** The request was split off at a Flush. The client gets no ReadyForQuery, and will send more before its Sync. */
   endsInFlush: boolean;
-  /** Such a unit, which came before this one in the same group and is not answered yet. */
+  /** The preceding part, split off at a Flush, while its outcome is still pending. */
   behind: ClientUnit | null;
-  /** Messages already sent to a server. */
+  /** Number of messages already sent to a backend. */
   sent: number;
-  /** Texts that the unit parses or runs, in order. */
+  /** The texts that the request parses or executes, in order. */
   readonly texts: CachedStatement[];
-  /** Those of them that it runs. */
+  /** The texts that the request executes. */
   readonly runs: CachedStatement[];
-  /** Generation of the classifier that its first text was judged with. */
+  /** The classifier generation with which the first text was classified. */
   generation: number;
-  /** Statements that it runs. */
+  /** The statements that the request executes. */
   readonly statements: Statement[];
   readonly effects: SessionEffect[];
   demand: Demand;
-  /** It runs a portal that the proxy knows nothing of. */
+  /** The request executes a portal or function call whose text the router does not know. */
   runsUnknown: boolean;
-  /** Set when the unit must not go to a replica again, with the reason. */
+  /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
   primaryBecause: string | null;
-  /** On the monotonic clock, for the hold timeout. */
+  /** Arrival time on the monotonic clock, for the hold timeout. */
   readonly arrivedAtMs: number;
-  /** The unit has failed already: what remains of it is skipped up to its Sync. */
+  /** The request has failed, and its remaining messages are skipped up to the Sync. */
   skipped: boolean;
-  /** What the unit must see if it reads; null until it is first looked at. */
+  /** The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read. */
   need: ReadNeed | null;
-  /** Of a group that is sent in pieces: how many messages it had when the need of its last piece was taken. */
+  /** For a request sent in parts: the number of messages that it had when `barrier` was last taken. */
   needsFor: number;
-  /** When it was first looked at, on the monotonic clock. */
+  /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
   beganAtMs: number;
-  /** When it began to wait for a primary; 0: it does not. */
+  /** When the request began to wait for a primary. 0 if it is not waiting. */
   heldAtMs: number;
-  /** Bytes of it that are counted as waiting in the proxy. */
+  /** Bytes of this request that count toward the size of the session's queue. */
   waitingBytes: number;
-  /** How often it was sent to a server. What was lost with a server that was dying already does not count again. */
+  /** How often the request was sent to a server. Repeated losses from the same server failure count once. */
   attempts: number;
-  /** How many connections could not be made for it. */
+  /** Number of failed attempts to get a connection for the request. */
   openingsFailed: number;
-  /** Which server it was lost with last, and when that began (monotonic). */
+  /** The server with which the request was last lost, and when that failure began (monotonic clock). */
   lastLoss: { readonly member: string; readonly atMs: number } | null;
-  /** It must not share a connection with other clients' reads again. */
+  /** The request must not be multiplexed again. */
   alone: boolean;
-  /** It was running when its connection ended without a word: it may be what killed the server. `ledTerm` null: that was a replica. */
+  /** Set if the connection closed without an error while the request was running, so that the request may have crashed the server. `primaryTerm` is null for a replica. */
   suspectedSince: { readonly server: ServerAddress; readonly atMs: number; readonly ledTerm: number | null } | null;
-  /** Its commit was lost with its server: what has become of it is asked before anything else. */
+  /** The request's commit was lost with its server. Its status must be resolved before anything else. */
   lostCommit: LostCommit | null;
-  /** It looks like a read, and was lost with a primary before it was known where its names lead. */
+  /** The request looks like a read, but was lost with a primary before the catalog confirmed that. */
   mayHaveOnlyRead: boolean;
-  /** It begins a transaction, and was lost with a primary: whether that can be done again is asked first. */
+  /** The request begins a transaction and was lost with a primary. It must be checked for replayability first. */
   isLostBegin: boolean;
-  /** Commands that the router has to run right behind one of its statements; null: none. */
+  /** Returns the internal commands to run right after one of the request's statements. Null if there are none. */
   inserts: ((statement: Statement) => readonly string[]) | null;
-  /** It was sent in a transaction, where what fails cannot be run again. */
+  /** The request was sent inside a transaction, where a failed statement cannot be retried. */
   inTransaction: boolean;
-  /** Its texts may mean something else than a moment ago: a server must parse them, though it has the same ones prepared. */
+  /** The meaning of the texts may have just changed. The backend must parse them even if it already has them prepared. */
   parsesAnew: boolean;
-  /** A statement that it uses has come to another result on the server that it was sent to than its client was told. */
+  /** On the backend that received the request, one of its statements has other result columns than were described to the client. */
   isOutdated: boolean;
-  /** The first of its statements that cannot run any more as its client was told, with the error for it; known just before the unit is sent. */
+  /** The first prepared statement that can no longer run as described to the client, with its error. Determined just before the request is sent. */
   invalid: { readonly statement: PreparedStatement; readonly error: Buffer; readonly on: object } | null;
-  /** It ran while the definitions of the database were in doubt: it may have led anywhere. */
+  /** The request ran while the catalog cache was stale, so it may have done anything. */
   isUnproven: boolean;
-  /** It has waited for the catalogue to be read, and does not do so again. */
+  /** The request has already waited once for the catalog, and does not wait again. */
   hasWaitedForCatalog: boolean;
-  /** Data that its client copied in, or a long batch, went to the server and is not kept. */
+  /** COPY data or part of a long batch was sent and not retained, so the request cannot be replayed. */
   lacksData: boolean;
-  /** Reads on replicas have been told to the primary before the unit changes what they read. */
+  /** The request is DDL, and has already waited for replica reads to take their locks on the primary. */
   hasWaitedForReads: boolean;
 }
 
@@ -157,25 +159,22 @@ export function newUnit(kind: ClientUnit['kind'], arrivedAtMs: number): ClientUn
   };
 }
 
-/**
- * True when the unit has only prepared and described statements so far. A server keeps nothing of that but the statements, which any other can be given, too: it need not
- * be the same one that runs them.
- */
+/** Returns true if the request has only prepared and described statements so far. These can be prepared again anywhere, so another backend may execute them. */
 export function onlyPrepares({ messages, sent }: ClientUnit): boolean {
   return sent === 0 && messages.every(({ type, ofPortal }) => type === Frontend.parse || (type === Frontend.describe && !ofPortal));
 }
 
-/** One server's death shows on each of its connections by itself, in no order: those that a unit meets within this time are one death. */
+/** A server failure shows on each of its connections separately, in any order. Losses within this time count as one failure. */
 const ONE_DEATH_MS = 1000;
 
-/** The connection that the unit was sent on is lost. A unit that loses one server after the other may be why they die, and has a limit. */
+/** Records that the request's connection was lost. Attempts are limited, because a request that loses one server after another may be the cause. A repeated loss from the same failure is not counted. */
 export function noteLoss(unit: ClientUnit, member: string, nowMs: number): void {
   const { lastLoss } = unit;
   if (lastLoss?.member === member && nowMs - lastLoss.atMs < ONE_DEATH_MS) unit.attempts -= 1;
   else unit.lastLoss = { member, atMs: nowMs };
 }
 
-/** The unit fails before a server has come to the rest of it. */
+/** Marks the unsent messages of a failed request as skipped, and reverts their changes to statement names. */
 export function passOver({ messages, sent }: ClientUnit): void {
   for (const { type, statement, change } of messages.slice(sent)) {
     if (type === Frontend.parse && statement?.state === 'pending') statement.state = 'refused';
@@ -185,12 +184,12 @@ export function passOver({ messages, sent }: ClientUnit): void {
 
 const STRENGTH: Readonly<Record<Demand, number>> = { session: 0, replica: 1, router: 2, primary: 3 };
 
-/** The demand of two texts in one unit. A session effect beside a read keeps the read where the session's state is. */
+/** Returns the more restrictive of two demands on the kind of server. */
 export function strongerDemand(a: Demand, b: Demand): Demand {
   return STRENGTH[a] >= STRENGTH[b] ? a : b;
 }
 
-/** Takes a text into the unit; `runs` when it is executed and not only prepared. */
+/** Adds a text to the request. `isExecuted` is false if the text is only prepared. */
 export function addText(unit: ClientUnit, text: CachedStatement, runs: boolean): void {
   const sql = text.unit;
   if (unit.runs.length >= BATCH_RUNS && isRepetition(unit, text)) return;
@@ -203,10 +202,10 @@ export function addText(unit: ClientUnit, text: CachedStatement, runs: boolean):
   for (const effect of sql.effects) unit.effects.push(effect);
 }
 
-/** Beyond so many runs a unit is a batch, which may have millions of rows. */
+/** A request with this many executions counts as a batch, which may have millions of rows. */
 const BATCH_RUNS = 64;
 
-/** The text has run a moment ago, and neither it nor any since has touched session or transaction: once more tells nothing new. */
+/** Returns true if the text was executed recently, and nothing since then affected the session or the transaction. Recording it again would add no information. */
 function isRepetition({ runs }: ClientUnit, text: CachedStatement): boolean {
   for (let at = runs.length - 1; at >= runs.length - BATCH_RUNS; at--) {
     const { effects, statements } = (runs[at] as CachedStatement).unit;
@@ -216,7 +215,7 @@ function isRepetition({ runs }: ClientUnit, text: CachedStatement): boolean {
   return false;
 }
 
-/** For a unit whose client has seen answers: what a server has of a batch that is too long to be done again is not kept, but for its first message. */
+/** Frees the sent messages, except the first, of a batch that is too long to replay. Only for a request whose client has already seen responses. */
 export function forgetSent(unit: ClientUnit): void {
   if (unit.bytes <= MAX_COPIED_BYTES) return;
   unit.messages.splice(1, unit.sent - 1);
@@ -224,7 +223,7 @@ export function forgetSent(unit: ClientUnit): void {
   unit.lacksData = true;
 }
 
-/** Judges the unit by what is known of the database now: since it came, or since its statements were prepared, definitions may have changed. */
+/** Classifies the request again if the catalog has changed since it arrived or since its statements were prepared. */
 export function judgeAnew(unit: ClientUnit, classifier: SqlClassifier): void {
   if (unit.generation === classifier.generation || unit.texts.length === 0) return;
   const [texts, runs] = [unit.texts.splice(0), unit.runs.splice(0)];
@@ -240,12 +239,12 @@ export function judgeAnew(unit: ClientUnit, classifier: SqlClassifier): void {
 
 function mergeDemand(a: Demand, b: Demand): Demand {
   if (a === b) return a;
-  // A read and a change of the session in one unit: only the session's own server gives both.
+  // A read together with a session change: only the primary can serve both.
   if (a === 'session' || b === 'session') return a === 'replica' || b === 'replica' ? 'primary' : strongerDemand(a, b);
   return strongerDemand(a, b);
 }
 
-/** True when the text drops every prepared statement of the session: DEALLOCATE ALL, DISCARD ALL. */
+/** Returns true if the text drops all prepared statements of the session (DEALLOCATE ALL, DISCARD ALL). */
 export function forgetsAll(text: CachedStatement): boolean {
   return text.unit.effects.some(forgets);
 }
@@ -253,10 +252,7 @@ export function forgetsAll(text: CachedStatement): boolean {
 export const forgets = (effect: SessionEffect): boolean =>
   (effect.kind === 'deallocate' && effect.name === null) || (effect.kind === 'discard' && effect.target === 'all');
 
-/**
- * True when the unit may write though it is not proven to, as far as the definitions of the database are known: it reads cursors, or goes where only a hint
- * sends it. Not enough to call it a write, but enough to have later reads wait for it.
- */
+/** Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses cursors, or counts as a read only because of a hint. Later reads must wait for such a request. */
 export function mayWriteUnseen(unit: ClientUnit): boolean {
   if (unit.isUnproven) return true;
   return unit.texts.some(
@@ -265,13 +261,13 @@ export function mayWriteUnseen(unit: ClientUnit): boolean {
   );
 }
 
-/** True when the unit only reads as far as its texts show. */
+/** Returns true if the request's texts contain only reads, regardless of the functions and views that they use. */
 export function looksLikeRead({ complete, texts }: ClientUnit): boolean {
   const isRead = ({ kind, reason }: Statement): boolean => kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
   return complete && texts.length > 0 && texts.every(text => text.unit.statements.length > 0 && text.unit.statements.every(isRead));
 }
 
-/** Functions and relations that the unit names and nobody knows yet. */
+/** Returns the functions and relations that the request names and the catalog cache has not resolved yet. */
 export function unknownNames(unit: ClientUnit): readonly string[] {
   if (unit.texts.every(({ unit: sql }) => sql.unknownRelations.length === 0 && sql.unknownFunctions.length === 0)) return NONE;
   return unit.texts.flatMap(({ unit: sql }) => [
@@ -282,41 +278,41 @@ export function unknownNames(unit: ClientUnit): readonly string[] {
 
 const NONE: readonly string[] = [];
 
-/** True when the statement runs code of the database, as far as its definitions are known: triggers apart, it is what may do anything. */
+/** Returns true if, according to the catalog, the statement runs user code in the database. Apart from triggers, only such statements can have arbitrary effects. */
 export function runsCode({ reason }: Statement): boolean {
   return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
 }
 
-/** What the unit may leave in its session by code that its texts do not show. */
+/** Returns the session side effects that the request may have through code that its texts do not show. */
 export function leftovers(unit: ClientUnit): Leftover {
   if (unit.texts.some(text => text.unit.leaves === 'unknown')) return 'unknown';
   const isUnknown = unit.kind === 'function' || unit.runsUnknown || unit.isUnproven;
   return isUnknown || unit.texts.some(text => text.unit.leaves === 'state') ? 'state' : 'nothing';
 }
 
-/** True when the unit may have changed data: everything but proven reads, session commands and transaction control. */
+/** Returns true if the request may change data: anything but proven reads, session commands and transaction control. */
 export function mayWrite(unit: ClientUnit): boolean {
   return unit.kind === 'function' || unit.runsUnknown || groupWrites(unit);
 }
 
 const PLAIN_SETTINGS: ReadonlySet<SessionEffect['kind']> = new Set(['set', 'reset', 'reset-all']);
 
-/** True when the unit does nothing but SET, RESET and SHOW settings of the session; an empty text does even less. */
+/** Returns true if the request consists only of SET, RESET, SHOW and empty texts. */
 export function isAboutSettings({ complete, texts }: ClientUnit): boolean {
   const isPlain = (each: Statement): boolean =>
     each.kind === 'session' ? PLAIN_SETTINGS.has(each.effect.kind) : each.kind === 'utility' && each.reason.code === 'show';
   return complete && texts.length > 0 && texts.every(text => text.unit.statements.every(isPlain));
 }
 
-/** True when the unit, once a server has it, may commit something: then its loss leaves the outcome unknown. */
+/** Returns true if the request may commit something once a backend has it, so that losing it leaves the outcome in doubt. */
 export function mayCommit(unit: ClientUnit, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
-  // A comment that asks for a replica keeps nothing from writing on the primary.
+  // A replica hint does not prevent a write on the primary.
   const isHinted = unit.texts.some(text => text.unit.reason.code === 'hint-replica');
   if (groupMayCommit(isHinted ? { statements: unit.statements, demand: 'primary' } : unit, statusBefore, wroteBefore)) return true;
   return (unit.kind === 'function' || unit.runsUnknown) && statusAfter(unit, statusBefore) === 'I';
 }
 
-/** Outside of a transaction, a block, a procedure or what is done CONCURRENTLY may commit a part of its work, and fail later. */
+/** Returns true if the request may commit part of its work and fail later. Outside a transaction, DO blocks, procedures and CONCURRENTLY commands can do that. */
 export function mayCommitMidway({ statements }: ClientUnit): boolean {
   return statements.some(
     ({ kind, reason: { code, detail } }) =>
@@ -324,24 +320,24 @@ export function mayCommitMidway({ statements }: ClientUnit): boolean {
   );
 }
 
-/** Transaction status after the unit, if nothing in it fails. */
+/** Returns the transaction status after the request, if nothing in it fails. */
 export function statusAfter(unit: ClientUnit, before: TransactionStatus): TransactionStatus {
   return stateAfter(unit.statements, before);
 }
 
-/** True when the unit only goes on with portals, whose rows were chosen when they were bound. */
+/** Returns true if the request only continues existing portals, which took their snapshot when they were bound. */
 export function onlyFetches({ kind, messages }: ClientUnit): boolean {
   return kind === 'extended' && messages.every(({ type, ofPortal }) => ofPortal || NEEDS_NO_STATEMENT.has(type));
 }
 
 const NEEDS_NO_STATEMENT: ReadonlySet<number> = new Set([Frontend.execute, Frontend.sync, Frontend.flush]);
 
-/** The statements that the unit parses, describes or runs, in order; one may stand there several times. */
+/** Returns the statements that the request parses, describes or executes, in order. A statement may appear several times. */
 export function namedStatements({ texts }: ClientUnit): readonly Statement[] {
   return texts.flatMap(text => text.unit.statements);
 }
 
-/** True when rows of its portals may be asked for later: they have a name, or not all was asked for. */
+/** Returns true if the client may fetch from one of the request's portals later, because it is named or was not read to the end. */
 export function usesPortalLater({ messages }: ClientUnit): boolean {
   let isOnlyBound = false;
   return messages.some(({ type, chunk, start, end, ofPortal }) => {
@@ -355,33 +351,33 @@ export function usesPortalLater({ messages }: ClientUnit): boolean {
   });
 }
 
-/** True when the unit can be run once more after all that it did was rolled back. */
+/** Returns true if the request can be run again after its effects were rolled back. */
 export function isRepeatable(unit: ClientUnit): boolean {
   return unit.kind !== 'function' && !unit.runsUnknown && !unit.lacksData && unit.texts.every(text => repeats(text.unit));
 }
 
-/** True when the unit may have written what no rollback takes back. */
+/** Returns true if the request may have effects that a rollback does not undo. */
 export function mayReachBeyond(unit: ClientUnit): boolean {
   return mayWrite(unit) && !isRepeatable(unit);
 }
 
-/** It is refused once its transaction has a snapshot, which even a DISCARD or a Parse takes. */
+/** Returns true if PostgreSQL rejects the request once its transaction has a snapshot. Even a DISCARD or a Parse takes one. */
 export const mustBeFirst = ({ effects, statements: [first] }: ClientUnit): boolean =>
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
 
-/** True when the unit starts with a BEGIN, and its client counts on an open transaction behind it. */
+/** Returns true if the request starts with BEGIN and leaves a transaction open. */
 export function opensTransaction(unit: ClientUnit): boolean {
   const [first] = unit.statements;
   return first?.kind === 'transaction' && first.control.kind === 'begin' && statusAfter(unit, 'I') !== 'I';
 }
 
-/** True for COMMIT, whatever begins with it. */
+/** Returns true for COMMIT, with or without AND CHAIN. */
 export function commits(statement: Statement): boolean {
   return statement.kind === 'transaction' && statement.control.kind === 'commit';
 }
 
-/** Data for a COPY that the server has begun. As much is kept as a transaction is remembered of, so that it can be done again. */
+/** Retains the data of a running COPY for replay, up to the size limit of a recorded transaction. */
 export function keepCopied(unit: ClientUnit, message: ClientMessage): void {
   unit.bytes += message.end - message.start;
   unit.lacksData ||= unit.kind !== 'query' || unit.statements.length !== 1 || unit.bytes > MAX_COPIED_BYTES;
@@ -392,7 +388,7 @@ export function keepCopied(unit: ClientUnit, message: ClientMessage): void {
 
 const MAX_COPIED_BYTES = 1024 * 1024;
 
-/** How the unit ends a transaction that is already lost: COMMIT and ROLLBACK both end it, anything else does not. */
+/** Returns whether the request is a lone COMMIT or ROLLBACK, or null if it is neither. Only these end a transaction that was lost. */
 export function endsTransaction(unit: ClientUnit): 'commit' | 'rollback' | null {
   return endOfTransaction(unit.statements);
 }

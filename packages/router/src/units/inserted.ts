@@ -1,3 +1,5 @@
+// Injects internal commands between a client's statements, in the same transaction. The client sees nothing of them unless they fail. They restore startup settings after a RESET.
+
 import { statementEnds } from '@understudy/core/sql';
 import { Backend, frontend, HEADER_BYTES } from '@understudy/wire';
 import { type Expectation, VISIBLE } from '../servers/expectations.ts';
@@ -5,7 +7,6 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { SERVER_NAME_PREFIX } from '../servers/statements.ts';
 import type { ClientMessage } from './client-unit.ts';
 
-/* Commands of the router's own between a client's statements, in their transaction. The client sees nothing of them but an error. */
 
 const NAME = `${SERVER_NAME_PREFIX}inserted`;
 const RUN: readonly Expectation[] = (['close', 'parse', 'bind', 'execute', 'close'] as const).map(kind => ({
@@ -13,7 +14,7 @@ const RUN: readonly Expectation[] = (['close', 'parse', 'bind', 'execute', 'clos
   hidden: true,
 }));
 
-/** In a group of the extended protocol. It has names of its own: the client may go on with its unnamed statement and portal. */
+/** Injects a command into an extended-protocol request. It uses its own statement and portal name, so that the client's unnamed ones survive. */
 export function insertInGroup(command: string, to: ServerConnection): void {
   to.out.add(frontend.close({ kind: 'statement', name: NAME }));
   to.out.add(frontend.parse(NAME, command));
@@ -23,7 +24,7 @@ export function insertInGroup(command: string, to: ServerConnection): void {
   for (const expected of RUN) to.expect(expected);
 }
 
-/** Sends a simple Query with `commands[i]` behind its statement i. `expected` hears of the client's statements alone. */
+/** Sends a simple Query with `commands[i]` inserted after statement i. `expected` sees only the responses to the client's statements. */
 export function sendWithInserted(
   { chunk, start, end }: ClientMessage,
   commands: readonly (readonly string[])[],
@@ -32,7 +33,7 @@ export function sendWithInserted(
 ): void {
   const text = chunk.subarray(start + HEADER_BYTES, end);
   const parts = [chunk.subarray(start, start + HEADER_BYTES)];
-  /** For each tag that is to come, the characters that were inserted for it; 0: it is the client's. */
+  /** For each expected CommandComplete, the number of characters injected for it. 0 marks a client statement. */
   const tags: number[] = [];
   let from = 0;
   for (const [i, at] of statementEnds(text.subarray(0, -1)).entries()) {
@@ -56,7 +57,7 @@ export function sendWithInserted(
   to.expect({ ...expected, revise, settle: ok => expected.settle?.(ok, done) });
 }
 
-/** All other fields stay as they are, in whatever encoding. */
+/** Moves the error's position back by `characters`. All other fields stay unchanged, in any encoding. */
 function withPositionBack(error: Buffer, characters: number): Buffer {
   const fields = error.toString('latin1', HEADER_BYTES).replace(/(?<=\0P)\d+/, at => String(Number(at) - characters));
   return framed([error.subarray(0, HEADER_BYTES), Buffer.from(fields, 'latin1')]);

@@ -1,25 +1,27 @@
+// The data that the router keeps about a commit in flight, so that its status can be resolved if the primary is lost.
+
 import type { ServerLife } from '@understudy/core/routing';
 
-/** A commit that is on its way, and what it will be known by if its server is lost. */
+/** A commit that was sent and is not confirmed yet. */
 export interface PendingCommit {
-  /** Of the transaction (xid8, in decimal); null: it has written nothing; undefined: the server has not told yet. */
+  /** The transaction ID (xid8, in decimal). Null if the transaction wrote nothing, and undefined until the backend has responded. */
   id: string | null | undefined;
-  /** When the server was asked: while the transaction was open, or behind a statement that commits by itself, whose answer was there by then. */
+  /** When the ID is queried: inside an explicit transaction, or after an autocommit statement, whose result precedes the ID. */
   readonly asked: 'before-commit' | 'after-statement';
-  /** The commit runs the query of a cursor WITH HOLD, which may be the first to write. */
+  /** The commit runs the query of a WITH HOLD cursor, which may be the transaction's first write. */
   readonly mayWriteLast?: boolean;
-  /** The rule and the history under which it was sent. */
+  /** The term and timeline of the primary to which the commit was sent. */
   readonly term: number;
   readonly timeline: number;
 }
 
-/** A commit whose server was lost before it confirmed. */
+/** A commit whose server was lost before confirming it. */
 export interface LostCommit extends PendingCommit {
   readonly id: string | null;
-  /** What the client of a statement was to be told, but for the end; null for a COMMIT. */
+  /** The withheld response to an autocommit statement, without ReadyForQuery. Null for an explicit COMMIT. */
   readonly answer: readonly Buffer[] | null;
-  /** Of its server, when it was lost: see ServerConnection. */
+  /** Identifies the run of the server that received the commit, so that a restart can be detected; see `ServerConnection`. */
   readonly life: ServerLife | null;
-  /** It is known already that it was rolled back. */
+  /** The transaction is already known to have rolled back. */
   readonly isUndone: boolean;
 }

@@ -1,3 +1,7 @@
+// Makes a client's prepared statements available on whichever backend runs them.
+//
+// PostgreSQL fixes a statement's parameter types and result columns when it parses it. The client's Parse is therefore bound to the description that the first backend returned ({@link PreparedStatement.backendStatement}). Any other backend prepares the text with the same parameter types and describes it, hidden from the client. If the columns differ, the client gets the error that a single server would give. A recent parse of the same text can stand in for a new Parse, which saves the backend that work.
+
 import { performance } from 'node:perf_hooks';
 import type { CachedStatement, Statement } from '@understudy/core/sql';
 import { type ErrorFields, errorResponse, frontend, Frontend } from '@understudy/wire';
@@ -9,12 +13,8 @@ import { refusal } from '../servers/refusals.ts';
 import type { ServerConnection } from '../servers/server-connection.ts';
 import { isWorthPreparing, SERVER_NAME_PREFIX, type ServerStatement, type Texts } from '../servers/statements.ts';
 
-/**
- * Statements on their way to a server, which may know them or not. PostgreSQL fixes the parameters and the result of a statement when it parses it. So what a client's
- * Parse has led to ({@link PreparedStatement.onServers}) is what it has wherever it runs later: there it is prepared with the same types, and looked at.
- */
 
-/** A unit, and where it goes. */
+/** A request and the connection on which it is being sent. */
 export interface Sending {
   readonly unit: ClientUnit;
   readonly to: ServerConnection;
@@ -23,7 +23,7 @@ export interface Sending {
 
 export const HIDDEN_CLOSE: Expectation = { ...VISIBLE.close, hidden: true };
 
-/** What PostgreSQL answers when a statement would give other columns than when it was parsed. Drivers know it by the routine, and prepare anew. */
+/** PostgreSQL's error for a statement whose result columns have changed since it was parsed. Drivers recognize it by the routine name, and prepare the statement again. */
 export const RESULT_CHANGED: ErrorFields = {
   severity: 'ERROR',
   code: '0A000',
@@ -35,24 +35,24 @@ export const RESULT_CHANGED: ErrorFields = {
 };
 export const RESULT_CHANGED_FRAME: Buffer = errorResponse(RESULT_CHANGED);
 
-/** Of commands that are no queries PostgreSQL keeps nothing but the text (stmt_requires_parse_analysis in analyze.c). */
+/** For utility commands PostgreSQL keeps only the text (stmt_requires_parse_analysis in analyze.c). */
 const NOTHING: Description = { parameters: Buffer.alloc(2), result: '' };
 const ANALYZED: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
 
-/** DECLARE and EXPLAIN have a query in them, and its parameters. */
+/** DECLARE and EXPLAIN count too, because they contain a query with its parameters. */
 const isAnalyzed = (statement: Statement): boolean =>
   ANALYZED.has(statement.kind) ||
   statement.reason.code === 'explain-write' ||
   (statement.kind === 'session' && statement.effect.kind === 'declare-cursor');
 
-/** The client's own Parse: it must lead to what the server makes of the text now. */
+/** Sends the client's Parse, or responds to it from a recent parse of the same text. The result must reflect what the text means now. */
 export function sendParse(message: ClientMessage, statement: PreparedStatement, sending: Sending): void {
   const { unit, to, texts } = sending;
   const { text } = statement;
   const { prepared } = to;
   const { change } = message;
   change?.settle(true, 0);
-  // What comes first in its group is never passed over.
+  // The first message of a request is never skipped.
   const isLater = change !== null && unit.messages[0] !== message;
   const passedOver = isLater ? { passedOver: () => change.settle(false, 0) } : null;
   const isAlike = to.status !== 'E' && prepared.readsLikeOthers && !prepared.mustParse && texts.mayKeep(text);
@@ -103,14 +103,12 @@ export function sendParse(message: ClientMessage, statement: PreparedStatement, 
   });
 }
 
-/** Where a server finds that a result has changed since it was last read, nobody but the router is to know. */
+/** A cached parse is safe only if the request can be retried unnoticed when the result columns turn out to have changed. */
 function mayRunAgain(unit: ClientUnit): boolean {
   return unit.complete && !unit.inTransaction;
 }
 
-/**
- * The unit has failed, or was refused. True: it relied on what a server had made of a text a moment ago, and must be run again, parsed by a server now.
- */
+/** Call this after a request has failed. Returns true, and marks the request, if it relied on a cached parse and must be retried with a real one. */
 export function parsesAnew(unit: ClientUnit): boolean {
   if (unit.parsesAnew || !unit.messages.some(({ type, statement }) => type === Frontend.parse && statement?.taken === true)) return false;
   unit.parsesAnew = true;
@@ -123,7 +121,7 @@ function refuse(statement: PreparedStatement): void {
   if (statement.state === 'pending') statement.state = 'refused';
 }
 
-/** A Parse was sent. `told`: what the server has made of the text; null: nothing. */
+/** Registers the responses to a Parse that was just sent, and adds a hidden Describe where needed. `onDescription` receives the statement's description, or null if the Parse failed. */
 function learn(
   sql: CachedStatement,
   parse: Expectation,
@@ -140,20 +138,20 @@ function learn(
   to.expect(describing(parse, told));
 }
 
-/** Whatever became of an earlier attempt, the name is free after this. */
+/** Closes the name, so that it is free whatever happened to an earlier attempt. */
 function free(statement: ServerStatement, to: ServerConnection): void {
   to.out.add(statement.close);
   to.expect(HIDDEN_CLOSE);
 }
 
-/** After this the server has the statement under the name that is returned. */
+/** Prepares the statement on the backend if necessary, and returns its name there. */
 export function nameOnServer(statement: PreparedStatement, sending: Sending): string {
   const { to } = sending;
   const { onServers } = statement;
   if (onServers !== null && to.prepared.has(onServers)) return onServers.serverName;
   if (to.prepared.hasUnnamed(statement)) return '';
   if (onServers !== null) return ownOnServer(statement, sending).serverName;
-  // Its Parse is a part of the same unit, and another one has taken the place since.
+  // The statement was parsed earlier in this request, and another has replaced it as the unnamed statement since.
   to.out.add(frontend.parseWithTail('', statement.text.tail));
   to.expect({ ...HIDDEN_PARSE, settle: to.prepared.setUnnamed(statement) });
   return '';
@@ -161,7 +159,7 @@ export function nameOnServer(statement: PreparedStatement, sending: Sending): st
 
 export const HIDDEN_PARSE: Expectation = { ...VISIBLE.parse, hidden: true };
 
-/** The same, under a name that is not empty. */
+/** Like {@link ensurePrepared}, but always uses a named statement. */
 function ownOnServer(statement: PreparedStatement, { unit, to, texts }: Sending): ServerStatement {
   const wanted = statementFor(statement, to, texts);
   if (to.prepared.has(wanted)) return wanted;
@@ -171,13 +169,13 @@ function ownOnServer(statement: PreparedStatement, { unit, to, texts }: Sending)
   return wanted;
 }
 
-/** What the client's statement is on servers, though none may have said so yet. */
+/** Returns the backend statement for a client's statement, and creates one if no backend has described it yet. */
 export function onServersOf(statement: PreparedStatement, to: ServerConnection, texts: Texts): ServerStatement {
   statement.onServers ??= texts.statementAlone(statement.text, to.applied.parseScope);
   return statement.onServers;
 }
 
-/** What the client's statement is on this connection. Under other settings constants in the text may mean something else: others must not take it for theirs. */
+/** Returns the backend statement to use on this connection. Under different settings the text's constants may have another meaning, so it then gets a private statement that other clients do not share. */
 function statementFor(statement: PreparedStatement, to: ServerConnection, texts: Texts): ServerStatement {
   const { onServers } = statement;
   if (onServers !== null && to.prepared.has(onServers)) return onServers;
@@ -189,7 +187,7 @@ function statementFor(statement: PreparedStatement, to: ServerConnection, texts:
   return onServers;
 }
 
-/** Prepares on a server what another one has parsed: it must come to the same there. */
+/** Prepares a statement that another backend has parsed, and reports whether the result columns match. */
 function prepareAnew(statement: ServerStatement, parse: Expectation, to: ServerConnection, became: (outcome: Outcome) => void): void {
   const settled = to.prepared.add(statement);
   free(statement, to);
@@ -202,7 +200,7 @@ function prepareAnew(statement: ServerStatement, parse: Expectation, to: ServerC
   });
 }
 
-/** The client's Parse of a DEALLOCATE of a statement, which the server knows by another name. */
+/** Sends the client's Parse of a DEALLOCATE, rewritten to use the backend's name for the statement. */
 export function sendDeallocate(statement: PreparedStatement, target: PreparedStatement, sending: Sending): void {
   const { to, texts } = sending;
   const text = Buffer.from(`DEALLOCATE "${onServersOf(target, to, texts).serverName}"\0`);
@@ -213,10 +211,7 @@ export function sendDeallocate(statement: PreparedStatement, target: PreparedSta
   });
 }
 
-/**
- * Statements that the unit uses, that the server lacks, and whose result its client knows. Where it does more than to read, what they have become must be known
- * before they run.
- */
+/** Returns the request's statements that this backend lacks and whose result columns the client already knows. If the request does more than read, they must be validated before it runs. */
 export function toConfirm({ messages, invalid }: ClientUnit, to: ServerConnection): readonly PreparedStatement[] {
   if (invalid?.on === to) return NONE;
   let found: PreparedStatement[] | null = null;
@@ -232,10 +227,7 @@ export function toConfirm({ messages, invalid }: ClientUnit, to: ServerConnectio
 
 const NONE: readonly PreparedStatement[] = [];
 
-/**
- * Prepares them on a connection that nothing is under way on, and returns the first that PostgreSQL would have refused to run. Rejects with StatementRefused when the
- * transaction that is open has failed by that.
- */
+/** Prepares the statements on an idle connection. Returns the first one that PostgreSQL would refuse to run, or null if all are valid. Rejects with `StatementRefused` if this failed the open transaction or was cancelled. */
 export async function confirm(
   statements: readonly PreparedStatement[],
   to: ServerConnection,
@@ -260,16 +252,16 @@ export async function confirm(
   });
   if (first === null) return null;
   const error = first.outcome === 'another' || why === null ? RESULT_CHANGED : why;
-  // A cancel is meant for all of the unit.
+  // A cancel applies to the whole request.
   if (to.status === 'E' || error.code.startsWith('57')) throw refusal(error);
   return { statement: first.statement, error: errorResponse(error), on: to };
 }
 
-/** Has the server fail in the place of a message, so that what came before it is done and what follows is passed over. The client gets `error`. */
+/** Makes the backend fail in place of a message, so that earlier messages run and later ones are skipped. The client receives `error`. */
 export function sendFailure(error: Buffer, to: ServerConnection): void {
   to.out.add(FAIL);
   to.expect({ ...HIDDEN_PARSE, failsWith: error });
 }
 
-/** No SQL; the words are for whoever reads the server's log. */
+/** Deliberately invalid SQL. The wording is for readers of the server log. */
 const FAIL: Buffer = frontend.parse(`${SERVER_NAME_PREFIX}none`, 'this prepared statement is no longer valid');

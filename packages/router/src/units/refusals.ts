@@ -1,9 +1,8 @@
+// Recognizes errors that are specific to a replica, after which a read is retried on the primary.
+
 import type { ErrorFields } from '@understudy/wire';
 
-/**
- * Errors of a replica that the primary would not have: it was told to write, replay got in the way of the read, its files are damaged (XX001, XX002, 58030), it is in recovery (55000), or its disk or its limit of
- * open files is full (53100, 53000). Or code looks for a cursor that the session holds on the primary (34000).
- */
+/** Errors that a replica may return where the primary would not: an attempted write, a recovery conflict, corrupt files (XX001, XX002, 58030), a function unavailable during recovery (55000), a full disk or too many open files (53100, 53000), or a cursor that the session holds on the primary (34000). */
 const TRY_ON_PRIMARY: ReadonlySet<string> = new Set([
   '25006',
   '34000',
@@ -21,12 +20,12 @@ const TRY_ON_PRIMARY: ReadonlySet<string> = new Set([
   'XX002',
 ]);
 
-/** Whoever may not open a file gets the code of one who lacks a privilege (errcode_for_file_access in elog.c): the source file tells which it is. */
+/** A file permission error has the same SQLSTATE as a missing SQL privilege (errcode_for_file_access in elog.c). The error's source file distinguishes them. */
 const INSUFFICIENT_PRIVILEGE = '42501';
 const SOURCE_FILE = 0x46;
 const OF_STORAGE: ReadonlySet<string> = new Set(['md.c', 'fd.c', 'smgr.c', 'slru.c', 'relmapper.c', 'buffile.c']);
 
-/** Whether a read that failed so on a replica is worth a try on the primary. */
+/** Returns true if a read that failed with this error on a replica should be retried on the primary. */
 export function isOfReplica({ code, others }: ErrorFields): boolean {
   return TRY_ON_PRIMARY.has(code) || (code === INSUFFICIENT_PRIVILEGE && OF_STORAGE.has(others?.get(SOURCE_FILE) ?? ''));
 }

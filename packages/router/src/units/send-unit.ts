@@ -1,3 +1,5 @@
+// Writes a request's protocol messages to a backend connection. It translates the client's statement names to the backend's, and registers the expected response to each message, so that internal messages stay hidden from the client.
+
 import { isIdentity, isSeenByParser, type LearnedFacts, type SessionEffect, type Statement } from '@understudy/core/sql';
 import { frontend, Frontend, HEADER_BYTES } from '@understudy/wire';
 import { type ClientMessage, type ClientUnit, forgetsAll, leftovers } from './client-unit.ts';
@@ -9,7 +11,7 @@ import type { ServerConnection } from '../servers/server-connection.ts';
 import { resolvesNames } from '../servers/settings-set.ts';
 import type { Texts } from '../servers/statements.ts';
 
-/** What the sending of a unit needs to know beyond the connection. */
+/** What sending a request needs besides the connection. */
 export interface SendContext {
   readonly texts: Texts;
   readonly maxServerStatements: number;
@@ -17,9 +19,9 @@ export interface SendContext {
 }
 
 /**
- * Writes the messages of a unit that were not sent yet to a server, under the server's names of prepared statements, and notes what will
- * be answered. A statement that the server lacks is prepared on the way. `beforeSync` may send something of the router's own in the same group, ahead of its end;
- * a simple Query, which must be a single statement without parameters, is then sent in parts: it would commit before anything else is answered.
+ * Writes the request's unsent messages to a backend, using the backend's names for prepared statements, and registers the expected responses. Statements that the backend lacks are prepared first.
+ *
+ * `beforeSync` may add internal messages just before the Sync. A simple Query is then converted to the extended protocol, because it would otherwise commit before they run. It must be a single statement without parameters.
  */
 export function sendUnit(unit: ClientUnit, to: ServerConnection, context: SendContext, beforeSync: (() => void) | null = null): void {
   closeRetired(to, context.maxServerStatements);
@@ -40,19 +42,19 @@ export function sendUnit(unit: ClientUnit, to: ServerConnection, context: SendCo
   }
   unit.sent = unit.messages.length;
   unit.invalid = null;
-  // Forgotten when it is sent, not when it is answered: what follows in the pipeline must be prepared anew.
+  // Forget the statements when the command is sent, not when it completes, so that later pipelined requests prepare them again.
   if (unit.effects.length > 0 && unit.texts.some(forgetsAll)) to.prepared.forgetAll();
 }
 
-/** Code that it runs may have plans made that are not for another client. */
+/** Returns true if code run by the request may cache plans that another client must not use. */
 export function leavesPlans({ texts }: ClientUnit, { evidence }: LearnedFacts): boolean {
   return texts.some(({ unit }) => unit.leaves !== 'nothing' && (evidence?.leavesPlans === true || unit.statements.some(isBlock)));
 }
 
-/** The database's definitions do not tell what a block sets. */
+/** The catalog does not show what a DO block sets. */
 const isBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** What the unit does to the way in which the server reads the texts that follow, as far as it shows. */
+/** Records the request's visible effects on how the backend parses later texts. */
 function noteEffects({ effects, statements }: ClientUnit, to: ServerConnection): void {
   const { prepared } = to;
   for (const effect of effects) {
@@ -67,7 +69,7 @@ function noteEffects({ effects, statements }: ClientUnit, to: ServerConnection):
   for (const { reason } of statements) if (reason.code === 'ddl') prepared.ownNames = true;
 }
 
-/** After this effect a name in a text may stand for something else. */
+/** Returns true if names in SQL may resolve to other objects after this effect. */
 export function changesNames(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':
@@ -86,7 +88,7 @@ function changesRole(effect: SessionEffect): boolean {
   return (effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config') && isIdentity(effect.name ?? 'role');
 }
 
-/** After this effect texts may be read in another way than the connection's known settings say. */
+/** Returns true if, after this effect, the backend may parse texts differently than its known settings imply. */
 function changesParsing(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':
@@ -147,19 +149,19 @@ function sendExecute(message: ClientMessage, sending: Sending): void {
   const { statement } = message;
   const { unit, to } = sending;
   if (statement !== null && statement.deallocates !== null) drop(statement.deallocates, sending);
-  // The rows that a portal has changed before it was suspended are seen from the next Parse on (exec_parse_message in postgres.c).
+  // Rows that a portal changed before it was suspended become visible with the next Parse (exec_parse_message in postgres.c).
   to.prepared.mustParse = hasRowLimit(message);
   raw(message, to, telling(VISIBLE.execute, message));
-  // What follows in the same group must be prepared anew, too.
+  // Later statements in the same request must be prepared again too.
   if (statement !== null && forgetsAll(statement.sql)) to.prepared.forgetAll();
   if (unit.inserts === null || statement === null) return;
   for (const command of statement.sql.unit.statements.flatMap(unit.inserts)) insertInGroup(command, to);
 }
 
-/** The greatest number of rows that an Execute asks for is the last thing in it; 0: all. */
+/** The row limit is the last field of an Execute. Zero means all rows. */
 const hasRowLimit = ({ chunk, end }: ClientMessage): boolean => chunk.readInt32BE(end - 4) > 0;
 
-/** A statement that fails, or is passed over, has not taken names away. */
+/** Reports the message's outcome to its name change. A statement that fails or is skipped removes no names. */
 function telling(expected: Expectation, { change }: ClientMessage): Expectation {
   return change === null ? expected : { ...expected, settle: (ok, done = 0) => change.settle(ok, done) };
 }
@@ -174,8 +176,7 @@ function sendAnyParse(message: ClientMessage, sending: Sending): void {
     else sendDeallocate(statement, deallocates, sending);
     return;
   }
-  // The server itself refuses the name that is taken, in the right place of the pipeline.
-  // Anything by that name will do, and an empty text is taken even in a failed transaction.
+  // Let the backend reject the duplicate name, at the right position in the pipeline. Any statement with that name will do, and an empty text is accepted even in a failed transaction.
   statement.onServers = sending.texts.statementAlone(statement.text, to.applied.parseScope);
   const settled = to.prepared.add(statement.onServers);
   to.out.add(frontend.parse(statement.onServers.serverName, ''));
@@ -184,7 +185,7 @@ function sendAnyParse(message: ClientMessage, sending: Sending): void {
   to.expect({ ...VISIBLE.parse, settle: () => (statement.state = 'refused') });
 }
 
-/** The same bytes, and the same answer but for messages that only say that a part is done. */
+/** Sends a simple Query as Parse, Bind, Describe, Execute and Sync. The response is the same, apart from acknowledgements such as ParseComplete. */
 function sendInParts({ chunk, start, end }: ClientMessage, to: ServerConnection, beforeSync: () => void): void {
   to.prepared.dropUnnamed();
   to.out.add(frontend.parseHead(end - start - HEADER_BYTES));
@@ -197,7 +198,7 @@ function sendInParts({ chunk, start, end }: ClientMessage, to: ServerConnection,
   to.expect(VISIBLE.sync);
 }
 
-/** Behind a text: that its parameters have no types, and what runs it. */
+/** The bytes that follow the text: an empty list of parameter types, then Bind, Describe and Execute. */
 const RUN_UNNAMED: Buffer = Buffer.concat([
   Buffer.alloc(2),
   frontend.bind('', ''),
@@ -205,7 +206,7 @@ const RUN_UNNAMED: Buffer = Buffer.concat([
   frontend.execute(),
 ]);
 
-/** `deallocates`: the text is a DEALLOCATE of this statement, which the server knows by another name. */
+/** If the message has a statement, the text is a DEALLOCATE of it, and is rewritten to use the backend's name. */
 function sendQuery(message: ClientMessage, sending: Sending): void {
   const { unit, to } = sending;
   const deallocates = message.statement;
@@ -214,7 +215,7 @@ function sendQuery(message: ClientMessage, sending: Sending): void {
   to.prepared.groupEnds();
   const expected = telling(VISIBLE.query, message);
   if (unit.inserts !== null) {
-    // A Query is the last of its unit. DISCARD ALL is refused unless it is alone in it.
+    // A Query is always the last message of its request. DISCARD ALL is rejected unless it is the only statement.
     const { statements = [], effects = [] } = unit.runs.at(-1)?.unit ?? {};
     const commands = statements.map(unit.inserts);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
@@ -225,11 +226,11 @@ function sendQuery(message: ClientMessage, sending: Sending): void {
   to.expect(expected);
 }
 
-/** A DEALLOCATE follows: the server must have what it is about to drop. Returns its name there. */
+/** Ensures that the backend has the statement that a DEALLOCATE is about to drop. Returns its name on the backend. */
 function drop(statement: PreparedStatement, { to, texts }: Sending): string {
   const dropped = onServersOf(statement, to, texts);
   if (to.status !== 'E' && !to.prepared.has(dropped)) {
-    // Anything by that name will do: what the text was about may be gone, and an error here would have the server pass over a Query.
+    // Prepare an empty text under that name. The objects in the real text may be gone, and an error here would make the backend skip the Query.
     to.out.add(dropped.close);
     to.expect(HIDDEN_CLOSE);
     to.out.add(frontend.parse(dropped.serverName, ''));
@@ -239,7 +240,7 @@ function drop(statement: PreparedStatement, { to, texts }: Sending): string {
   return dropped.serverName;
 }
 
-/** Its Parse failed or was passed over, so that to the client it is as unknown as one that never was. */
+/** Returns true if the statement does not exist for the client: it was never parsed, or its Parse failed or was skipped. */
 function isUnknown(statement: PreparedStatement | null): statement is null {
   return statement === null || statement.state === 'refused';
 }
@@ -277,7 +278,7 @@ function sendDescribe(message: ClientMessage, sending: Sending): void {
   to.expect(VISIBLE.describe);
 }
 
-/** The client has no unnamed statement; what the server has under no name is another client's. */
+/** The client has no unnamed statement, so the backend's belongs to another client and must be closed. */
 function closeUnnamed(to: ServerConnection): void {
   to.prepared.dropUnnamed();
   to.out.add(CLOSE_UNNAMED);
@@ -295,7 +296,7 @@ function sendUnknownTarget(message: ClientMessage, to: ServerConnection): void {
   to.expect(message.type === Frontend.describe ? VISIBLE.describe : VISIBLE.close);
 }
 
-/** The statement may be another client's as well: it stays on the server, where only its disuse ends it. */
+/** Other clients may share the statement, so it stays on the backend until it is evicted for disuse. */
 function sendClose(message: ClientMessage, to: ServerConnection): void {
   if (message.ofPortal) return raw(message, to, VISIBLE.close);
   if (message.statement === null) return sendUnknownTarget(message, to);

@@ -1,21 +1,23 @@
+// Maps a client's prepared statement names to statements. Pipelined messages are read before earlier ones have completed, so each change is applied optimistically, and ignored again if its message fails or is skipped.
+
 import type { PreparedStatement } from '../servers/prepared.ts';
 
-/** A unit of work; nothing counts but which one it is. */
+/** A request. Only its identity matters here. */
 type Unit = object;
 
-/** What a message does to names. */
+/** A message's change to statement names. */
 export interface NameChange {
-  /** To be told what became of the message, and how many statements of its text were done. */
+  /** Reports whether the message succeeded, and how many statements of its text completed. */
   settle(ok: boolean, done: number): void;
 }
 
-/** What a name means after a message. */
+/** The statement that a name refers to after a message. */
 class Meaning implements NameChange {
-  /** Null: nothing. */
+  /** Null if the name was removed. */
   readonly statement: PreparedStatement | null;
-  /** What it means if the message is not done. */
+  /** The binding that applies if the message does not take effect. */
   before: Meaning | null;
-  /** How many there are before it. */
+  /** Number of earlier bindings in the chain. */
   depth: number;
   isDone = true;
 
@@ -30,18 +32,15 @@ class Meaning implements NameChange {
   }
 }
 
-/** A client that never waits for its answers may give a name its meaning again and again: older ones are forgotten. */
+/** A client that never waits for responses can rebind a name indefinitely, so the chain is cut at this length. */
 const MAX_DEPTH = 100;
 
-/**
- * What the names of a client's prepared statements mean. Messages are read before those ahead of them are answered, so each is taken to be done; one that was not is left out
- * again. What rests on the outcome of an earlier unit {@link isOpen}, and cannot be said before that is answered.
- */
+/** The prepared statement names of one client. A name whose binding depends on the outcome of an earlier request {@link isPending}, and cannot be resolved until that request has completed. */
 export class StatementNames {
   readonly #meanings = new Map<string, Meaning>();
-  /** Names that were changed by units that may not be answered yet, with the last of them. */
+  /** Names changed by requests that may not have completed, each with the last such request. */
   readonly #open = new Map<string, Unit>();
-  /** The same for the empty name, which changes with every statement: a map would be rebuilt again and again. */
+  /** The same for the unnamed statement. It changes with every statement, which would keep rehashing a map. */
   #unnamedOpenBy: Unit | undefined;
 
   get size(): number {
@@ -56,13 +55,13 @@ export class StatementNames {
     return standing(this.#meanings.get(name))?.statement ?? null;
   }
 
-  /** An earlier unit than this one has changed the name, and may not be answered. */
+  /** Returns true if an earlier request, which may not have completed, changed the name. */
   isOpen(name: string, unit: Unit | null): boolean {
     const by = name === '' ? this.#unnamedOpenBy : this.#open.get(name);
     return by !== undefined && by !== unit;
   }
 
-  /** The statement has the name from here on. */
+  /** Binds the name to the statement. */
   give(name: string, statement: PreparedStatement, by: Unit): NameChange {
     return this.#change(name, statement, by);
   }
@@ -76,12 +75,12 @@ export class StatementNames {
     };
   }
 
-  /** Takes the names of all statements that have one. */
+  /** Removes all names except the empty one. */
   takeAll(by: Unit): NameChange {
     return this.take([...this.#meanings.keys()].filter(Boolean), by);
   }
 
-  /** All units but this one are answered. */
+  /** Makes pending changes final. Call this when all requests other than `except` have completed. */
   settle(but: Unit | null): void {
     if (this.#unnamedOpenBy !== undefined && this.#unnamedOpenBy !== but) {
       this.#unnamedOpenBy = undefined;

@@ -1,7 +1,9 @@
+// The queue of a session's requests that have not been sent yet. Its size in bytes drives backpressure on the client.
+
 import type { ClientUnit } from './client-unit.ts';
 import { Deque } from '../servers/deque.ts';
 
-/** Units that wait to be sent, in order, with the bytes that they hold in the proxy: what a server has already is not counted. */
+/** Unsent requests in order, with the bytes that they occupy in the router. Messages already sent to a backend are not counted. */
 export class UnitQueue {
   readonly #units = new Deque<ClientUnit>();
   #bytes = 0;
@@ -26,19 +28,19 @@ export class UnitQueue {
     return this.#units[Symbol.iterator]();
   }
 
-  /** A new unit, or more of the last one. */
+  /** Adds a new request, or accounts for further messages of the last one. */
   put(unit: ClientUnit): void {
     if (this.#units.last() !== unit) this.#units.push(unit);
     this.#count(unit, unit.bytes);
   }
 
-  /** All that there is of the unit was sent or answered. */
+  /** Records that everything received of the request was sent or responded to. A complete request leaves the queue. */
   served(unit: ClientUnit): void {
     this.#count(unit, 0);
     if (unit.complete && this.#units.peek() === unit) this.#units.shift();
   }
 
-  /** Units that will be sent once more, before all others. */
+  /** Puts requests back at the front of the queue for a retry. */
   putBack(units: readonly ClientUnit[]): void {
     for (const unit of units) {
       unit.sent = 0;

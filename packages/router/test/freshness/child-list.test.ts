@@ -8,7 +8,7 @@ let shell: ChildProcessWithoutNullStreams;
 let child: number;
 let list: ChildList;
 
-/** Has the shell do something; resolves with the ID of its newest background process. */
+/** Runs a command in the shell, and resolves with the PID of its newest background process. */
 async function run(command: string): Promise<number> {
   shell.stdin.write(`${command}\necho $!\n`);
   return Number((await once(shell.stdout, 'data'))[0]);
@@ -26,7 +26,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('the children of a proc
     process.kill(-shell.pid!, 'SIGKILL');
   });
 
-  test('are the same while nothing happens', () => {
+  test('are unchanged while nothing happens', () => {
     expect(list.pids).toEqual([child]);
     expect(list.isUnchanged()).toBe(true);
   });
@@ -34,19 +34,19 @@ describe.runIf(existsSync('/proc/thread-self/children'))('the children of a proc
   test.each([
     ['one more lives', 'tail -f /dev/null &'],
     ['one has come and gone', '/bin/true'],
-  ])('are not the same when %s', async (_, command) => {
+  ])('have changed when %s', async (_, command) => {
     await run(command);
     (await vi.waitUntil(() => ChildList.around(child), { timeout: 20_000 })).close();
     expect(list.isUnchanged()).toBe(false);
   });
 
-  test('are not the same when their parent is gone', async () => {
+  test('have changed when their parent has exited', async () => {
     shell.kill('SIGKILL');
     await once(shell, 'exit');
     expect(list.isUnchanged()).toBe(false);
   });
 });
 
-test('nothing is known around a process that does not exist', () => {
+test('returns null for a process that does not exist', () => {
   expect(ChildList.around(2 ** 30)).toBeNull();
 });

@@ -3,7 +3,7 @@ import { FreshWaits } from '../../src/freshness/fresh-waits.ts';
 
 const LONG_MS = 60_000;
 
-/** Keys of those who were woken, in order. */
+/** Records the names of woken waiters, in order. */
 function watched(): { readonly woken: string[]; readonly watch: (name: string, over: Promise<void>) => void } {
   const woken: string[] = [];
   return { woken, watch: (name, over) => void over.then(() => woken.push(name)) };
@@ -11,7 +11,7 @@ function watched(): { readonly woken: string[]; readonly watch: (name: string, o
 
 const settled = (): Promise<void> => new Promise(resolve => setImmediate(resolve));
 
-test('an answer wakes those whom it serves, the least demanding first, and nobody else', async () => {
+test('a new position wakes only the waiters that it satisfies, lowest first', async () => {
   const waits = new FreshWaits(10);
   const { woken, watch } = watched();
   for (const lsn of [300n, 100n, 200n]) watch(String(lsn), waits.replay(lsn, LONG_MS));
@@ -32,13 +32,13 @@ test('an answer wakes those whom it serves, the least demanding first, and nobod
   expect([woken.at(-1), waits.size]).toEqual(['300', 0]);
 });
 
-test('who waits in vain is woken when the time is up, in the full list too', async () => {
+test('waiters time out, even when the queue is full', async () => {
   const waits = new FreshWaits(1);
   await Promise.all([waits.replay(100n, 5), waits.replay(200n, 1), waits.floor(7, 3)]);
   expect([waits.size, waits.wantedLsn]).toEqual([0, null]);
 });
 
-test('a wait that is over does not keep the process', async () => {
+test('a completed wait does not keep the process alive', async () => {
   const keeping = (): number => process.getActiveResourcesInfo().filter(name => name === 'Timeout').length;
   const before = keeping();
   const waits = new FreshWaits(1);

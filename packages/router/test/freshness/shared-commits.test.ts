@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { SharedCommits } from '../../src/freshness/shared-commits.ts';
 
-test('a worker hears of the commits of others, once, and not of its own', () => {
+test('a worker detects the commits of other workers once, and ignores its own', () => {
   const memory = SharedCommits.memory();
   const [a, b] = [new SharedCommits(memory), new SharedCommits(memory)];
   a.note();
@@ -13,7 +13,7 @@ test('a worker hears of the commits of others, once, and not of its own', () => 
   expect([a.takeNews(), b.takeNews()]).toEqual([false, false]);
 });
 
-test('a worker that starts later has nothing to catch up with: its first read asks the primary anyway', () => {
+test('a new worker ignores earlier commits, since its first read probes the primary anyway', () => {
   const memory = SharedCommits.memory();
   new SharedCommits(memory).note();
   expect(new SharedCommits(memory).takeNews()).toBe(false);

@@ -4,14 +4,14 @@ import { buffer } from 'node:stream/consumers';
 import { expect, test } from 'vitest';
 import { ByteSink } from '../../src/servers/byte-sink.ts';
 
-test('bytes stay whole and in order when the socket takes only a part of them', async () => {
+test('bytes arrive complete and in order after partial writes', async () => {
   const server = createServer({ pauseOnConnect: true }).listen(0, '127.0.0.1');
   await once(server, 'listening');
   const near = connect((server.address() as AddressInfo).port, '127.0.0.1');
   const [[far]] = await Promise.all([once(server, 'connection') as Promise<[Socket]>, once(near, 'connect')]);
   const sink = new ByteSink(near);
   const sent: Buffer[] = [];
-  // Nobody reads yet: on until the kernel has no room, and some more.
+  // The peer is not reading yet. Write until the kernel buffer is full, and a little more.
   for (let refused = 0; refused < 3; refused += sink.flush() ? 0 : 1) {
     const chunk = Buffer.alloc(100_003, sent.length);
     sink.range(chunk, 3, chunk.length);

@@ -11,15 +11,15 @@ function expecting(...kinds: readonly AnswerKind[]): Expectations {
 
 const take = (due: Expectations, letters: string): string[] => [...letters].map(letter => due.take(letter.charCodeAt(0)));
 
-describe('Expectations', () => {
-  it('follow the answers to an extended unit and a simple query', () => {
+describe('PendingResponses', () => {
+  it('tracks the responses to an extended query and a simple query', () => {
     const due = expecting('parse', 'bind', 'describe', 'execute', 'sync', 'query');
     expect(take(due, '12TDDCZ')).toEqual(['completes', 'completes', 'completes', 'within', 'within', 'completes', 'ready']);
     expect(take(due, 'TDCICZ')).toEqual(['within', 'within', 'within', 'within', 'within', 'ready']);
     expect(due.size).toBe(0);
   });
 
-  it('skip to the next Sync after an error, and tell those that were skipped', () => {
+  it('skips to the next Sync after an error, and settles the skipped messages as failed', () => {
     const settled: [string, boolean][] = [];
     const due = new Expectations();
     for (const kind of ['parse', 'bind', 'execute'] as const) due.expect({ ...VISIBLE[kind], settle: ok => settled.push([kind, ok]) });
@@ -35,7 +35,7 @@ describe('Expectations', () => {
     expect(take(due, '2Z')).toEqual(['completes', 'ready']);
   });
 
-  it('a group that fails before its Sync was sent is passed over up to that Sync', () => {
+  it('skips a failed group up to its Sync, even if that Sync is sent later', () => {
     const settled: boolean[] = [];
     const due = expecting('parse');
     expect(take(due, 'E')).toEqual(['fails']);
@@ -56,11 +56,11 @@ describe('Expectations', () => {
     ['a ReadyForQuery too early', ['execute', 'sync'], 'Z'],
     ['a BindComplete for a Parse', ['parse'], '2'],
     ['an unknown message', ['query'], 'q'],
-  ] as const)('refuse %s', (_name, kinds, letters) => {
+  ] as const)('rejects %s', (_name, kinds, letters) => {
     expect(() => take(expecting(...kinds), letters)).toThrow(ProtocolError);
   });
 
-  it('a Sync sent during COPY in of a simple query is never answered', () => {
+  it('a Sync sent during the COPY FROM of a simple query gets no response', () => {
     const due = expecting('query');
     take(due, 'G');
     expect(due.copyingIn).toBe(true);
@@ -70,7 +70,7 @@ describe('Expectations', () => {
     expect([due.size, due.copyingIn]).toEqual([0, false]);
   });
 
-  it.each(['C', 'E'])('the Sync before the end of an extended COPY in is ignored, the one behind it answered (%s)', letter => {
+  it.each(['C', 'E'])('in an extended COPY FROM, a Sync before the end is ignored and one after it gets a response (%s)', letter => {
     const due = expecting('execute', 'sync');
     take(due, 'G');
     due.copyEnded();
@@ -79,7 +79,7 @@ describe('Expectations', () => {
     expect(due.size).toBe(0);
   });
 
-  it('a COPY in that fails before its end was sent waits for the Sync behind it', () => {
+  it('a COPY FROM that fails before its end was sent waits for the next Sync', () => {
     const due = expecting('execute', 'sync');
     take(due, 'GE');
     expect(due.size).toBe(0);
@@ -103,7 +103,7 @@ describe('Expectations', () => {
     expect([due.size, due.copyingIn, due.takeIgnoredSyncs()]).toEqual([0, false, ignored]);
   });
 
-  it('never survive a message that does not fit, whatever came before', () => {
+  it('throws only ProtocolError and never grows, for any sequence of messages', () => {
     const kinds = fc.array(fc.constantFrom<AnswerKind>('parse', 'bind', 'close', 'describe', 'execute', 'sync', 'query'), { maxLength: 8 });
     const letters = fc.string({ unit: fc.constantFrom(...'123CDEGHITZcdnst'), maxLength: 20 });
     fc.assert(

@@ -5,7 +5,7 @@ import { endedBy } from '../../src/servers/farewell.ts';
 const fatal = (code: string, routine: string) =>
   endedBy(errorResponse({ severity: 'FATAL', code, message: 'terminating connection', others: new Map([[0x52, routine]]) }));
 
-test('a process that has lost its postmaster speaks for all of the server, though another one may be at its address by now', () => {
+test('postmaster death is classified as the loss of the whole server', () => {
   expect(fatal('57P01', 'secure_read')).toBe('server');
   expect(fatal('57P01', 'secure_write')).toBe('server');
   expect(fatal('57P02', 'quickdie')).toBe('server');

@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest';
 import { differences } from '../../src/servers/login-defaults.ts';
 
-it('a later login is given what the first had, where a role or a database gives it something else', () => {
+it('restores the defaults of the first login where role or database settings have changed them', () => {
   const first = {
     timezone: ['UTC', false],
     search_path: ['app', true],
@@ -14,7 +14,7 @@ it('a later login is given what the first had, where a role or a database gives 
     timezone: ['UTC', false],
     search_path: ['public', false],
     work_mem: ['8MB', true],
-    // By the configuration, which every session follows.
+    // Changed in the configuration, which applies to every session.
     lock_timeout: ['5s', false],
     unset: ['y', true],
     new_with_an_upgrade: ['z', true],

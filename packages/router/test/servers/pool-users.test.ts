@@ -5,20 +5,20 @@ import { type Identity, PoolUsers } from '../../src/servers/pool-users.ts';
 const identity = (user: string, key: number): Identity => ({ user, keys: { clientKey: Buffer.alloc(32, key), serverKey: null } });
 const facts = (change: Partial<LoginFacts> = {}): LoginFacts => ({ ...UNKNOWN_LOGIN, signature: '1', role: '10', ...change });
 
-describe('users of pools', () => {
+describe('pool users', () => {
   const open = (): { readonly users: PoolUsers; readonly changes: () => number } => {
     let mark = 0;
     return { users: new PoolUsers(() => ({ mark: ++mark, floor: null })), changes: () => mark };
   };
 
-  it('who logs in alike is the same one, and no news', () => {
+  it('equivalent logins share one user and create one barrier', () => {
     const { users, changes } = open();
     const first = users.of(identity('ann', 1), 'db', new Map(), facts());
     expect(users.of(identity('ann', 1), 'db', new Map(), facts())).toBe(first);
     expect(changes()).toBe(1);
   });
 
-  it('another database, role, fixed parameter or outcome of a login is another one', () => {
+  it('a different database, role, fixed parameter or login profile gives a different user', () => {
     const { users, changes } = open();
     const all = [
       users.of(identity('ann', 1), 'db', new Map(), facts()),
@@ -31,21 +31,21 @@ describe('users of pools', () => {
     expect(changes()).toBe(5);
   });
 
-  it('a new password is the one to log in with, also for those who came with the old one', () => {
+  it('a new password is also used for clients that logged in with the old one', () => {
     const { users } = open();
     const before = users.of(identity('ann', 1), 'db', new Map(), facts());
     users.of(identity('ann', 2), 'db', new Map(), facts({ signature: '2' }));
     expect(before.identity.keys.clientKey[0]).toBe(2);
   });
 
-  it('a role that was made again is another: its password is not for clients of the first', () => {
+  it('the password of a recreated role is not used for clients of the old role', () => {
     const { users } = open();
     const before = users.of(identity('ann', 1), 'db', new Map(), facts());
     users.of(identity('ann', 2), 'db', new Map(), facts({ signature: '2', role: '11' }));
     expect(before.identity.keys.clientKey[0]).toBe(1);
   });
 
-  it('where a login trigger runs each client has a login of its own', () => {
+  it('with a login trigger, each client gets its own user', () => {
     const { users } = open();
     const both = [1, 2].map(() => users.of(identity('ann', 1), 'db', new Map(), facts({ hasLoginTrigger: true })));
     expect(both.map(user => user.logins)).toEqual(['own', 'own']);

@@ -14,7 +14,7 @@ const classifier = new SqlClassifier({ parser: await sqlParser() });
 let ids = 0;
 const texts = new Texts(classifier, () => ++ids);
 
-/** The unit that these messages make. */
+/** Returns the request that these messages form. */
 function unitOf(...messages: readonly Buffer[]): ClientUnit {
   let unit: ClientUnit | null = null;
   const receiver: UnitReceiver = {
@@ -52,8 +52,8 @@ const known = (unit: ClientUnit, ms = 1, bytes = 100): ClientUnit => {
   return unit;
 };
 
-describe('which reads may ride in a lane', () => {
-  it('a plain one that has been quick and small', () => {
+describe('which reads can be multiplexed', () => {
+  it('accepts a plain read that has been fast and small', () => {
     const unit = unitOf(...extended('select id from a where id = 1'));
     expect(mayRide(unit, SettingsSet.EMPTY)).toBe(false);
     expect(mayRide(known(unit), SettingsSet.EMPTY)).toBe(true);
@@ -71,11 +71,11 @@ describe('which reads may ride in a lane', () => {
     ['two executions in one unit', () => known(unitOf(...extended('select 1 from twice').slice(0, 4), ...extended('select 1 from twice')))],
     ['cut short', () => ({ ...known(unitOf(...extended('select 1 from open'))), complete: false })],
     ['sent back by a lane', () => ({ ...known(unitOf(...extended('select 1 from back'))), alone: true })],
-  ])('not one that is %s', (_why, make) => {
+  ])('rejects a request: %s', (_why, make) => {
     expect(mayRide(make(), SettingsSet.EMPTY)).toBe(false);
   });
 
-  it('not one whose client times its statements', () => {
+  it('rejects a read whose client has a statement timeout', () => {
     const settings = SettingsSet.of(new Map([['statement_timeout', '1s']]));
     expect(mayRide(known(unitOf(...extended('select 1 from timed'))), settings)).toBe(false);
   });
@@ -89,14 +89,14 @@ const description = (result: string, ...types: readonly number[]): Description =
 };
 const sent = (atMs = 0, readScope = '') => ({ readScope, definitions: texts.definitions, atMs });
 
-describe('texts', () => {
-  it('of the same bytes are one', () => {
+describe('QueryTextCache', () => {
+  it('returns one entry for identical bytes', () => {
     const a = text('select 1 as same');
     expect(text('select 1 as same')).toBe(a);
     expect(text('select 2 as same')).not.toBe(a);
   });
 
-  it('that come to the same are one statement, in one scope', () => {
+  it('shares a statement between equal descriptions in the same scope', () => {
     const a = text('select $1 as alike');
     const first = texts.read(a, description('x', 25), '', sent());
     expect(texts.read(a, description('x', 25), '', sent(1))).toBe(first);
@@ -110,12 +110,12 @@ describe('texts', () => {
     expect(texts.read(a, description('x', 25), '', sent(2))).toBe(first);
   });
 
-  it('are prepared elsewhere with the types that their parameters had', () => {
+  it('prepares a statement again with its original parameter types', () => {
     const statement = texts.read(text('select $1 as typed'), description('x', 23), '', sent());
     expect(frontend.readParse(statement.parse)).toEqual({ name: statement.serverName, text: 'select $1 as typed', parameterTypes: [23] });
   });
 
-  it('are taken to be read as a moment ago, until definitions change', () => {
+  it('reuses a recent parse result until it expires or the schema changes', () => {
     const a = text('select 1 as read');
     expect(texts.asReadNow(a, '', 0)).toBe(null);
     const statement = texts.read(a, description('x'), '', sent(1000));
@@ -124,19 +124,19 @@ describe('texts', () => {
     const before = sent(2000);
     texts.definitionChanged();
     expect(texts.asReadNow(a, '', 1000)).toBe(null);
-    // It was sent before the change, and answered after it.
+    // The Parse was sent before the change and completed after it.
     texts.read(a, description('x'), '', before);
     expect(texts.asReadNow(a, '', 2000)).toBe(null);
   });
 
-  it('do not keep statements without end', () => {
+  it('limits the number of statements per text', () => {
     const a = text('select 1 as shifting');
     for (let i = 0; i < 100; i++) texts.read(a, description(String(i)), '', sent(0, `tenant ${i}`));
     expect(a.statements.length).toBeLessThan(10);
     expect(a.readings.size).toBeLessThan(70);
   });
 
-  it('are worth preparing when they come again and are one query or change', () => {
+  it('prepares a text only if it recurs and is a single query or DML statement', () => {
     expect(isWorthPreparing(text('select 1 as once'))).toBe(false);
     text('select 1 as again');
     expect(isWorthPreparing(text('select 1 as again'))).toBe(true);
@@ -146,23 +146,23 @@ describe('texts', () => {
     }
   });
 
-  it('do not grow without end', () => {
+  it('limits the number of texts', () => {
     for (let i = 0; i < 30_000; i++) text(`select ${i} as filler`);
     expect(text('select 29999 as filler').uses).toBe(2);
     expect(text('select 0 as filler').uses).toBe(1);
   });
 
-  it('do not fill the memory when they are long', () => {
+  it('limits the total size of long texts', () => {
     for (let i = 0; i < 2000; i++) text(`select ${String(i).padStart(15_000)} as long`);
     expect(text(`select ${String(1999).padStart(15_000)} as long`).uses).toBe(2);
     expect(text(`select ${String(0).padStart(15_000)} as long`).uses).toBe(1);
   });
 });
 
-describe('what is prepared on a server', () => {
+describe('BackendStatementCache', () => {
   const statement = (sql: string) => texts.likely(text(sql), '', '');
 
-  it('on its way, it counts in its own group only', () => {
+  it('counts an unconfirmed Parse only within its own group', () => {
     const on = new PreparedOnServer();
     const settled = on.add(statement('select 1'));
     expect(on.has(statement('select 1'))).toBe(true);
@@ -182,7 +182,7 @@ describe('what is prepared on a server', () => {
     expect(on.has(statement('select 1'))).toBe(true);
   });
 
-  it('what has come to something else is not there, and is closed', () => {
+  it('closes a statement whose description turned out different', () => {
     const on = new PreparedOnServer();
     on.add(statement('select 1'))('another');
     expect(on.has(statement('select 1'))).toBe(false);
@@ -204,7 +204,7 @@ describe('what is prepared on a server', () => {
     expect(on.hasUnnamed(mine)).toBe(false);
   });
 
-  it('the least used ones go when there are too many', () => {
+  it('evicts the least recently used statements over the limit', () => {
     const on = new PreparedOnServer();
     for (let i = 0; i < 12; i++) on.add(statement(`select ${i}`))('there');
     on.has(statement('select 0'));

@@ -2,13 +2,13 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { AnswerDigest } from '../../src/session/answer-digest.ts';
 
-/** What a client is told of these rows, in pieces of these lengths (again and again). */
+/** Returns the digest of these rows when they arrive in pieces of these lengths, repeated cyclically. */
 function digestOf(rows: readonly Buffer[], cuts: readonly number[]): string {
   const digest = new AnswerDigest();
   const told = Buffer.concat(rows);
   for (let at = 0, i = 0; at < told.length; i += 1) {
     const end = Math.min(told.length, at + (cuts[i % cuts.length] as number));
-    // Some pieces are views of one chunk, some have one of their own.
+    // Some pieces are views of one chunk, and others have their own buffer.
     if (i % 2 === 0) digest.add(told, at, end);
     else digest.add(Buffer.from(told.subarray(at, end)));
     at = end;
@@ -19,7 +19,7 @@ function digestOf(rows: readonly Buffer[], cuts: readonly number[]): string {
 const ROW = fc.uint8Array({ minLength: 1, maxLength: 12 }).map(bytes => Buffer.from(bytes));
 const CUTS = fc.array(fc.integer({ min: 1, max: 30 }), { minLength: 1, maxLength: 5 });
 
-test('an answer is the same however its bytes were cut, and another one when its rows come in another order', () => {
+test('a digest does not depend on how the bytes were split, but does depend on row order', () => {
   fc.assert(
     fc.property(fc.array(ROW, { minLength: 2, maxLength: 20 }), fc.nat(), CUTS, CUTS, (rows, at, some, others) => {
       expect(digestOf(rows, some)).toBe(digestOf(rows, others));

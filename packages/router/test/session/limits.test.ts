@@ -22,7 +22,7 @@ function limited(change: object): { client: Client; sweep: (nowMs: number) => vo
   return { client, sweep: nowMs => limits.sweep(nowMs) };
 }
 
-test('without limits nobody is touched', () => {
+test('no client is affected when no timeout is set', () => {
   const { client, sweep } = limited({});
   for (const activity of ['idle', 'in-transaction', 'active'] as const) {
     client.activity = activity;
@@ -31,7 +31,7 @@ test('without limits nobody is touched', () => {
   expect(client.told).toEqual([]);
 });
 
-test('an idle client is let go after the limit, one that works in between is not', () => {
+test('an idle client is disconnected after the timeout, and a request restarts it', () => {
   const { client, sweep } = limited({ idleTimeoutMs: 1000 });
   sweep(0);
   sweep(900);
@@ -43,7 +43,7 @@ test('an idle client is let go after the limit, one that works in between is not
   expect(client.told).toEqual(['57P05']);
 });
 
-test('an open transaction has a limit of its own', () => {
+test('an open transaction has its own idle timeout', () => {
   const { client, sweep } = limited({ idleTimeoutMs: 100, idleInTransactionTimeoutMs: 1000 });
   client.activity = 'in-transaction';
   sweep(0);
@@ -53,7 +53,7 @@ test('an open transaction has a limit of its own', () => {
   expect(client.told).toEqual(['25P03']);
 });
 
-test('a statement is cancelled after its limit, and again while it goes on', () => {
+test('a statement is cancelled after the query timeout, and again while it keeps running', () => {
   const { client, sweep } = limited({ queryTimeoutMs: 1000 });
   client.activity = 'active';
   client.unitsSent = 1;

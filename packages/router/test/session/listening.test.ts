@@ -6,7 +6,7 @@ import type { SessionParts } from '../../src/session/session-parts.ts';
 it.each([
   { hasEnded: false, connections: 1 },
   { hasEnded: true, connections: 0 },
-])('a listener asks for $connections connections when its end is $hasEnded', ({ hasEnded, connections }) => {
+])('a listening session requests $connections connections when hasEnded is $hasEnded', ({ hasEnded, connections }) => {
   let asked = 0;
   const parts = {
     context: { watch: { topology: { primary: { kind: 'open' } } } },

@@ -7,13 +7,13 @@ const lost = (text: string, change: Partial<LostUnit> = {}): LostUnit => ({ unit
 const judge = (units: readonly LostUnit[], status: TransactionStatus = 'I', wrote = false): string[] =>
   judgeLoss(units, status, wrote).map(v => (v.kind === 'again' ? 'again' : `${v.failure.fields.code} ${v.status}`));
 
-describe('units in flight on a lost server', () => {
-  it('reads are run again, unless the client has seen rows of them', () => {
+describe('requests in flight on a lost server', () => {
+  it('reads are retried unless the client has received some of their rows', () => {
     expect(judge([lost('select 1'), lost('select 2')])).toEqual(['again', 'again']);
     expect(judge([lost('select 1', { answered: true }), lost('select 2')])).toEqual(['57P01 I', 'again']);
   });
 
-  it('what is only prepared, and settings, are run again', () => {
+  it('requests that only prepare statements or change settings are retried', () => {
     const prepared = unitOf('insert into t values (1)');
     prepared.statements.length = 0;
     expect(judge([{ unit: prepared, answered: false, fatal: false }, lost('set work_mem = 1000')])).toEqual(['again', 'again']);
@@ -25,22 +25,22 @@ describe('units in flight on a lost server', () => {
     expect(judge([lost('select 1')], 'T', true)).toEqual(['57P01 E']);
   });
 
-  it('a COMMIT that was sent is unknown, and so is what was sent before it', () => {
+  it('a COMMIT that was sent has an unknown outcome, and so do the requests before it', () => {
     expect(judge([lost('commit')], 'T', true)).toEqual(['08007 I']);
     expect(judge([lost('insert into t values (1)'), lost('commit')], 'T', false)).toEqual(['08007 E', '08007 I']);
     expect(judge([lost('begin'), lost('insert into t values (1)'), lost('commit')])).toEqual(['08007 E', '08007 E', '08007 I']);
   });
 
-  it('what a ROLLBACK does not take back is not run again', () => {
+  it('a request with effects that survive ROLLBACK is not retried', () => {
     expect(judge([lost("begin; select pg_logical_emit_message(false, 'a', 'b'); rollback")])).toEqual(['57P01 I']);
     expect(judge([lost("begin; select pg_notify('a', 'b'); rollback")])).toEqual(['again']);
   });
 
-  it('a ROLLBACK is what it says', () => {
+  it('a lost ROLLBACK is reported as rolled back', () => {
     expect(judge([lost('rollback')], 'T', true)).toEqual(['57P01 I']);
   });
 
-  it('a statement that the server gave up is surely not done', () => {
+  it('a statement that the server aborted is reported as rolled back', () => {
     expect(judge([lost('insert into t values (1)', { fatal: true })])).toEqual(['57P01 I']);
   });
 });

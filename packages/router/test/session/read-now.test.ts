@@ -15,7 +15,7 @@ async function pair(): Promise<readonly [client: Socket, accepted: Socket]> {
   return [client, accepted];
 }
 
-/** All that comes until the socket closes. It is paused after each chunk. */
+/** Collects all data until the socket closes, and pauses the socket after each chunk. */
 async function received(socket: Socket): Promise<Buffer> {
   const chunks: Buffer[] = [];
   let whilePaused = 0;
@@ -30,7 +30,7 @@ async function received(socket: Socket): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-test('sockets that are read at the same time keep their own bytes, can be paused, and end', async () => {
+test('sockets that are read concurrently keep their own bytes, can be paused, and end', async () => {
   const sent = [randomBytes(7), randomBytes(1_000_003), randomBytes(500_000)];
   const pairs = await Promise.all(sent.map(pair));
   for (const [i, [client]] of pairs.entries()) client.end(sent[i] as Buffer);
@@ -38,7 +38,7 @@ test('sockets that are read at the same time keep their own bytes, can be paused
   expect(got.map((bytes, i) => bytes.equals(sent[i] as Buffer))).toEqual([true, true, true]);
 });
 
-test('what the stream has read already is not overtaken', async () => {
+test('direct reads are refused while the stream has buffered data', async () => {
   const [client, accepted] = await pair();
   client.write('early');
   accepted.read(0);

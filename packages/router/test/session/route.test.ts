@@ -6,7 +6,7 @@ import { SessionSettings } from '../../src/session/settings.ts';
 import { unitOf } from '../units.ts';
 import { ROUTES } from './routes.ts';
 
-/** What the statement leaves in the session, once it has run. */
+/** Applies the statement's session effects, as if it had run. */
 function run(state: SessionState, text: string): void {
   const { statements, effects } = unitOf(text);
   for (const statement of statements) {

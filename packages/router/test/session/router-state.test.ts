@@ -14,7 +14,7 @@ const levelOf = (parameters: Record<string, string>): unknown => {
   return asked.ok ? asked.wishes.consistency : asked.message;
 };
 
-test('a level is the one asked for, else of the role, else of the database, else of the cluster', () => {
+test('the consistency level comes from the client, else the role, else the database, else the cluster', () => {
   expect(levelOf({ user: 'app' })).toBe('strong');
   expect(levelOf({ user: 'app', database: 'archive' })).toBe('bounded');
   expect(levelOf({ user: 'archive' })).toBe('bounded');
@@ -23,7 +23,7 @@ test('a level is the one asked for, else of the role, else of the database, else
   expect(levelOf({ user: 'constructor', database: '__proto__' })).toBe('strong');
 });
 
-test('what a role and a database are set to counts less than what the client asks for, and more than the configuration', () => {
+test('role and database settings override the configuration, and the client overrides both', () => {
   const stored = ['continuity=off', 'continuity=commits', 'consistency=session', 'max_lag_ms=much', 'nothing=1', 'token=x'];
   const asked = (parameters: Record<string, string>) => wishesAtLogin(new Map(Object.entries(parameters)), DEFAULTS, stored);
   const wishes = { route: 'auto', consistency: 'session', continuity: 'commits', maxLagMs: 1000 };
@@ -31,7 +31,7 @@ test('what a role and a database are set to counts less than what the client ask
   expect(asked({ user: 'reporting', 'understudy.continuity': 'on' })).toMatchObject({ wishes: { ...wishes, continuity: 'on' } });
 });
 
-test('wishes come as parameters or as options, in every form that libpq sends', () => {
+test('router settings are accepted as parameters or options, in every form that libpq sends', () => {
   const options = "-c understudy.route=replica --understudy.max_lag_ms=250 -cunderstudy.token=u1:7:1:0/10 -c work_mem='4MB'";
   expect(login({ user: 'app', options, 'understudy.consistency': 'bounded' })).toEqual({
     ok: true,
@@ -40,7 +40,7 @@ test('wishes come as parameters or as options, in every form that libpq sends', 
   });
 });
 
-test('what is not valid is said in the words of SET', () => {
+test('an invalid setting gives the same message as SET', () => {
   expect(login({ user: 'app', 'understudy.consistency': 'perfect' })).toMatchObject({
     ok: false,
     message: expect.stringContaining('eventual, bounded'),

@@ -1,4 +1,6 @@
-/** What a session has done before, the statement that it runs then, and which server answers it. */
+// Routing cases shared by the unit test of the routing decision and the tests of both frontends.
+
+/** A session's earlier statements, the statement under test, and the server that should run it. */
 export interface RouteCase {
   readonly what: string;
   readonly before: readonly string[];
@@ -6,7 +8,7 @@ export interface RouteCase {
   readonly to: 'primary' | 'replica';
 }
 
-/** One table for the rule itself and for each door: what is changed here is changed everywhere, or a test fails. A table `routed` (i int) is there. */
+/** One table for all these tests, so that the proxy and the in-process client cannot diverge. The cases assume a table `routed (i int)`. */
 export const ROUTES: readonly RouteCase[] = [
   { what: 'a read', before: [], statement: 'SELECT 1', to: 'replica' },
   { what: 'a read of more than one row', before: [], statement: 'VALUES (1), (2)', to: 'replica' },

@@ -48,7 +48,7 @@ describe('Deque', () => {
 });
 
 describe('UnitQueue', () => {
-  it('counts the bytes that wait, each once', () => {
+  it('counts each waiting byte once', () => {
     const queue = new UnitQueue();
     const open = { ...newUnit('extended', 0), bytes: 100 };
     queue.put(open);
@@ -93,12 +93,12 @@ describe('SessionSettings', () => {
     expect([...touchedBy(text)].sort()).toEqual([...names].sort());
   });
 
-  it('a name that cannot be known is reported', () => {
+  it('reports a setting name that cannot be determined', () => {
     const settings = new SessionSettings(SettingsSet.EMPTY, 'ann');
     expect(unitOf("select set_config(name, 'x', false) from t").effects.map(effect => settings.note(effect))).toContain(false);
   });
 
-  it('RESET goes back to what the client asked for at the start', () => {
+  it("RESET returns to the client's startup value", () => {
     const settings = new SessionSettings(settingsWith({ work_mem: '9MB' }), 'ann');
     const backend = settingsWith({ work_mem: '1MB', 'app.x': 'y' });
     const after = settings.learn(
@@ -113,7 +113,7 @@ describe('SessionSettings', () => {
     expect(after).toBe(settingsWith({ 'app.x': 'z' }));
   });
 
-  it("a look at the whole session keeps an application's own settings, which the server does not list", () => {
+  it('an audit keeps custom settings, which the server does not list', () => {
     const settings = new SessionSettings(settingsWith({ 'app.start': 'x' }), 'ann');
     settings.learn(
       [
@@ -133,7 +133,7 @@ describe('SessionSettings', () => {
     expect(settings.current).toBe(settingsWith({ ...own, 'app.start': 'x' }));
   });
 
-  it('makes the smallest patch, with everything quoted', () => {
+  it('builds the smallest SQL patch, with everything quoted', () => {
     const patch = (applied: Readonly<Record<string, string>>, wanted: Readonly<Record<string, string>>): string | null =>
       settingsPatch(settingsWith(applied), settingsWith(wanted));
     expect(patch({}, {})).toBeNull();
@@ -143,14 +143,14 @@ describe('SessionSettings', () => {
     );
   });
 
-  it('a role is taken back first and made last: it may not be allowed to set the rest', () => {
+  it('the role is reset first and set last, because it may lack the privilege for the other settings', () => {
     const patch = settingsPatch(settingsWith({ role: 'low', a: '1' }), settingsWith({ role: 'low', log_statement: 'all' }));
     expect(patch).toBe(
       `RESET "role"; RESET "a"; SELECT pg_catalog.set_config('log_statement', 'all', false) IS NULL, pg_catalog.set_config('role', 'low', false) IS NULL`,
     );
   });
 
-  it('sets of the same content are one, and know what matters to the parser', () => {
+  it('sets with equal content are the same object, and track the settings that affect parsing', () => {
     expect(settingsWith({ a: '1', b: '2' })).toBe(settingsWith({ b: '2', a: '1' }));
     expect(settingsWith({ work_mem: '1MB' }).parseScope).toBe('');
     expect(settingsWith({ datestyle: 'German' }).parseScope).not.toBe('');
@@ -163,7 +163,7 @@ describe('startup settings', () => {
     return [Object.fromEntries(settings.values), Object.fromEntries(fixed)];
   };
 
-  it('what SET can change is a setting, the rest is fixed', () => {
+  it('parameters that SET can change are settings, and the rest are fixed', () => {
     expect(of({ user: 'ann', database: 'd', DateStyle: 'ISO', application_name: 'x', 'understudy.route': 'primary' })).toEqual([
       { datestyle: 'ISO', application_name: 'x' },
       {},
@@ -184,13 +184,13 @@ describe('Pins', () => {
     return pins;
   };
 
-  it('temporary objects hold reads until they are discarded', () => {
+  it('temporary objects pin reads until they are discarded', () => {
     expect(pinsAfter('create temp table t (i int)').holdReads).toBe(true);
     expect(pinsAfter('create temp table t (i int)', 'discard temp').holdReads).toBe(false);
     expect(pinsAfter('create temp table t (i int)', 'discard all').holdReads).toBe(false);
   });
 
-  it('locks, cursors and prepared statements are lost with the primary, and said to be', () => {
+  it('locks, cursors and prepared statements are reported as lost with the primary', () => {
     expect(pinsAfter('select pg_advisory_lock(1)').takeLost()).toBe('advisory locks');
     expect(pinsAfter('select pg_advisory_xact_lock(1)').takeLost()).toBe('');
     expect(pinsAfter('select pg_advisory_lock(1)', 'select pg_advisory_unlock_all()').takeLost()).toBe('');
@@ -198,7 +198,7 @@ describe('Pins', () => {
     expect(pinsAfter('declare c cursor with hold for select 1').takeLost()).toBe('cursors with hold');
   });
 
-  it('an audit has the last word on what it can see', () => {
+  it('an audit overrides the pins that it can detect', () => {
     const pins = pinsAfter('create temp table t (i int)', 'select pg_advisory_lock(1)', "load 'x'", 'listen a');
     expect([pins.holds, pins.inDoubt]).toEqual([true, true]);
     pins.settle({ pins: ['advisory locks'], channels: ['b'] });
@@ -206,21 +206,21 @@ describe('Pins', () => {
     expect(pins.takeLost()).toBe('loaded libraries, advisory locks');
   });
 
-  it('what may release a pin leaves it in doubt', () => {
+  it('a statement that may release a pin requires an audit', () => {
     const pins = pinsAfter('select pg_advisory_lock(1)');
     pins.settle({ pins: ['advisory locks'], channels: [] });
     for (const effect of unitOf('select pg_advisory_unlock(1)').effects) pins.note(effect);
     expect(pins.inDoubt).toBe(true);
   });
 
-  it('channels are remembered and forgotten', () => {
+  it('tracks LISTEN and UNLISTEN', () => {
     expect([...pinsAfter('listen a', 'listen b', 'unlisten a').channels]).toEqual(['b']);
     expect([...pinsAfter('listen a', 'unlisten *').channels]).toEqual([]);
   });
 });
 
 describe('SessionState', () => {
-  it('answers a lost transaction as PostgreSQL answers a failed one', () => {
+  it('responds after a lost transaction as PostgreSQL does in a failed one', () => {
     const state = new SessionState(WISHES, new SessionSettings(SettingsSet.EMPTY, 'ann'));
     const told = (text: string): string => {
       const { failure, status } = state.answerLoss(unitOf(text));
@@ -240,7 +240,7 @@ describe('SessionState', () => {
     expect(state.hasLoss).toBe(false);
   });
 
-  it('keeps reads where they belong', () => {
+  it('sends reads to the primary at isolation level serializable', () => {
     const state = new SessionState(WISHES, new SessionSettings(SettingsSet.EMPTY, 'ann'));
     const read = unitOf('select 1');
     expect(state.whyPrimary(read)).toBeNull();
@@ -249,7 +249,7 @@ describe('SessionState', () => {
   });
 });
 
-describe('what the router says of itself', () => {
+describe('router commands', () => {
   it('settings are applied, reset and shown', () => {
     const next = applySetting(WISHES, { name: 'route', value: 'primary' }, WISHES);
     expect(showVariable('route', next, '', null)).toEqual({ columns: ['understudy.route'], rows: [['primary']], tag: 'SHOW' });
@@ -259,7 +259,7 @@ describe('what the router says of itself', () => {
     expect([levelOf('bounded', 5), levelOf('strong', 5)]).toEqual([{ kind: 'bounded', maxLagMs: 5 }, { kind: 'strong' }]);
   });
 
-  it('an answer has every message that PostgreSQL would send', () => {
+  it('a local response has every message that PostgreSQL would send', () => {
     const unit = unitOf('show understudy.route');
     const types = (parts: readonly Buffer[]): string => parts.map(part => String.fromCharCode(part[0] as number)).join('');
     expect(types(answerLocally(unit, [{ columns: ['a'], rows: [['1']], tag: 'SHOW' }], 'I'))).toBe('TDCZ');
@@ -268,7 +268,7 @@ describe('what the router says of itself', () => {
   });
 });
 
-describe('names of statements', () => {
+describe('prepared statement names', () => {
   const statement = {
     clientName: 's1',
     onServers: { serverName: 'understudy_7' },
@@ -276,7 +276,7 @@ describe('names of statements', () => {
     deallocates: null,
   } as PreparedStatement;
 
-  it('errors speak of the names that the client gave', () => {
+  it("errors use the client's statement names", () => {
     const fields = { severity: 'ERROR', code: '26000', message: 'prepared statement "understudy_7" does not exist' } as const;
     expect(renameInError(fields, [{ type: Frontend.bind, statement }])?.toString('latin1')).toContain(
       'prepared statement "s1" does not exist',
@@ -284,7 +284,7 @@ describe('names of statements', () => {
     expect(renameInError({ ...fields, code: '22012' }, [{ type: Frontend.bind, statement }])).toBeNull();
   });
 
-  it('a client cannot reach a name of the proxy', () => {
+  it("a client cannot refer to the router's statement names", () => {
     expect(nameForUnknown('understudy_7')).not.toBe('understudy_7');
     expect(nameForUnknown('mine')).toBe('mine');
   });

@@ -5,7 +5,7 @@ import { classifier } from '../units.ts';
 
 const DEFAULTS: RouterWishes = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };
 
-/** Runs statements as a session would; `!` in front of one: it fails. Gives the level in force after each. */
+/** Runs statements as a session would, and returns the consistency level after each. A leading `!` makes a statement fail. */
 function levels(...texts: readonly string[]): readonly string[] {
   const scopes = new WishScopes(DEFAULTS);
   let open = false;
@@ -32,7 +32,7 @@ function levels(...texts: readonly string[]): readonly string[] {
 const SET = "SET understudy.consistency = 'eventual'";
 const LOCAL = "SET LOCAL understudy.consistency = 'session'";
 
-describe('what a session has asked of the router', () => {
+describe('a router setting', () => {
   test.each([
     ['stays when it is set outside a transaction', [SET, 'SELECT 1'], 'eventual'],
     ['goes back to what it was at the start', [SET, 'RESET understudy.consistency'], 'strong'],

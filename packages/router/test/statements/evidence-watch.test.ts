@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { EvidenceWatch } from '../../src/statements/evidence-watch.ts';
 
-test('whoever asks a stopped watch again and again lets others come in between', async () => {
+test('waiting repeatedly on a stopped cache does not starve the event loop', async () => {
   const watch = new EvidenceWatch({ servers: () => [], open: () => Promise.reject(new Error('nobody')), onLearned: () => undefined });
   watch.stop();
   let others = 0;

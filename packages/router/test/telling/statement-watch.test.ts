@@ -11,8 +11,8 @@ const answered = (text: string) => ({
   endedAtMs: 5,
 });
 
-describe('StatementWatch', () => {
-  it('gives what was noted since the last look, once', () => {
+describe('StatementSampler', () => {
+  it('returns the statements recorded since the last sample, once', () => {
     const watch = new StatementWatch();
     watch.setActive(true);
     watch.note(answered('select ?'));
@@ -36,11 +36,11 @@ describe('StatementWatch', () => {
       expect(sample.seen).toBe(400);
       for (const { text } of sample.statements) counts[Number(text)]! += 1;
     }
-    // 2000 of each quarter are expected; without the lottery it would be 8000 of one.
+    // 2000 from each quarter are expected. Without random replacement, all 8000 would come from the first.
     for (const count of counts) expect(count).toBeGreaterThan(1700);
   });
 
-  it('cuts long texts, and forgets all when nobody looks', () => {
+  it('truncates long texts, and discards the sample when deactivated', () => {
     const watch = new StatementWatch();
     watch.setActive(true);
     watch.note(answered('x'.repeat(5000)));

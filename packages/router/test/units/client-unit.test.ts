@@ -17,7 +17,7 @@ import {
 } from '../../src/units/client-unit.ts';
 import { unitOf } from '../units.ts';
 
-describe('what a unit demands', () => {
+describe('the kind of server that a request needs', () => {
   it.each([
     [['select 1'], 'replica'],
     [['select 1', 'select 2'], 'replica'],
@@ -33,8 +33,8 @@ describe('what a unit demands', () => {
   });
 });
 
-describe('a unit whose database has changed since it came', () => {
-  it('is judged by the definitions that there are when it runs', async () => {
+describe('a request whose catalog has changed since it arrived', () => {
+  it('is reclassified with the current catalog', async () => {
     let f: Outcome = HARMLESS;
     const classifier = new SqlClassifier({ parser: await sqlParser(), facts: { ...NO_FACTS, function: () => f } });
     const unit = newUnit('extended', 0);
@@ -58,7 +58,7 @@ describe('a unit whose database has changed since it came', () => {
     expect(unit.statements.map(({ reason }) => reason.code)).toEqual(['function-leads', 'function-leads']);
   });
 
-  it('may have written and left anything while the definitions were in doubt', () => {
+  it('may have written or changed the session if the catalog was stale', () => {
     const unit = unitOf('select 1');
     expect([mayWriteUnseen(unit), leftovers(unit)]).toEqual([false, 'nothing']);
     unit.isUnproven = true;
@@ -66,7 +66,7 @@ describe('a unit whose database has changed since it came', () => {
   });
 });
 
-describe('what nobody knows yet', () => {
+describe('unresolved names', () => {
   it.each([
     ['select f(), app.g()', ['.f()', 'app.g()'], true],
     ['select 1', [], true],
@@ -79,7 +79,7 @@ describe('what nobody knows yet', () => {
   });
 });
 
-describe('what a unit may change', () => {
+describe('what a request may change', () => {
   it.each([
     ['select 1', false],
     ['insert into t values (1)', true],
@@ -138,8 +138,8 @@ describe('what a unit may change', () => {
   });
 });
 
-describe('losses of a unit', () => {
-  /** Sent and lost, once for each. */
+describe('connection losses of a request', () => {
+  /** Sends and loses the request once per entry, and returns its attempt count. */
   function attempts(...losses: readonly (readonly [member: string, atMs: number])[]): number {
     const unit = unitOf('select 1');
     for (const [member, atMs] of losses) {
@@ -149,18 +149,18 @@ describe('losses of a unit', () => {
     return unit.attempts;
   }
 
-  it('count once for each death of a server, however many of its connections they were met on', () => {
+  it('count once per server failure, however many connections were lost', () => {
     expect(attempts(['n1', 0])).toBe(1);
     expect(attempts(['n1', 0], ['n1', 40], ['n1', 90], ['n2', 95], ['n2', 130])).toBe(2);
   });
 
-  it('count each when servers die one after the other, or one again and again', () => {
+  it('count separately for successive failures of different servers or of the same server', () => {
     expect(attempts(['n1', 0], ['n2', 10], ['n1', 20])).toBe(3);
     expect(attempts(['n1', 0], ['n1', 1000], ['n1', 2000])).toBe(3);
   });
 });
 
-it('a batch keeps no more of its statements than say something new', () => {
+it('a batch does not record repetitions of the same statement', () => {
   const rows = Array.from({ length: 1000 }, () => ['insert into t values (1)', 'delete from u']).flat();
   const unit = unitOf('begin', ...rows, 'rollback', ...rows);
   expect(unit.statements.length).toBeLessThan(100);

@@ -1,3 +1,7 @@
+// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server, publishes a member report to the store, calls the pure `decide` function, and hands the resulting actions to the `ActionExecutor`.
+//
+// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow work runs in the background, so a hung server never blocks the loop.
+
 import type { EventDraft, EventKind, MemberReport, PostgresSettings, Store } from '@understudy/core/cluster';
 import { calmAt, type Decision, decide, lookoutFor, lookoutTimes, overdueAtMs, type View } from '@understudy/core/failover';
 import { PostgresError, type PostgresServer } from '../postgres/index.ts';
@@ -19,14 +23,14 @@ import { SourceWatch } from './source-watch.ts';
 import { StoreTalk } from './store-talk.ts';
 import { ServerWatcher } from './watcher.ts';
 
-/** While something is being waited for (an election, a promotion, a barrier), the server is looked at this often. */
+/** Observation interval while the agent waits for its server to change: during an election or a promotion, or for a WAL barrier. */
 const URGENT_INTERVAL_MS = 20;
-/** Replicas follow a promotion within a few milliseconds, and all writes wait until that is seen. */
+/** Observation interval right after a promotion. Replicas follow within a few milliseconds, and all writes wait until the agent has seen that. */
 const OPENING_INTERVAL_MS = 4;
 const OPENING_MS = 100;
-/** A server that was stopped by a signal is looked at from outside this often: soon it is certain that no answer will come. */
+/** Check interval while the postmaster is stopped by a signal, so that the agent soon concludes that it will not respond. */
 const STOPPED_INTERVAL_MS = 50;
-/** After something was done the agent stays alert for this long. */
+/** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const ACTIVE_MS = 1000;
 
 const CORRUPT_REMEDY = ' Its data is left as it is. If another member is the primary, rename its data directory to have it copied again.';
@@ -44,12 +48,12 @@ export interface AgentPorts {
 
 const monotonicMs = (): number => performance.now();
 
-/** The process's output goes to the member's log file. */
+/** Writes a line to stdout, which is redirected to the member's log file. */
 function log(line: string): void {
   process.stdout.write(`${new Date().toISOString()} ${line}\n`);
 }
 
-/** One member's loop: look, tell the others, decide, act. All that it decides comes from `decide`; all that it does goes through Performer. */
+/** Runs one member's loop: observe, report, decide, act. All decisions come from `decide`, and all changes to the server go through `ActionExecutor`. */
 export class Agent {
   readonly #options: AgentOptions;
   readonly #ports: AgentPorts;
@@ -63,7 +67,7 @@ export class Agent {
   readonly #source: SourceWatch;
   readonly #talk: StoreTalk;
   readonly #announcements: Announcements;
-  /** Something has changed: decide now rather than at the next tick. */
+  /** Signalled when something has changed, so that the loop decides now instead of at the next tick. */
   readonly #news = new Doorbell();
   readonly #rest: Rest;
   #promisedAtMs = Number.NEGATIVE_INFINITY;
@@ -115,7 +119,7 @@ export class Agent {
     });
   }
 
-  /** Runs until `stop`. */
+  /** Runs the loop until `stop` or `stopDeciding` is called. */
   async run(): Promise<void> {
     const { server, note } = this.#ports;
     if (note.exists) {
@@ -144,7 +148,7 @@ export class Agent {
     unwatch();
   }
 
-  /** Until there is news, a look is due, or a report of the primary becomes overdue. Each report that comes meanwhile puts that off. */
+  /** Waits until something changes, an observation is due, or the primary's report becomes overdue. Each report that arrives meanwhile postpones the last of these. */
   async #untilNextRound(steppedAtMs: number): Promise<void> {
     const leftMs = (): number => {
       const view = this.#view();
@@ -154,13 +158,13 @@ export class Agent {
     while ((await this.#news.wait(Math.max(1, Math.ceil(leftMs())))) === 'silence' && leftMs() > 0);
   }
 
-  /** Something has happened that may call for a decision. */
+  /** Leaves idle mode and wakes the loop, because something happened that may require a decision. */
   rouse(): void {
     this.#rest.end();
     this.#news.ring();
   }
 
-  /** Takes on what the operator has set. What is wrong with it becomes an event. */
+  /** Applies the operator's PostgreSQL settings. A failure is emitted as an event instead of being thrown. */
   async useSettings(postgres: PostgresSettings): Promise<void> {
     await this.#ports.server
       .useOperatorSettings(postgres)
@@ -169,20 +173,20 @@ export class Agent {
     this.rouse();
   }
 
-  /** A primary gives its roles these passwords, and a replica streams with them. */
+  /** Switches to new passwords. A primary sets them on the managed roles, and a replica uses them for streaming. */
   useCredentials(credentials: AgentOptions['credentials']): void {
     this.#ports.server.useCredentials(credentials);
     this.#care.hasten();
     this.rouse();
   }
 
-  /** Decides nothing more. The server goes on as it is. */
+  /** Ends the loop and leaves the server running as it is. */
   retire(): void {
     this.#stopping = true;
     this.#news.ring();
   }
 
-  /** Decides nothing more, and shuts the server down cleanly within the deadline. */
+  /** Ends the loop and shuts the server down cleanly within the timeout. */
   async stop(deadlineMs: number): Promise<void> {
     this.retire();
     await this.#performer.abort();
@@ -190,7 +194,7 @@ export class Agent {
     await this.#ports.server.stop(deadlineMs);
   }
 
-  /** To be called the moment the postmaster is gone. */
+  /** Must be called as soon as the postmaster has exited. */
   noteExit(cause: string): void {
     if (!this.#stopping && !this.#performer.busy) this.#say('server-exited', `PostgreSQL of ${this.#options.member} ended: ${cause}.`);
     if (this.#watcher.report()?.kind === 'starting' && this.#performer.operation?.kind !== 'stopping') void this.#noteFailedStart();
@@ -200,7 +204,7 @@ export class Agent {
     this.rouse();
   }
 
-  /** A server that ends before it has answered was not started: the next start waits, and after some of them a person is told. */
+  /** Records a server that exited before it ever responded as a failed start. The next start is delayed, and repeated failures raise an alarm. */
   async #noteFailedStart(): Promise<void> {
     const failure = await this.#ports.server.startFailure();
     this.#facts.noteRepair('failed', monotonicMs(), failure.code === 'start-failed' ? 'unknown' : 'surroundings');
@@ -213,8 +217,9 @@ export class Agent {
   }
 
   /**
-   * News from the store is acted on at once, by what is known, also while a look is under way; only time, or a postmaster that came or went, calls
-   * for another look. What is under way looks by itself when it is done. A hung server does not hold up the loop: the look goes on by itself.
+   * Starts an observation if the interval has passed or the postmaster has started or exited.
+   *
+   * Changes in the store do not trigger one: the loop acts on them at once with what it already knows, even while an observation is running. A running action observes the server itself when it finishes. The wait is bounded, so with a hung server the observation continues in the background.
    */
   async #lookIfDue(): Promise<void> {
     const intervalMs = this.#intervalMs();
@@ -231,7 +236,7 @@ export class Agent {
     if ((await this.#news.wait(Math.min(intervalMs, this.#options.failover.heartbeatMs))) === 'silence') this.#rest.end();
   }
 
-  /** A failure that stays is told once: four times a second it would push all else out of the event log. */
+  /** Emits a persistent failure only once. At four events per second it would push everything else out of the event log. */
   #noteLook(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lookFailure?.message) {
       const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
@@ -240,10 +245,7 @@ export class Agent {
     this.#lookFailure = failure;
   }
 
-  /**
-   * Whether what is known of the server was seen after the last change that was made to it and after the last promise: only then may the report
-   * answer an election.
-   */
+  /** True if the last observation began after the last action ended and after the last promise. Only then may the report count as a vote in an election. */
   #isCertain(): boolean {
     return this.#watcher.knownSinceMs >= Math.max(this.#performer.endedAtMs, this.#promisedAtMs);
   }
@@ -258,7 +260,7 @@ export class Agent {
     this.#talk.noteOwn(report, now);
     if (this.#announcements.noteRoom(report.diskFullForMs === undefined)) this.#facts.noteRoom();
     this.#announcements.noteServer(report.server, seen !== null);
-    // PostgreSQL writes a file when somebody logs in: on a full disk that is what keeps the agent out.
+    // PostgreSQL writes a file at every login, so on a full disk a refused login is only a symptom and is not reported separately.
     this.#care.noteRefusal(this.#watcher.diskFullForMs === null ? this.#watcher.refusal : null, this.#watcher.isBlind);
     this.#noteCalm(now);
     this.#talk.tell(report, now, this.#restMs());
@@ -274,12 +276,12 @@ export class Agent {
     this.#care.round(view, report, view.state.rule?.primary === view.self && this.#facts.openTerm === view.state.rule.term);
     this.#facts.noteDamage(this.#care.isDamaged);
     if (decisions.length === 0 && !view.local.busy) this.#keepHouse(view.local.slots ?? []);
-    // In the middle of something nothing is judged: what stood before it still stands.
+    // Alarms are not evaluated while the agent is busy, so the previous ones stay in effect.
     if (!view.local.busy) this.#announcements.noteAlarms(decisions);
     for (const decision of decisions) this.#perform(decision);
   }
 
-  /** Before the report is told, which announces the rest. */
+  /** Must run before the report is published, because the report announces the longer idle interval. */
   #noteCalm(now: number): void {
     const view = this.#view();
     this.#rest.note(view !== null && this.#watcher.isAnswering ? calmAt(view, now) : null);
@@ -300,7 +302,7 @@ export class Agent {
     };
   }
 
-  /** What is known of the server is from before it began to refuse the login: enough to give way to another, not to change anything by it. */
+  /** True if the server now refuses the agent's login, so the last observation predates the refusal. That observation is good enough to yield to another primary, but not to base changes on. */
   get #seesThePast(): boolean {
     return this.#watcher.refusal !== null && !this.#watcher.isBlind && !this.#care.isDamaged;
   }
@@ -367,9 +369,9 @@ export class Agent {
   }
 
   /**
-   * A look costs a busy machine more than it tells; so only a member that waits for its own server to change looks
-   * often: one that starts, an elected one until it is open, a primary whose cohort is being changed, a recruit whose WAL's end is not certain yet.
-   * And where looks take long they are rarer still: they must not be what keeps the machine busy.
+   * Returns the time between observations.
+   *
+   * Observations add load to a busy machine, so only a member that waits for its own server to change uses a short interval: a starting server, an elected primary that is not open yet, a primary whose cohort (synchronous standbys) is being changed, or a voter whose end of WAL is not certain yet. The interval is also stretched to the duration of the last observation, so that the agent is not what keeps the machine busy.
    */
   #intervalMs(): number {
     const { failover } = this.#options;
@@ -377,7 +379,7 @@ export class Agent {
     if (this.#watcher.isStopped) return STOPPED_INTERVAL_MS;
     if (this.#rest.isResting) return heartbeatMs + this.#restMs();
     if (!this.#awaitsServer()) {
-      // The moment that a message of the primary is overdue: it may have come since the last look.
+      // Observe again when the primary's next message becomes overdue, since it may have arrived after the last observation.
       const overdueInMs = lookoutTimes(failover).silentMs - this.#silentWhenSeenMs();
       return overdueInMs > 0 ? Math.min(heartbeatMs, overdueInMs) : heartbeatMs;
     }
@@ -385,14 +387,14 @@ export class Agent {
     return Math.min(Math.max(isOpening ? OPENING_INTERVAL_MS : URGENT_INTERVAL_MS, this.#watcher.lookTookMs), heartbeatMs);
   }
 
-  /** By how much the next round is late. */
+  /** Extra delay before the next iteration in idle mode, otherwise 0. */
   #restMs(): number {
     const { member, restMs } = this.#options;
     if (!this.#rest.isResting) return 0;
     return this.#talk.state?.rule?.primary === member ? restMs.primary : restMs.replica;
   }
 
-  /** For how long no message of the primary had come at the last look. What came since then is not known yet. */
+  /** Time since the primary's last message, as of the last observation. Messages received since then are not known yet. */
   #silentWhenSeenMs(): number {
     return this.#facts.primarySilentMs(this.#watcher.knownSinceMs);
   }
@@ -404,7 +406,7 @@ export class Agent {
     const leads = state?.rule?.primary === member;
     const opening = leads && !state?.standby && (!state?.rule?.established || this.#facts.openTerm !== state.rule.term);
     const changing = leads && monotonicMs() - Math.max(this.#activeAtMs, changedAtMs) < ACTIVE_MS;
-    // A delayed replica may take its whole delay to become certain, and nobody waits for it.
+    // A delayed replica may need its whole apply delay until its end of WAL is certain, and no election waits for it.
     const isDelayed = this.#options.applyDelayMs > 0;
     const uncertain =
       (server?.kind === 'starting' && !server.closed) || (server?.kind === 'replica' && server.walEnd === null && !isDelayed);

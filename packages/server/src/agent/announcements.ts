@@ -1,9 +1,11 @@
+// Turns changes between two iterations of the agent's loop into cluster events.
+
 import type { EventDraft, EventKind, MemberId, ServerReport } from '@understudy/core/cluster';
 import type { Decision } from '@understudy/core/failover';
 
 type Say = (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
 
-/** What becomes an event because it is another than in the last round: the state of the server, and the decisions that wait for a person. */
+/** Emits an event when the server's state, the disk state or the set of alarms differs from the previous iteration. */
 export class Announcements {
   readonly #member: MemberId;
   readonly #say: Say;
@@ -16,12 +18,12 @@ export class Announcements {
     this.#say = say;
   }
 
-  /** The codes that hold now. */
+  /** Codes of the alarms that are currently raised. */
   get alarms(): readonly string[] {
     return this.#alarms;
   }
 
-  /** What has become of the server, where nothing else tells it. `isObserved`: it has answered. */
+  /** Emits the server state changes that no other component reports. `isObserved` is true once the server has responded to an observation. */
   noteServer(server: ServerReport, isObserved: boolean): void {
     const before = this.#serverKind;
     this.#serverKind = server.kind;
@@ -35,7 +37,7 @@ export class Announcements {
     if (before === 'starting' && isOpen) this.#say('server-started', `PostgreSQL on ${member} accepts connections, as a ${server.kind}.`);
   }
 
-  /** Whether its disk has room. Returns true when it has some again. */
+  /** Emits an event when the disk becomes full. Returns true if it was full and now has free space again. */
   noteRoom(hasRoom: boolean): boolean {
     const isNews = hasRoom !== this.#hasRoom;
     this.#hasRoom = hasRoom;

@@ -1,3 +1,5 @@
+// The dependencies that the agent passes to its actions. Shared by the executor and the repair procedures.
+
 import type { EventDraft, EventKind, MemberId, Settings } from '@understudy/core/cluster';
 import type { PostgresServer } from '../postgres/index.ts';
 import type { FactKeeper } from './facts.ts';
@@ -6,7 +8,7 @@ import type { PromiseFile } from './promise-file.ts';
 import type { PromotionNote } from './promotion-note.ts';
 import type { ServerWatcher } from './watcher.ts';
 
-/** What a performer works on. */
+/** Everything that an action needs to operate on the local server. */
 export interface PerformerContext {
   readonly member: MemberId;
   readonly server: PostgresServer;
@@ -17,16 +19,16 @@ export interface PerformerContext {
   readonly watcher: ServerWatcher;
   readonly note: PromotionNote;
   readonly now: () => number;
-  /** The cluster's system identifier. Throws while it has none. */
+  /** Returns the cluster's system identifier. Throws if the cluster has none yet. */
   readonly systemId: () => string;
-  /** No other member is on this machine: what lies outside of this one's directory is its own, too. */
+  /** True if no other member runs on this machine, so that files outside the member's directory (tablespaces) also belong to this member. */
   readonly isAlone: () => boolean;
   readonly say: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
-  /** A line of the agent's own log. */
+  /** Writes a line to the agent's log. */
   readonly log: (line: string) => void;
-  /** A slow operation has news: progress, its end. */
+  /** Called when a long-running operation makes progress or ends. */
   readonly onProgress: () => void;
   readonly onLeft: () => void;
-  /** The server is somebody else's from now on: it goes on, and its agent is done. */
+  /** Called when the server has been released: it keeps running unmanaged, and the agent exits. */
   readonly onReleased: () => void;
 }

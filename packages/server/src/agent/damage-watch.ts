@@ -1,16 +1,18 @@
+// Schedules the background scan for data corruption on the local server. The scan is throttled to a few pages per step and makes one full pass per day.
+
 import { DamageSearch, type PostgresServer } from '../postgres/index.ts';
 import { Recurring } from './recurring.ts';
 
-/** How often the log is read for complaints, and a little more of the data is looked through. */
+/** Interval between steps. Each step reads the server log for corruption errors and scans a few more pages. */
 const INTERVAL_MS = 500;
-/** Pages of a step: 1 MiB a second on a replica, a quarter of that on a primary. */
+/** Amounts to 1 MiB per second on a replica and a quarter of that on a primary. */
 const PAGES = { replica: 64, primary: 16 };
-/** From the beginning of one pass over all data to that of the next. */
+/** Time from the start of one full pass to the start of the next. */
 const PASS_INTERVAL_MS = 86_400_000;
-/** A server that has just started has other things to do. */
+/** The first pass is delayed so that it does not compete with the server's startup. */
 const FIRST_PASS_MS = 60_000;
 
-/** Finds damage in the data of the own server before a user does, where it can. */
+/** Tries to find corruption in the local server's data before a client runs into it. */
 export class DamageWatch {
   readonly #search: DamageSearch;
   readonly #now: () => number;
@@ -18,7 +20,7 @@ export class DamageWatch {
   readonly #quietSteps: Recurring;
   #passDueAtMs: number;
 
-  /** `choreTime`: the clock for steps between two passes, which only read the log. */
+  /** @param maintenanceClock Clock for the steps between two passes, which only read the log. */
   constructor(server: PostgresServer, now: () => number, choreTime: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;
     this.#search = new DamageSearch({ dataDirectory, logFile, endpoint: () => server.endpoint });
@@ -28,7 +30,7 @@ export class DamageWatch {
     this.#passDueAtMs = now() + FIRST_PASS_MS;
   }
 
-  /** In words what is damaged, null when nothing is known to be; undefined when it was not the time to look. */
+  /** Returns a description of the corruption, or null if none is known. Returns undefined if no step was due. */
   round(role: 'primary' | 'replica'): Promise<string | null | undefined> {
     return this.#steps.round(async () => {
       if (this.#search.isThrough && this.#now() >= this.#passDueAtMs) {

@@ -1,3 +1,5 @@
+// Accumulates the `LocalFacts` that the agent passes to `decide`: when it first saw each term and intent, who streamed when, and how often repairs have failed.
+
 import {
   type ClusterState,
   type Lsn,
@@ -10,18 +12,15 @@ import {
 import { isHoldingBack, leadingServer, type LocalFacts, type RepairFault, type SourceFacts, streamsUnder } from '@understudy/core/failover';
 import type { Observation } from '../postgres/index.ts';
 
-/** A member that streams or leads needs no repair: what failed before is over. */
+/** The repair state of a member that streams or is the primary. Earlier failures no longer count. */
 const NO_REPAIR: LocalFacts['repair'] = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
 
-/** A primary that has not been seen to lead for so long was away. */
+/** A primary that has not been reported as leading for this long is considered to have been down. */
 const LEADING_GAP_MS = 2000;
 
 type Slot = Observation['slots'][number];
 
-/**
- * What an agent remembers between two looks: since when it has known what. Fed with each state, report and observation; nothing here
- * is durable, and after a restart of the agent it begins again, which only ever makes decide more patient.
- */
+/** The agent's memory between iterations, fed with every cluster state, member report and observation. Nothing here is durable. After a restart of the agent all timers start again, which can only make `decide` wait longer. */
 export class FactKeeper {
   readonly #self: MemberId;
   readonly #startedAtMs: number;
@@ -39,7 +38,7 @@ export class FactKeeper {
   #namesInForceSince: LocalFacts['namesInForceSince'] = null;
   #primaryFlush: LocalFacts['primaryFlush'] = null;
   #streamedAtMs: Record<MemberId, number> = {};
-  /** When the last message of a primary came, under the present term. */
+  /** When the last message from the current term's primary arrived. */
   #primaryHeardAtMs: number;
   #upstreamAtMs: number;
   #followsAs: string | null = null;
@@ -51,7 +50,7 @@ export class FactKeeper {
   #isDamaged = false;
   #repair = NO_REPAIR;
   #source: SourceFacts | null = null;
-  /** When the life of the postmaster began that was looked at last, if it was a primary. */
+  /** Start time of the last observed postmaster if it was a primary, otherwise null. */
   #life: number | null = null;
   #drainedIntent: string | null = null;
 
@@ -99,19 +98,19 @@ export class FactKeeper {
     if (known?.term !== rule.term || leading.flushLsn > known.lsn) this.#primaryFlush = { term: rule.term, lsn: leading.flushLsn };
   }
 
-  /** In a standby cluster a leader does its work while it runs as a replica, and it matters of each whether anything reaches it. */
+  /** In a standby cluster, the leader counts as leading while it runs as a replica, and each member's streaming state is taken from its own report. */
   #noteStandby({ id, server }: MemberReport, leader: MemberId, nowMs: number): void {
     if (server.kind !== 'replica') return;
     if (id === leader) this.#leadingAtMs = nowMs;
     if (server.receiver?.streaming) this.#streamedAtMs[id] = nowMs;
   }
 
-  /** A look at the source of a standby cluster. */
+  /** Records the latest observation of a standby cluster's source. */
   noteSource(facts: SourceFacts | null): void {
     this.#source = facts;
   }
 
-  /** A look at the own running server. */
+  /** Records an observation of the running local server. */
   noteObservation(seen: Observation, nowMs: number): void {
     this.#life = seen.kind === 'primary' ? seen.startedAtMs : null;
     this.#slots = seen.slots.filter(isUsable).map(slot => slot.name);
@@ -127,7 +126,7 @@ export class FactKeeper {
       if (streams) this.#repair = NO_REPAIR;
       if (streams && name.upstream === null)
         this.#primaryHeardAtMs = Math.max(this.#primaryHeardAtMs, nowMs - (seen.receiver?.lastMessageAgeMs ?? Number.POSITIVE_INFINITY));
-      // What it does not ask for yet is not missing.
+      // A delayed replica that deliberately requests no WAL yet counts as streaming.
       if (streams || isHoldingBack(this.#state?.members[this.#self], seen)) this.#streamedAtMs[this.#self] = nowMs;
       return;
     }
@@ -138,13 +137,12 @@ export class FactKeeper {
     }
     if (!seen.synchronousNamesInForce) this.#namesInForceSince = null;
     else if (this.#namesInForceSince?.names !== seen.synchronousNames) {
-      // The flushed position, not the inserted one: whatever was acknowledged under the old names had been flushed here before, and the
-      // inserted one may lie past a page header that no replica is ever sent by itself.
+      // Use the flush LSN, not the insert LSN. Every commit acknowledged under the old names was flushed here before, whereas the insert LSN may lie past a page header that is never sent to a replica on its own.
       this.#namesInForceSince = { names: seen.synchronousNames, lsn: seen.flushLsn };
     }
   }
 
-  /** The own postmaster began or ended: what was known of that life is void. */
+  /** Discards the facts about the previous postmaster. Call this whenever the local postmaster starts or exits. */
   noteServerLife(): void {
     this.#open = null;
     this.xidBoundary = null;
@@ -153,27 +151,27 @@ export class FactKeeper {
     this.#leftoverSlots = [];
   }
 
-  /** A start as a primary, or as something else. A life that nobody has looked at leaves a gap. */
+  /** Records a start of the server in the given role. If the previous postmaster was never observed, `previousStartedAtMs` becomes null. */
   noteStart(as: 'primary' | 'replica'): void {
     this.endedLife = as === 'primary' ? this.#life : null;
     this.#life = null;
     this.restart = null;
   }
 
-  /** When the life of the postmaster began that came before this one; null: not known, or this one is no primary that was started again. */
+  /** Start time of the previous postmaster. Null if it is unknown, or if this server is not a restarted primary. */
   endedLife: number | null = null;
-  /** See MemberReport. */
+  /** See `MemberReport.restart`. */
   restart: Restart | null = null;
 
-  /** See MemberReport. Those whose fate it tells lie before the life of this postmaster as a primary. */
+  /** See `MemberReport.xidBoundary`. It decides the commit status of transactions from before this postmaster became the primary. */
   xidBoundary: string | null = null;
 
-  /** For how long no message of this term's primary has come. */
+  /** Returns the time since the last message from the current term's primary. */
   primarySilentMs(nowMs: number): number {
     return nowMs - Math.max(this.#primaryHeardAtMs, this.#ruleAtMs);
   }
 
-  /** The store has confirmed a report that was sent then. */
+  /** Records that the store has confirmed a report that was sent at `sentAtMs`. */
   noteLease(sentAtMs: number): void {
     this.#leaseSentAtMs = Math.max(this.#leaseSentAtMs, sentAtMs);
   }
@@ -194,7 +192,7 @@ export class FactKeeper {
     this.#repair = outcome === 'done' ? NO_REPAIR : { attempts: this.#repair.attempts + 1, lastAtMs: nowMs, fault };
   }
 
-  /** The disk has room again: what had failed for that reason need not wait any longer. */
+  /** Clears the repair backoff when the disk has free space again, so that a repair that failed for lack of space is retried at once. */
   noteRoom(): void {
     this.#repair = NO_REPAIR;
   }
@@ -212,7 +210,7 @@ export class FactKeeper {
     return this.#open?.confirmed ? this.#open.term : null;
   }
 
-  /** All that this primary noted when it started lies before this position; null until it is open. */
+  /** All WAL that this primary had when it started lies before this LSN. Null until the primary is open. */
   get openLsn(): Lsn | null {
     return this.#open?.confirmed ? this.#open.barrierLsn : null;
   }
@@ -247,12 +245,12 @@ export class FactKeeper {
   }
 }
 
-/** A slot of ours that has lost its WAL counts as missing: it is made anew. */
+/** True for a managed physical slot. A slot that has lost its WAL counts as missing, so it is recreated. */
 function isUsable(slot: Slot): boolean {
   return slot.kind === 'physical' && slot.name.startsWith('understudy_') && slot.walStatus !== 'lost';
 }
 
-/** On a replica, a failover slot that is no copy of the primary's is one of its own, from when it was the primary. */
+/** On a replica, a failover slot that is not synchronized from the primary is left over from when this server was the primary. */
 function isLeftover(slot: Slot): boolean {
   return slot.kind === 'logical' && slot.failover && !slot.synced && !slot.active;
 }

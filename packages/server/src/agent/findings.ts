@@ -1,11 +1,13 @@
+// Tracks the problems that maintenance has found on the local server, for alarms and for the member's report.
+
 import type { EventDraft, EventKind, Finding } from '@understudy/core/cluster';
 import { ALARMS, type FindingCode } from '@understudy/core/failover';
 
-/** What may pass by itself, or is put right in a moment, is told only after this time. */
+/** Problems that may clear up by themselves, or are repaired quickly, are reported only after this time. */
 const PATIENCE_MS = 5000;
 const PASSING: ReadonlySet<FindingCode> = new Set(['login-refused', 'own-objects-lost']);
 
-/** What an agent has found wrong on its own server, each told once when it appears and once when it is over. */
+/** The set of current problems on the local server. Emits one event when a problem appears and one when it clears. */
 export class Findings {
   readonly #now: () => number;
   readonly #since = new Map<FindingCode, number>();
@@ -17,7 +19,7 @@ export class Findings {
     this.#say = say;
   }
 
-  /** `words`: the server's own; null: it is well in this respect. */
+  /** Sets the state of one problem. `words` is the server's own description of it, or null if the problem is absent. */
   note(code: FindingCode, words: string | null): void {
     const before = this.#found.get(code) ?? null;
     if (words === null) this.#since.delete(code);

@@ -1,14 +1,16 @@
+// Periodic tasks that involve no decisions: limiting the size of the server log and advancing the replication slots of other members.
+
 import { type Lsn, type MemberId, maxLsn, type ServerReport } from '@understudy/core/cluster';
 import { type HeardMember, slotName } from '@understudy/core/failover';
 import type { PostgresServer } from '../postgres/index.ts';
 import { Recurring } from './recurring.ts';
 
-/** Slots of others on a replica move forward only when somebody moves them; until then they hold back WAL. */
+/** A slot that no member streams from advances only when the agent advances it. Until then it retains WAL. */
 const SLOTS_INTERVAL_MS = 10_000;
 const LOG_INTERVAL_MS = 60_000;
 const DEADLINE_MS = 3000;
 
-/** What has to be done now and then, and decides nothing. */
+/** Runs the log and slot housekeeping of the local server at fixed intervals. */
 export class Housekeeping {
   readonly #server: PostgresServer;
   readonly #slots: Recurring;
@@ -20,7 +22,7 @@ export class Housekeeping {
     this.#log = new Recurring(LOG_INTERVAL_MS, now);
   }
 
-  /** Does what is due; rejects with what went wrong, which the next round tries again. */
+  /** Runs the tasks that are due. Rejects if one fails, and that task is retried at its next interval. */
   async round(self: MemberId, slots: readonly string[], members: ReadonlyMap<MemberId, HeardMember>): Promise<void> {
     if (this.#server.pid === null) return;
     await this.#log.round(() => this.#server.limitLog());
@@ -35,7 +37,7 @@ export class Housekeeping {
   }
 }
 
-/** Up to where a member has its WAL on its own disk, at least. */
+/** Returns an LSN up to which the member certainly has WAL on its own disk, or null if that is unknown. */
 function heldLsn(server: ServerReport): Lsn | null {
   if (server.kind === 'primary') return server.flushLsn;
   if (server.kind !== 'replica' || server.replayLsn === null) return null;

@@ -1,16 +1,15 @@
+// Probes which other members this one can reach over TCP. The result goes into the member's report, where `decide` uses it to distinguish a network partition from a slow server.
+
 import { connect } from 'node:net';
 import type { FailoverConfig, MemberId, MemberSpec, Sight } from '@understudy/core/cluster';
 import { type AttemptOutcome, type Attempts, lookoutTimes, noteAttempt, sightOf } from '@understudy/core/failover';
 
-/** Nothing came back from the machine, or there is no way to it. */
+/** Error codes that mean that the machine did not respond or that there is no route to it. */
 const LOST: ReadonlySet<string | undefined> = new Set(['ETIMEDOUT', 'EHOSTUNREACH', 'ENETUNREACH', 'EHOSTDOWN', 'ENETDOWN']);
-/** A name that takes longer than this many attempts to be resolved tells nothing of the machine. */
+/** Name resolution may take this many times the connect timeout. After that the attempt is dropped, since slow DNS is no evidence about the machine. */
 const RESOLVE_LIMITS = 4;
 
-/**
- * Whom this member reaches, found out by connecting to the others' servers for as long as somebody does not hear the primary (lookoutFor). A machine that
- * is only busy still answers: its kernel does.
- */
+/** Connects to the other members' PostgreSQL ports for as long as some member receives nothing from the primary (see `lookoutFor`). A machine that is merely busy still responds, because its kernel completes the handshake. */
 export class Lookout {
   readonly #config: FailoverConfig;
   readonly #onNews: () => void;
@@ -23,7 +22,7 @@ export class Lookout {
     this.#onNews = onNews;
   }
 
-  /** Whom to try from now on; nobody: what was found is forgotten. */
+  /** Sets the members to probe. An empty list stops probing and discards the results. */
   watch(targets: readonly MemberSpec[]): void {
     this.#targets = targets;
     if (targets.length === 0) {
@@ -36,7 +35,7 @@ export class Lookout {
     }
   }
 
-  /** Null while nobody is tried. */
+  /** Returns the probe results so far, or null while no member is being probed. */
   sight(silentMs: number): Sight | null {
     return this.#timer ? sightOf(Math.round(silentMs), this.#attempts) : null;
   }
@@ -52,7 +51,7 @@ export class Lookout {
   }
 }
 
-/** Opens a connection and closes it at once: PostgreSQL says nothing of those in its log. */
+/** Opens a TCP connection and closes it at once. PostgreSQL does not log such connections. Never rejects. */
 export function attemptToConnect(host: string, port: number, limitMs: number): Promise<AttemptOutcome> {
   return new Promise(resolve => {
     const socket = connect({ host, port });
@@ -61,7 +60,7 @@ export function attemptToConnect(host: string, port: number, limitMs: number): P
       socket.destroy();
       resolve(outcome);
     };
-    // A process that was held up itself has the answer already: it is taken before the time is called over.
+    // If this process was stalled, the result may already be pending. `setImmediate` lets the event loop deliver it before the timeout takes effect.
     const expires = (outcome: AttemptOutcome, ms: number): NodeJS.Timeout => setTimeout(() => setImmediate(() => settle(outcome)), ms);
     let timer = expires('untried', RESOLVE_LIMITS * limitMs);
     socket.once('connectionAttempt', () => {

@@ -1,3 +1,5 @@
+// Entry point of the agent process. The process exits when its supervisor does and leaves PostgreSQL running, so that the next agent can adopt it.
+
 import {
   type Account,
   chooseAccount,
@@ -20,12 +22,11 @@ import { PromiseFile } from './promise-file.ts';
 import { PromotionNote } from './promotion-note.ts';
 import { prepareServer } from './server-spec.ts';
 
-/** How often the certificate's files are looked at. */
+/** How often the certificate files are checked for changes. */
 const CERTIFICATE_INTERVAL_MS = 10_000;
 
-/** The program of one agent process. It ends when its supervisor does, and leaves PostgreSQL running: the next agent adopts it. */
 function main(): void {
-  // The store's first words may come before we have begun: its channel must be listened to from the start.
+  // The store's first messages may arrive before the `begin` command, so its channel needs a listener from the start.
   const link = parentLink();
   const control = channel(link, 'control');
   const store = new RemoteStore(channel(link, 'store'));
@@ -58,7 +59,7 @@ function main(): void {
         said satisfies never;
     }
   });
-  // Also sent when the postmaster is stopped by a signal, for which Node has no event.
+  // SIGCHLD is also sent when the postmaster is stopped by a signal, for which Node.js has no event.
   process.on(
     'SIGCHLD',
     () =>
@@ -100,7 +101,7 @@ async function begin(options: AgentOptions, store: RemoteStore, say: (message: F
   return agent;
 }
 
-/** A certificate that was renewed is taken over while the server runs: connections that are there go on, new ones show the new one. */
+/** Installs a renewed certificate while the server runs. Existing connections continue, and new ones get the new certificate. */
 function followCertificate(account: Account | null, sources: TlsSources, directory: string, server: PostgresServer): void {
   const look = async (): Promise<void> => {
     if ((await installTls(account, sources, directory)) && server.pid !== null) server.reload();
@@ -117,7 +118,7 @@ async function end(agent: Promise<Agent> | null, deadlineMs: number, say: (messa
   }
 }
 
-/** The supervisor starts a new agent; the message says why this one gave up. */
+/** Reports a fatal error and exits. The supervisor then starts a new agent. */
 function fail(error: Error, say: (message: FromAgent) => void): void {
   process.stderr.write(`${error.stack ?? error.message}\n`);
   say({ kind: 'failed', message: error.message });

@@ -1,23 +1,26 @@
-/** What PostgreSQL says of the last message that a walreceiver got, by the server's own clock. */
+// Measures the age of the walreceiver's last message in a way that is safe against changes of the system clock.
+
+/** The walreceiver's last message, as PostgreSQL reports it by the server's wall clock. */
 export interface MessageReceipt {
-  /** Process of the walreceiver. */
+  /** Process ID of the walreceiver. */
   readonly pid: number;
-  /** The moment, as it is written; null: none yet. */
+  /** The receipt timestamp as text, or null if no message has arrived yet. */
   readonly receivedAt: string | null;
-  /** Its age by the server's clock, which may have been set since then. */
+  /** Age by the server's wall clock, which may have been changed since the message arrived. */
   readonly ageMs: number;
 }
 
 /**
- * How old the last message of a walreceiver is, by a monotonic clock. PostgreSQL knows the moment by a clock that may be set; what it wrote down then tells
- * by its change alone that something came since the look before, and a clock may at most place it between the two looks.
+ * Tracks the age of the walreceiver's last message on a monotonic clock.
+ *
+ * PostgreSQL records the receipt time by the wall clock, which can jump. A changed timestamp only proves that a message arrived since the previous observation, so the reported age is clamped to the time between the two observations.
  */
 export class MessageClock {
   #known: { readonly pid: number; readonly receivedAt: string } | null = null;
   #heardAtMs = 0;
   #lookedAtMs = Number.NEGATIVE_INFINITY;
 
-  /** To be told of each look in turn; `receipt` null: there was no walreceiver. Returns the age in milliseconds, infinite when there is no message. */
+  /** Must be called for every observation, with null if there is no walreceiver. Returns the age in milliseconds, or infinity if there is no message. */
   note(receipt: MessageReceipt | null, nowMs: number): number {
     const sinceLookMs = nowMs - this.#lookedAtMs;
     this.#lookedAtMs = nowMs;

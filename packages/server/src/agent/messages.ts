@@ -1,48 +1,50 @@
+// The IPC messages between the supervisor and an agent process.
+
 import type { Credentials, TlsSources } from '../postgres/index.ts';
 import type { EventDraft, FailoverConfig, MemberId, PostgresSettings, Settings } from '@understudy/core/cluster';
 
-/** Everything that an agent needs to begin. Plain data: it crosses a process boundary. */
+/** Everything that an agent needs to start. This is plain data because it crosses a process boundary. */
 export interface AgentOptions {
   readonly member: MemberId;
   readonly host: string;
   readonly port: number;
-  /** The member's own directory. */
+  /** The member's directory. */
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
-  /** Where copies of embedded binaries may be kept that the account can reach. */
+  /** Directory for copies of the embedded binaries that PostgreSQL's system account can access. */
   readonly binaryCopies: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /** By how much its rounds are longer while nothing is written. 0 where only its silence would tell the others that its machine is lost. */
+  /** Extra delay between iterations while the cluster is idle. It is 0 where missing reports are the only way for the other members to notice that this machine is lost. */
   readonly restMs: { readonly primary: number; readonly replica: number };
-  /** PostgreSQL's own settings, as the operator says them. */
+  /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
   readonly repository: Settings['repository'];
-  /** Above 0 on a delayed replica. */
+  /** Greater than 0 on a delayed replica. */
   readonly applyDelayMs: number;
-  /** This machine's certificate, in PEM files, for streaming between members; null: no TLS. */
+  /** PEM files of this machine's certificate, used for streaming between members. Null disables TLS. */
   readonly tls: TlsSources | null;
 }
 
 export type ToAgent =
   | { readonly kind: 'begin'; readonly options: AgentOptions }
-  /** No router has a transaction open on the primary any more, for this switchover. */
+  /** The routers have drained for this switchover: none has a transaction open on the primary. */
   | { readonly kind: 'drained'; readonly intentId: string }
-  /** The operator says other settings of PostgreSQL. */
+  /** The operator has changed PostgreSQL's settings. */
   | { readonly kind: 'settings'; readonly postgres: PostgresSettings }
-  /** The cluster's own roles are to have these passwords. */
+  /** The managed roles get new passwords. */
   | { readonly kind: 'credentials'; readonly credentials: Credentials }
-  /** Decide nothing more, and leave PostgreSQL running: the whole cluster is about to stop. */
+  /** Stop making decisions and leave PostgreSQL running, because the whole cluster is about to stop. */
   | { readonly kind: 'retire' }
-  /** Decide nothing more; shut PostgreSQL down cleanly within the deadline (else fence it) and exit. */
+  /** Stop making decisions, shut PostgreSQL down cleanly within the timeout (otherwise fence it), and exit. */
   | { readonly kind: 'stop'; readonly deadlineMs: number };
 
 export type FromAgent =
   | { readonly kind: 'event'; readonly event: EventDraft }
-  /** This member was asked to leave and has stopped its PostgreSQL: its directory may go. */
+  /** The member was asked to leave and has stopped PostgreSQL. Its directory can be removed. */
   | { readonly kind: 'left' }
-  /** The cluster was released: PostgreSQL goes on, and this agent has no more to do. */
+  /** The cluster was released. PostgreSQL keeps running, and the agent has finished. */
   | { readonly kind: 'released' }
   | { readonly kind: 'stopped' }
-  /** It cannot begin at all; a person must look. */
+  /** The agent failed fatally and needs an operator's attention. */
   | { readonly kind: 'failed'; readonly message: string };

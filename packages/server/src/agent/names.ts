@@ -1,6 +1,12 @@
+// Converts the `synchronous_standby_names` string in an action back into the structured form that the server's configuration takes.
+
 import type { SynchronousNames } from '../postgres/index.ts';
 
-/** Reads a value of synchronous_standby_names as decide writes it. Throws RangeError on any other. */
+/**
+ * Parses a value of `synchronous_standby_names` in the form that `decide` produces.
+ *
+ * @throws RangeError for any other form.
+ */
 export function toSynchronousNames(value: string): SynchronousNames {
   if (value === '') return { kind: 'none' };
   const match = /^ANY (\d+) \(([a-z0-9_, ]+)\)$/.exec(value);

@@ -1,11 +1,13 @@
+// Restores what Understudy needs in the local server after a DBA has changed or dropped it: the managed roles and database, and the `pg_hba.conf` lines for its logins.
+
 import { PostgresError, type PostgresServer } from '../postgres/index.ts';
 import { Recurring } from './recurring.ts';
 
-/** Somebody who changes what Understudy needs is seen within this time: before the next login that would need it, mostly. */
+/** A change to a managed object is noticed within this time, usually before the next login that depends on it. */
 const INTERVAL_MS = 2000;
 const DEADLINE_MS = 5000;
 
-/** Keeps right what Understudy needs inside its server, and the rules by which it logs in. */
+/** Periodically reconciles the managed database objects and authentication rules. */
 export class OwnGround {
   readonly #server: PostgresServer;
   readonly #rounds: Recurring;
@@ -22,16 +24,13 @@ export class OwnGround {
     this.#rounds.hasten();
   }
 
-  /** The last round before the server stops: afterwards nobody is logged in who could put right what was changed a moment ago. */
+  /** Runs one last time before the server stops. After that, no session is left that could undo a recent change. */
   async settle(): Promise<void> {
     this.#rounds.hasten();
     await this.round(true);
   }
 
-  /**
-   * Does what is due: rules on every server, objects where they can be written. Returns why they could not be put right, in PostgreSQL's words; null when they are right; and nothing
-   * when it was not their time.
-   */
+  /** Reconciles authentication rules on every server, and database objects only on a primary. Returns PostgreSQL's error message if they could not be restored, null if they are correct, and undefined if the run was not due or was inconclusive. */
   async round(isPrimary: boolean): Promise<string | null | undefined> {
     if (isPrimary && !this.#wasPrimary) this.#rounds.hasten();
     this.#wasPrimary = isPrimary;
@@ -46,12 +45,12 @@ export class OwnGround {
       const restored = await this.#server.keepOwnObjects(DEADLINE_MS);
       if (restored.length > 0) {
         this.#onRestored(restored);
-        // There may be more to see to, from the database that is there now.
+        // A database that was just restored may contain more to repair, so run again soon.
         this.#rounds.hasten();
       }
       return null;
     } catch (error) {
-      // Somebody who holds a catalogue lets it go again, and a server that is not there is told of elsewhere.
+      // A lock on a catalog is temporary, and an unreachable server is reported elsewhere, so neither counts as a problem here.
       if (error instanceof PostgresError && (error.code === 'query-failed' || error.code === 'authentication-failed')) {
         if (/lock timeout/.test(error.message)) return undefined;
         return error.message;

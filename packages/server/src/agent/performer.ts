@@ -1,3 +1,5 @@
+// Executes the actions that `decide` returns for the local server: start, follow, promote, fence, clone and so on. The agent's loop starts an action and does not wait for it.
+
 import { type Operation, parseStreamName } from '@understudy/core/cluster';
 import type { Action, Decision } from '@understudy/core/failover';
 import {
@@ -19,15 +21,15 @@ const SETTINGS_DEADLINE_MS = 3000;
 const RELEASE_DEADLINE_MS = 30_000;
 const PROMOTE_DEADLINE_MS = 10_000;
 const CHECKPOINT_DEADLINE_MS = 300_000;
-/** An action that failed is tried again after this, then ever more slowly. */
+/** A failed action is retried with exponential backoff between these bounds. */
 const FIRST_RETRY_MS = 100;
 const LAST_RETRY_MS = 5000;
 
 type LocalAction = Exclude<Action, { kind: 'change-store' | 'alarm' }>;
-/** One that changes the server, and so takes its time. */
+/** An action that changes the server and therefore takes time. */
 type ServerAction = Exclude<LocalAction, { kind: 'promise' | 'begin-confirm' | 'confirm' }>;
 
-/** Carries out the decisions that concern the own server: one slow operation at a time, which only a fence may cut short. */
+/** Executes actions on the local server. Only one slow operation runs at a time, and only a fence may interrupt it. */
 export class Performer {
   readonly #context: PerformerContext;
   #operation: Operation | null = null;
@@ -41,12 +43,12 @@ export class Performer {
     this.#context = context;
   }
 
-  /** The slow operation under way. */
+  /** The slow operation in progress, or null. */
   get operation(): Operation | null {
     return this.#operation;
   }
 
-  /** When the last action ended (monotonic): what was seen before it tells nothing of the server as it is. */
+  /** When the last action ended (monotonic clock). Observations from before that time are out of date. */
   get endedAtMs(): number {
     return this.#endedAtMs;
   }
@@ -55,12 +57,12 @@ export class Performer {
     return this.#running !== null || this.#fencing !== null;
   }
 
-  /** Whether an action of this kind failed so lately that it is not tried again yet. */
+  /** True if an action of this kind failed recently and its backoff has not expired. */
   isTooSoon(kind: Action['kind']): boolean {
     return this.#context.now() < (this.#failures.get(kind)?.untilMs ?? 0);
   }
 
-  /** Begins an action; resolves when it is done or has failed (which is said as an event, never thrown). */
+  /** Executes an action and resolves when it has succeeded or failed. A failure is emitted as an event instead of being thrown. Server actions other than a fence are skipped while another one is running. */
   async perform(action: LocalAction, reason: string, inputs: Decision['inputs']): Promise<void> {
     switch (action.kind) {
       case 'promise':
@@ -77,8 +79,9 @@ export class Performer {
   }
 
   /**
-   * Cuts off what is under way. It is decided anew with every look: then the one on its way is joined. Answering at once would wake the agent to
-   * decide it again at once, without ever a turn for the event that ends it.
+   * Aborts the running operation and fences the server.
+   *
+   * `decide` returns the fence again after every observation, so repeated calls join the fence in progress. If they resolved at once, the agent would wake and decide again in a tight loop, and the event that completes the fence would never be processed.
    */
   async #fence(action: Extract<Action, { kind: 'fence' }>, reason: string, inputs: Decision['inputs']): Promise<void> {
     this.#fencing ??= this.abort()
@@ -96,7 +99,7 @@ export class Performer {
     await this.#running;
   }
 
-  /** Cuts off what is under way, and waits until it has ended. */
+  /** Aborts the running operation and waits until it has ended. */
   async abort(): Promise<void> {
     this.#abort?.abort();
     await this.#running;
@@ -120,7 +123,7 @@ export class Performer {
     }
     this.#endedAtMs = now();
     try {
-      // Until it has been seen what the action has made of the server, nothing else may be decided.
+      // No other decision may be made until the result of the action has been observed.
       await this.#context.watcher.lookAnew();
     } catch (error) {
       this.#failed(action, error);
@@ -145,7 +148,7 @@ export class Performer {
     }
   }
 
-  /** What did not find room for a file of ours is done once more with some. Throws any other error. */
+  /** Frees the reserved disk space after a disk-full error, so that the caller can retry once. Rethrows any other error. */
   #makeRoom(error: unknown): void {
     if (!isFullError(error)) throw error;
     this.#context.server.yieldReserve();
@@ -243,7 +246,7 @@ export class Performer {
     facts.noteStart(as.role);
   }
 
-  /** Data of one major version is not for another's programs: then those that made it are tried, whether or not they are still there. */
+  /** Switches to the currently installed binaries, unless their major version differs from that of the data. In that case the previous binaries are tried, even though they may have been removed. */
   async #takeInstalledPrograms(): Promise<void> {
     const { server, programs, log } = this.#context;
     await programs.look().catch((error: Error) => log(`the installed programs cannot be used: ${error.message}`));
@@ -255,12 +258,12 @@ export class Performer {
     this.#context.onProgress();
   }
 
-  /** A walreceiver that cannot be proved gone is killed with its server: only then may the promise be answered. */
+  /** Stops the server from receiving WAL. If the walreceiver cannot be confirmed to have exited, the whole server is killed, because the member may vote only once it receives no more WAL. */
   async #isolate(): Promise<void> {
     const { server, say, log } = this.#context;
     try {
       await server.isolate(SETTINGS_DEADLINE_MS);
-      // Nobody could be elected who does not know how far its own WAL goes.
+      // Replay must run, because a member that does not know where its WAL ends cannot be elected.
       await server.resumeReplay(SETTINGS_DEADLINE_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
     } catch (error) {
       const killed = await server.fence();
@@ -272,10 +275,7 @@ export class Performer {
     }
   }
 
-  /**
-   * All that this primary had flushed when it was first seen as such, and may show, must be on its replicas before it is open. What it flushes after
-   * that waits for them anyway: it has been a primary since, with names in force.
-   */
+  /** Records the barrier that replicas must reach before this primary opens: everything that it had flushed when it was first observed as a primary, since clients could read that data. Later commits wait for the replicas anyway, because `synchronous_standby_names` has been in effect since then. */
   #beginConfirm(term: number): void {
     const { watcher, facts } = this.#context;
     const seen = watcher.observation;
@@ -283,7 +283,7 @@ export class Performer {
     if (facts.endedLife !== null) void this.#noteRestart(facts.endedLife);
   }
 
-  /** For commits that were on their way when this primary ended. Where it cannot be read, their outcome stays unknown. */
+  /** Records the transaction ID boundary of this restart, which resolves commits that were in flight when the previous postmaster exited. If it cannot be read, their status stays unknown. */
   async #noteRestart(before: number): Promise<void> {
     const { server, facts } = this.#context;
     const xidBoundary = await server.xidBoundaryOfStart(SETTINGS_DEADLINE_MS).catch(() => null);
@@ -298,9 +298,9 @@ export class Performer {
   }
 
   /**
-   * The names that nobody can satisfy are in force since this server started, so it opens closed: no commit can be acknowledged before the
-   * rule's own names are in force. PostgreSQL reads those while it promotes itself, each process in its own time, and lets nothing through before.
-   * A promotion that did not end in time could take effect at any later moment: it ends in a fence.
+   * Promotes the server.
+   *
+   * The server has run with an unsatisfiable `synchronous_standby_names` since it started, so it cannot acknowledge a commit until the rule's names take effect. PostgreSQL loads those during the promotion, each process at its own pace. A promotion that times out could still take effect at any later time, so the server is fenced in that case.
    */
   async #promote({ term, timeline, synchronousNames }: Extract<Action, { kind: 'promote' }>): Promise<void> {
     const { server, note, facts } = this.#context;
@@ -308,7 +308,7 @@ export class Performer {
     if (before.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_DEADLINE_MS);
     note.write(term);
     const promoted = server.promote(timeline, PROMOTE_DEADLINE_MS);
-    // Nobody waits for it.
+    // Advancing the sequences runs in the background.
     server
       .skipNumbers(promoted, PROMOTE_DEADLINE_MS)
       .catch((error: Error) => this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`));
@@ -323,10 +323,7 @@ export class Performer {
     note.remove();
   }
 
-  /**
-   * Names of this very term that are in the configuration stay: the store may lag behind them (a cohort is shrunk in PostgreSQL first), and those
-   * that were in force when it stopped are the ones that its last acknowledgements rest on.
-   */
+  /** Starts the server as the primary. If its configuration has synchronous standby names of this term, they are kept. The store may lag behind them (a cohort is shrunk in PostgreSQL first), and the last acknowledged commits depend on the names that were in effect when the server stopped. */
   async #startPrimary({ term, synchronousNames }: Extract<Action, { kind: 'start-primary' }>): Promise<void> {
     const { synchronousNames: last } = await this.#context.server.replicationSettings();
     const isOfTerm = last.kind === 'quorum' && last.names.every(name => parseStreamName(name)?.term === term);
@@ -334,8 +331,9 @@ export class Performer {
   }
 
   /**
-   * A fast promotion leaves pg_control on the old timeline until a checkpoint, which PostgreSQL spreads over minutes; a rewind, a restart and
-   * our own look at a stopped server go by pg_control. Not before the primary is open, whose first commits it would slow down, and not awaited.
+   * Requests a checkpoint in the background.
+   *
+   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The checkpoint is requested only once the primary is open, because it would slow down the first commits.
    */
   #checkpoint(): void {
     const { server, say } = this.#context;
@@ -349,7 +347,7 @@ export class Performer {
     await this.#streamFrom(upstream);
   }
 
-  /** The slot is made first: from then on the source keeps what comes after this moment. */
+  /** Streams from the source of a standby cluster. The slot is created first, so that the source retains all WAL from this point on. */
   async #followSource({ host, port, source, applicationName, slot }: Extract<Action, { kind: 'follow-source' }>): Promise<void> {
     const endpoint = sourceEndpoint(this.#context.server.spec, source, { host, port });
     await withConnection(endpoint, { deadlineMs: SETTINGS_DEADLINE_MS }, connection => ensureSlot(connection, slot));
@@ -363,7 +361,7 @@ export class Performer {
   }
 }
 
-/** How an action shows in the member's report while it runs. */
+/** Returns the operation that the member's report shows while the action runs. */
 function operationOf(action: LocalAction): Operation {
   switch (action.kind) {
     case 'initdb':

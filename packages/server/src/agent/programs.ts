@@ -1,16 +1,21 @@
+// Tracks the installed PostgreSQL binaries, so that a minor upgrade is reported and takes effect at the next start.
+
 import { stat } from 'node:fs/promises';
 import { versionNumber, type Provider } from '../postgres/index.ts';
 
-/** The programs of PostgreSQL that are installed now: an upgrade of the package replaces them while a server runs. */
+/** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */
 export class InstalledPrograms {
   readonly #find: () => Promise<Provider>;
   readonly #witness: (provider: Provider) => string;
   #provider: Provider;
-  /** Null when it is to be looked for: that takes longer than a look at it. */
+  /** Cached because finding the file takes longer than checking it. Null if it must be looked up again. */
   #witnessPath: string | null = null;
   #mark: string | null = null;
 
-  /** `find` looks for them anew; `witness` is the file that changes with them. */
+  /**
+   * @param find Locates the installed binaries again.
+   * @param sentinelFile Returns the path of a file that changes whenever the binaries do.
+   */
   constructor(provider: Provider, find: () => Promise<Provider>, witness: (provider: Provider) => string) {
     this.#provider = provider;
     this.#find = find;
@@ -21,12 +26,12 @@ export class InstalledPrograms {
     return this.#provider;
   }
 
-  /** As server_version_num has it. */
+  /** The version in the format of `server_version_num`. */
   get version(): number {
     return versionNumber(this.#provider.version);
   }
 
-  /** Takes note of other programs, if there are some. Rejects when these cannot be used; the ones that were known stay then. */
+  /** Picks up newly installed binaries. Rejects if they are unusable, and keeps the previous ones in that case. */
   async look(): Promise<void> {
     const mark = await this.#look();
     if (mark === this.#mark) return;

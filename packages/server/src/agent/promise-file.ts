@@ -1,17 +1,16 @@
+// Stores the highest term that this member has promised. It plays the role of Raft's persistent `currentTerm`.
+
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { writeDurably } from '../store/durable-file.ts';
 
-/**
- * A member's durable word: it takes no WAL from a primary of a term below this one. Written with fsync before anybody is told.
- * The file lies beside the data directory, not in it: a clone or a rewind must not bring back an older promise.
- */
+/** A member's durable promise not to accept WAL from a primary of a lower term. It is written with fsync before it is reported. The file is outside the data directory, so that a clone or a rewind cannot restore an older promise. */
 export class PromiseFile {
   readonly #path: string;
   #term: number;
 
-  /** Throws `state-corrupt`: a promise that cannot be read must not be taken for none. */
+  /** @throws `state-corrupt` if the file is unreadable, which must not be mistaken for having made no promise. */
   constructor(memberDirectory: string) {
     this.#path = join(memberDirectory, 'promise.json');
     this.#term = existsSync(this.#path) ? readTerm(this.#path) : 0;
@@ -21,7 +20,11 @@ export class PromiseFile {
     return this.#term;
   }
 
-  /** Promises a term. A lower one than promised before is an error of the caller. */
+  /**
+   * Durably promises a term.
+   *
+   * @throws RangeError if the term is lower than the one already promised.
+   */
   promise(term: number): void {
     if (term < this.#term) throw new RangeError(`term ${term} is below the promised ${this.#term}`);
     if (term === this.#term) return;

@@ -1,11 +1,10 @@
+// A marker file that protects against a promotion that was interrupted by a crash of the agent.
+
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { writeDurably } from '../store/durable-file.ts';
 
-/**
- * Says that a promotion was begun and is not known to have ended. One that nobody waits for any more may still take effect later, on a server
- * that has meanwhile answered another election: whoever finds the note kills the server before it says anything of it.
- */
+/** Marks a promotion that has started and is not known to have finished. An abandoned promotion can still take effect later, on a server that has meanwhile voted in another election. An agent that finds the marker at startup therefore kills the server before it publishes a report. */
 export class PromotionNote {
   readonly #path: string;
 
@@ -17,7 +16,7 @@ export class PromotionNote {
     return existsSync(this.#path);
   }
 
-  /** Durable before it returns. */
+  /** The marker is on disk when this returns. */
   write(term: number): void {
     writeDurably(this.#path, `${JSON.stringify({ term })}\n`);
   }

@@ -1,4 +1,6 @@
-/** Something that is done every so often, and never twice at a time. */
+// A rate limiter for maintenance work. It has no timer of its own and is driven by the agent's loop.
+
+/** Runs a task at most once per interval, and never concurrently with itself. */
 export class Recurring {
   readonly #intervalMs: number;
   readonly #now: () => number;
@@ -10,12 +12,12 @@ export class Recurring {
     this.#now = now;
   }
 
-  /** It need not wait for its next time. */
+  /** Makes the task due immediately. */
   hasten(): void {
     this.#dueAtMs = Number.NEGATIVE_INFINITY;
   }
 
-  /** Does it if it is its time, and rejects as it does; undefined when it is not. */
+  /** Runs `work` if the task is due, and passes on its result or error. Returns undefined if the task is not due or is still running. */
   async round<T>(work: () => Promise<T>): Promise<T | undefined> {
     const now = this.#now();
     if (this.#running || now < this.#dueAtMs) return undefined;

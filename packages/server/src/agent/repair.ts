@@ -1,3 +1,7 @@
+// Brings a member's data directory back in line with its upstream, by a rewind or a new clone.
+//
+// A former primary may have WAL past the point where the new timeline forked. That WAL is saved first and its range is reported (guarantee G7). Then a rewind is tried, and if that is not possible the member is cloned again. The old data directory is kept as `<dataDirectory>.replaced` until the clone is complete.
+
 import { rename, rm, stat } from 'node:fs/promises';
 import { formatLsn, type Lsn, type Operation, type SourceSpec } from '@understudy/core/cluster';
 import { type Action, slotName } from '@understudy/core/failover';
@@ -16,7 +20,7 @@ import {
 import { inWords } from '../postgres/errors.ts';
 import type { PerformerContext } from './context.ts';
 
-/** More diverged WAL than this is not thrown away by itself: a person must look. */
+/** If more WAL than this has diverged, it is not discarded automatically and an operator must intervene. */
 const ARCHIVE_LIMIT_BYTES = 4 * 1024 ** 3;
 const STOP_DEADLINE_MS = 10_000;
 const SOURCE_AWAY: ReadonlySet<PostgresError['code']> = new Set(['connection-refused', 'server-not-accepting']);
@@ -26,21 +30,18 @@ type Clone = Extract<Action, { kind: 'clone' }>;
 type Source = Pick<Clone, 'from' | 'host' | 'port'>;
 type Rejoin = Extract<Action, { kind: 'rejoin' }>;
 
-/** Takes a copy of the primary into this member. Data that is there is kept beside it until the copy is complete, and what diverged of it is set aside (G7). */
+/** Replaces the member's data with a clone of the primary. Diverged WAL is saved first (G7), and the old data is kept until the clone is complete. */
 export async function replaceByClone(context: PerformerContext, action: Clone, signal: AbortSignal, onProgress: Progress): Promise<void> {
   const { server } = context;
   if (server.pid !== null) await server.stop(STOP_DEADLINE_MS);
-  // Data whose timeline cannot be read, or none at all, must not keep the member from its copy.
+  // A missing data directory or an unreadable timeline must not prevent the clone.
   const fork = action.lineage === undefined ? null : await readFork(server.spec.paths.dataDirectory, action.lineage).catch(() => null);
   if (fork !== null) await setAside(context, { fromLsn: fork.fromLsn, primary: action.from }, fork.endLsn);
   await putAside(context);
   await takeClone(context, action, signal, onProgress);
 }
 
-/**
- * Takes a copy of the source of a standby cluster. What diverged of the data that is there is set aside first, and the data itself kept beside the copy until
- * that is complete: the source, which was seen just now, holds what counts.
- */
+/** Rewinds to, or clones, the source of a standby cluster. Diverged WAL is saved first, and the old data is kept until the clone is complete. The source, which was observed just before, holds the authoritative data. */
 export async function copySource(
   context: PerformerContext,
   { host, port, source, slot, forkLsn }: Extract<Action, { kind: 'copy-source' }>,
@@ -49,13 +50,13 @@ export async function copySource(
 ): Promise<void> {
   const { server, watcher } = context;
   const from: Source = { from: 'the source', host, port };
-  // Not its observation: a replica that takes no connections has none.
+  // Use the report, because a replica that accepts no connections has no observation.
   const seen = watcher.report();
   if (forkLsn !== null) {
     const endLsn = seen?.kind === 'replica' ? (seen.walEnd?.lsn ?? null) : null;
     if (server.pid !== null) await server.stop(STOP_DEADLINE_MS);
     await setAside(context, { fromLsn: forkLsn, primary: from.from }, endLsn);
-    // A rewind reads as superuser, whose password is known where the source is asked as the members of this cluster are.
+    // A rewind connects as a superuser. That password is known only if the source takes the same credentials as this cluster's members.
     const isAlike = source.user === null && source.tls === null && server.spec.credentials.source === undefined;
     if (isAlike && (await tryRewind(context, from, slot, signal))) return;
   }
@@ -63,7 +64,7 @@ export async function copySource(
   await takeClone(context, from, signal, onProgress, { source, slot });
 }
 
-/** Out of the way of a copy, which is renamed into its place when it is complete. */
+/** Moves the data directory out of the way. The clone is renamed into its place once it is complete. */
 async function putAside(context: PerformerContext): Promise<void> {
   const { server } = context;
   const { paths } = server.spec;
@@ -105,7 +106,7 @@ async function takeClone(
   say('clone-finished', `${member} has a verified copy of ${source.from} (${files} files).`, { bytes, files });
 }
 
-/** False when the source must send its data: there is no repository, or nothing came of it. */
+/** Tries to clone from the backup repository. Returns false if none is configured or the restore failed, so the data must come from the source. */
 async function tryRepository(context: PerformerContext, source: Source, signal: AbortSignal): Promise<boolean> {
   const { server, member, say } = context;
   const { fetchBackup, fetchWal } = context.repository;
@@ -123,17 +124,14 @@ async function tryRepository(context: PerformerContext, source: Source, signal: 
   return true;
 }
 
-/**
- * Brings back a member whose WAL went past the fork point. What it has beyond is set aside and its range reported first; then it is
- * rewound where that is safe, else cloned anew. The old data directory is kept beside the new one until the copy is complete.
- */
+/** Repairs a member whose WAL continues past the fork point. Saves that WAL and reports its range, then rewinds the member if that is safe, and clones it otherwise. The old data directory is kept until the clone is complete. */
 export async function rejoin(context: PerformerContext, action: Rejoin, signal: AbortSignal, onProgress: Progress): Promise<void> {
   const { server } = context;
   const source: Source = { from: action.primary, host: action.host, port: action.port };
   if (server.pid !== null) await server.stop(STOP_DEADLINE_MS);
   await setAside(context, action, action.toLsn);
   if (await tryRewind(context, source, slotName(context.member), signal)) return;
-  // A rewind that was cut off has taken it away already.
+  // An interrupted rewind has already moved the data directory aside.
   await putAside(context);
   await takeClone(context, source, signal, onProgress);
 }
@@ -163,27 +161,24 @@ async function setAside(
   );
 }
 
-/** False when a new clone is needed. */
+/** Returns false if a new clone is needed. */
 async function tryRewind(context: PerformerContext, source: Source, slot: string, signal: AbortSignal): Promise<boolean> {
   const { server, member, say } = context;
-  // Replay of CREATE TABLESPACE would lead the link to the source's files, where that is on the same machine.
+  // Replaying CREATE TABLESPACE would point the link at the source's files if the source is on the same machine.
   if (!context.isAlone() && (await linkedTablespaces(server.spec.paths.dataDirectory)).length > 0) return false;
   try {
     const bytes = await rewind(server.spec, { source, slotName: slot, signal });
     say('rewind-finished', `${member} was rewound to the point where its timeline and that of ${source.from} diverged.`, { bytes });
     return true;
   } catch (error) {
-    // A copy would not get through either, and the data is worth keeping for the next attempt.
+    // A clone would fail as well, and the data is worth keeping for the next attempt.
     if (signal.aborted || (error instanceof PostgresError && SOURCE_AWAY.has(error.code))) throw error;
     say('decision', `${member} cannot be rewound, and is copied again: ${(error as Error).message}.`);
     return false;
   }
 }
 
-/**
- * A copy did not fit beside the data that it is to replace. That was kept for comfort: the leader of the term holds all that counts, and what diverged
- * was set aside. Without it the next attempt may fit, and otherwise none ever would.
- */
+/** Removes the old data after a clone did not fit beside it. The old data was only a precaution: the term's primary has everything that counts, and diverged WAL was saved. Without this, no further attempt could succeed. */
 async function makeRoom(context: PerformerContext, source: Source): Promise<void> {
   const replaced = replacedDirectory(context);
   const isThere = await stat(replaced).then(
@@ -202,6 +197,7 @@ function replacedDirectory({ server }: PerformerContext): string {
   return `${server.spec.paths.dataDirectory}.replaced`;
 }
 
+/** Returns the system identifier, or throws `clone-failed` if the cluster has none yet. */
 export function requireSystemId(systemId: string | null): string {
   if (systemId === null) throw new PostgresError('clone-failed', 'the cluster has no system identifier yet');
   return systemId;

@@ -1,16 +1,19 @@
+// Reduces the agent's polling while nothing is written anywhere in the cluster.
+
 import { type FSWatcher, watch } from 'node:fs';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import type { MemberPaths } from '../postgres/layout.ts';
 
-/** A cluster has stood still for this long before an agent rests. */
+/** The agent enters idle mode after the cluster has stayed at one LSN for this long. */
 const CALM_MS = 3000;
-/** Chores come round so many times more slowly at rest. */
+/** In idle mode, maintenance tasks run this many times less often. */
 const SLOWNESS = 10;
 
 /**
- * Whether an agent may take it easy. Nearly all that can happen to a server leaves a trace in its WAL, its log or its configuration, and the system tells of those
- * for nothing: the first one ends the rest. What leaves none is found by the rounds, which go on at a slower pace.
+ * Decides whether the agent may poll less often.
+ *
+ * Almost everything that happens to a server changes its WAL, log or configuration files. File system watches detect that at no cost, and the first change ends idle mode. Anything else is caught by the loop, which continues at a slower rate.
  */
 export class Rest {
   readonly #paths: Pick<MemberPaths, 'dataDirectory' | 'logFile'>;
@@ -30,13 +33,13 @@ export class Rest {
     return this.#sinceMs !== null;
   }
 
-  /** A monotonic clock for chores. It falls behind during a rest and catches up at its end, so that all that was put off is due at once. */
+  /** A monotonic clock for maintenance tasks. It runs slowly in idle mode and catches up afterwards, so that all postponed tasks become due at once. */
   choreTimeMs(): number {
     const now = this.#now();
     return this.#sinceMs === null ? now : this.#sinceMs + (now - this.#sinceMs) / SLOWNESS;
   }
 
-  /** To be told at each round where the cluster stands still (`calmAt`); null: it does not. */
+  /** Must be called in every iteration with the LSN at which the whole cluster stands (`calmAt`), or with null if it is not idle. */
   note(lsn: Lsn | null): void {
     if (lsn !== this.#calm?.lsn) this.end();
     if (lsn === null || this.isResting) return;
@@ -44,7 +47,7 @@ export class Rest {
     if (this.#now() - this.#calm.sinceMs >= CALM_MS) this.#begin();
   }
 
-  /** Something has happened. */
+  /** Leaves idle mode and restarts the wait for it. */
   end(): void {
     this.#calm = null;
     for (const watcher of this.#watchers.splice(0)) watcher.close();
@@ -61,7 +64,7 @@ export class Rest {
       this.#watch(dataDirectory, name => name.endsWith('.conf'));
       this.#sinceMs = this.#now();
     } catch {
-      // The system has no watches to spare: without them there is no rest.
+      // Idle mode is unsafe without file watches, for example when the system has run out of them.
       this.end();
     }
   }

@@ -1,17 +1,19 @@
+// Finds out what a restart of the local server would change, for the member's report.
+
 import type { MemberReport } from '@understudy/core/cluster';
 import type { PendingSettings, PostgresServer } from '../postgres/index.ts';
 import type { InstalledPrograms } from './programs.ts';
 
-/** Settings change when somebody does something: now and then is enough, and each look costs more than a look at the server. */
+/** Settings change rarely, and reading them costs more than a normal observation. */
 const INTERVAL_MS = 5000;
-/** For the programs a look is at one file. */
+/** Checking the binaries only takes one `stat` call. */
 const PROGRAMS_INTERVAL_MS = 1000;
 const DEADLINE_MS = 2000;
 
-/** After this every agent whose server answers has told of programs that were installed before, unless its machine is very slow. */
+/** Within this time after new binaries were installed, every agent with a responsive server has reported them, unless its machine is very slow. */
 export const PROGRAMS_TOLD_MS: number = PROGRAMS_INTERVAL_MS + DEADLINE_MS;
 
-/** What a restart of the own server would change. Never more than one look at a time. */
+/** Periodically checks for settings that are pending a restart and for newly installed binaries. Only one check runs at a time. */
 export class RestartFacts {
   readonly #server: PostgresServer;
   readonly #programs: InstalledPrograms;
@@ -22,7 +24,7 @@ export class RestartFacts {
   #programsDueMs = Number.NEGATIVE_INFINITY;
   #looking = false;
 
-  /** `choreTime`: the clock by which settings are looked at. */
+  /** @param maintenanceClock Clock that schedules the check of the settings. */
   constructor(server: PostgresServer, programs: InstalledPrograms, now: () => number, choreTime: () => number) {
     this.#choreTime = choreTime;
     this.#server = server;
@@ -30,18 +32,18 @@ export class RestartFacts {
     this.#now = now;
   }
 
-  /** The part of a member's report that tells of it; what is not known yet is not there. */
+  /** The fields for the member's report. Values that are not known yet are omitted. */
   get report(): Pick<MemberReport, 'installedVersion' | 'pendingRestart' | 'limits'> {
     return { installedVersion: this.#programs.version, ...this.#pending };
   }
 
-  /** Settings were changed, or the postmaster began or ended: what was known is void. */
+  /** Discards the result. Call this when the settings change or the postmaster starts or exits. */
   reset(): void {
     this.#pending = null;
     this.#lookedAtMs = Number.NEGATIVE_INFINITY;
   }
 
-  /** Rejects with what went wrong, which the next look tries again. */
+  /** Runs the checks that are due. Rejects if one fails, and that check is retried later. */
   async lookIfDue(): Promise<void> {
     if (this.#looking || this.#server.pid === null) return;
     this.#looking = true;
@@ -53,7 +55,7 @@ export class RestartFacts {
     }
   }
 
-  /** Those that cannot be used, as in the middle of an installation, are tried again later. */
+  /** Unusable binaries, as during an installation, are checked again after the longer interval. */
   async #lookAtPrograms(): Promise<void> {
     const now = this.#now();
     if (now < this.#programsDueMs) return;

@@ -1,3 +1,5 @@
+// Coordinates the agent's background work apart from failover: restoring managed objects, and checking for corruption, collation changes and shared tablespaces.
+
 import type { ClusterState, EventDraft, EventKind, Finding, MemberId, MemberReport } from '@understudy/core/cluster';
 import type { View } from '@understudy/core/failover';
 import type { PostgresServer } from '../postgres/index.ts';
@@ -7,21 +9,21 @@ import { Findings } from './findings.ts';
 import { OwnGround } from './own-ground.ts';
 import { TablespaceWatch } from './tablespace-watch.ts';
 
-/** A login that is refused for so long is not let in by what is replayed meanwhile. */
+/** If the agent's login has been refused for this long, further WAL replay is not expected to fix it. */
 const BLIND_MS = 10_000;
-/** A new primary is open within this time, mostly. */
+/** A new primary usually opens within this time. */
 const OPENING_MS = 1000;
 
 interface CarePorts {
   readonly server: PostgresServer;
   readonly now: () => number;
-  /** The clock for what can wait while the cluster is at rest. */
+  /** Clock for tasks that can be postponed while the cluster is idle. */
   readonly choreTime: () => number;
   readonly say: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
   readonly log: (line: string) => void;
 }
 
-/** What an agent sees to on its own server beside failover: that Understudy finds there what it needs, and that the data is whole and its own. What it cannot mend itself is told as findings. */
+/** Keeps the managed objects on the local server in place, and checks that its data is intact and not shared with another member. Problems that it cannot repair go into the member's report. */
 export class ServerCare {
   readonly #ports: CarePorts;
   readonly #findings: Findings;
@@ -30,7 +32,7 @@ export class ServerCare {
   readonly #collations: CollationWatch;
   readonly #tablespaces: TablespaceWatch;
   #isDamaged = false;
-  /** It may have written files of another member. */
+  /** True if this server may have written to another member's tablespace files. */
   #isShared = false;
   #blindSinceMs: number | null = null;
   #leadsSinceMs: number | null = null;
@@ -50,20 +52,21 @@ export class ServerCare {
     });
   }
 
-  /** Only a new copy of the data helps. */
+  /** True if only a new clone can repair this member. */
   get isDamaged(): boolean {
     return this.#isDamaged;
   }
 
-  /** The part of a member's report that tells of it; nothing where all is well. */
+  /** The fields for the member's report. Empty if there are no problems. */
   get report(): Pick<MemberReport, 'findings' | 'isDamaged'> {
     const findings: readonly Finding[] = this.#findings.all;
     return { ...(findings.length === 0 ? {} : { findings }), ...(this.#isDamaged ? { isDamaged: true as const } : {}) };
   }
 
   /**
-   * Why the server refuses to be looked at, in its own words; null: it does not. `isBlind`: it has done so since it was started. That of a replica is no use then: what would let its agent in is on
-   * the primary, and reaches it only by a stream that nobody can order it to begin.
+   * Records the server's error message for a refused login, or null if the agent can log in.
+   *
+   * `isLockedOut` means that the login has been refused since the server started. Such a replica cannot recover: the fix is on the primary and could only arrive by streaming, which the agent cannot start without logging in.
    */
   noteRefusal(words: string | null, isBlind: boolean): void {
     this.#findings.note('login-refused', words);
@@ -71,22 +74,22 @@ export class ServerCare {
     else this.#blindSinceMs ??= this.#ports.now();
   }
 
-  /** What Understudy needs there has changed: it is seen to in the next round. */
+  /** Makes the next iteration reconcile the managed objects, because their desired state has changed. */
   hasten(): void {
     this.#ground.hasten();
   }
 
-  /** To be called before the server is stopped in good order. */
+  /** Must be called before a clean shutdown of the server. */
   async settle(): Promise<void> {
     if (this.#isOpen) await this.#ground.settle();
   }
 
-  /** To be called at each round of the agent; nothing here is waited for. `isOpen`: this member leads, and its writes are acknowledged. */
+  /** Must be called in every iteration of the agent's loop. All work runs in the background. `isOpen` is true if this member is the primary and can acknowledge writes. */
   round(view: View, report: MemberReport, isOpen: boolean): void {
     this.#isOpen = isOpen;
     const leads = view.state.rule?.primary === view.self && report.server.kind === 'primary' && !view.state.standby;
     this.#leadsSinceMs = leads ? (this.#leadsSinceMs ?? this.#ports.now()) : null;
-    // A new primary is left alone while it opens; when that takes long, its replicas may be refused by what somebody did to their role.
+    // Leave a new primary alone while it opens. If that takes long, a change to the replication role may be locking its replicas out, so reconcile anyway.
     const mayWrite = isOpen || (this.#leadsSinceMs !== null && this.#ports.now() - this.#leadsSinceMs > OPENING_MS);
     if (!view.local.busy && view.state.paused === null && view.state.released === undefined) this.#keepGround(mayWrite);
     this.#lookAtData(view, report);
@@ -98,7 +101,7 @@ export class ServerCare {
     });
   }
 
-  /** What is damaged on a replica is replaced; on the primary, or where nobody leads, a person decides. */
+  /** Runs the data checks. A corrupt replica is cloned again. On the primary, or while there is no primary, an operator must decide. */
   #lookAtData({ state, self }: View, { server, operation }: MemberReport): void {
     this.#isCopied = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isCopied) {
@@ -115,7 +118,7 @@ export class ServerCare {
     });
     void this.#damage.round(leads ? 'primary' : 'replica').then(
       words => {
-        // What was seen before a new copy was begun tells nothing of that.
+        // A result from before a clone or rewind began does not apply to the new data.
         if (words !== undefined && !this.#isCopied) this.#noteDamage(words, leads);
       },
       (error: Error) => this.#ports.log(`looking for damage: ${error.message}`),
@@ -131,7 +134,7 @@ export class ServerCare {
   }
 }
 
-/** No other member is on this machine. */
+/** True if no other member runs on this member's host. */
 export function isAlone({ members }: Pick<ClusterState, 'members'>, self: MemberId): boolean {
   return Object.values(members).every(({ id, host }) => id === self || host !== members[self]?.host);
 }

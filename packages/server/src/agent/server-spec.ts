@@ -1,3 +1,5 @@
+// Builds the `ServerSpec` of an agent's PostgreSQL server when the agent starts.
+
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
@@ -17,7 +19,7 @@ import {
 } from '../postgres/index.ts';
 import type { AgentOptions } from './messages.ts';
 
-/** Makes the member's own directory, with its certificate, and says all that is fixed about its server: one that Understudy made, or one that it has adopted. */
+/** Creates the member's directory, installs its certificate, and returns the fixed configuration of its server. `adoption` is null for a server that Understudy created. */
 export async function prepareServer(
   options: AgentOptions,
   provider: Provider,

@@ -1,19 +1,20 @@
+// Measures how long a server has been hung. Time without a response is weighted by its likely cause, so that an overloaded server gets more time and a stopped one gets less.
+
 import { type Vitals, waitedSince } from '../postgres/index.ts';
 
-/** When the server and its observer waited for a processor for this share of a span, they were starved of it. */
+/** The server and the agent count as starved of CPU if they waited for a processor for this fraction of a time span. */
 const STARVED_SHARE = 0.1;
-/**
- * Silence of one that takes new connections counts for this share: its logins wait for somebody who holds a catalogue, as VACUUM FULL does, and go on after that.
- */
+/** Weight for a server that responds to pings. Its logins are waiting for a lock on a catalog, such as VACUUM FULL takes, and will continue afterwards. */
 const WAITING_WEIGHT = 1 / 20;
-/** Silence of a starved server counts for this share: it will answer when its turn comes, and a restart would only add to the load. */
+/** Weight for a server that is starved of CPU. It will respond when it is scheduled, and a restart would only add to the load. */
 const STARVED_WEIGHT = 1 / 8;
-/** Silence of a server that was stopped all the while counts so many times: the system itself says that no answer can come, so nobody needs to be patient for long. */
+/** Weight for a server that was stopped by a signal during the whole span. It certainly cannot respond, so there is no reason to wait long. */
 const STOPPED_WEIGHT = 8;
 
 /**
- * How much of a span of silence tells of a server that hangs, in milliseconds. A longer span than `limitMs` is one in which the observer did not
- * run itself, and tells nothing. What was stopped is never taken for starved nor for one that greets, and what waits for its disk never for one that waits for a lock. `greeted`: it takes new connections.
+ * Returns how many milliseconds of a span without a response count as a hang.
+ *
+ * The span is capped at `maxSpanMs`, because a longer one means that the agent itself was not running. A stopped server never counts as starved or as responding to pings, and a server that waits for its disk never counts as waiting for a lock.
  */
 export function countedMs(spanMs: number, limitMs: number, before: Vitals | null, after: Vitals | null, greeted: boolean): number {
   const span = Math.max(0, Math.min(spanMs, limitMs));
@@ -23,16 +24,13 @@ export function countedMs(spanMs: number, limitMs: number, before: Vitals | null
   return waitedSince(before, after) >= spanMs * STARVED_SHARE ? span * STARVED_WEIGHT : span;
 }
 
-/**
- * For how long a server has been silent, as far as that is its own doing. Fed at each round of the agent; begins anew with each answer.
- * Only decides how soon somebody acts: safety rests on no clock.
- */
+/** Accumulates the weighted time for which a server has not responded. It is updated in every iteration of the agent's loop and restarts with each response. It only affects how soon a failover starts; safety does not depend on any clock. */
 export class SilenceMeter {
   readonly #limitMs: number;
   #countedMs = 0;
   #last: { readonly atMs: number; readonly vitals: Vitals | null } | null = null;
 
-  /** `limitMs`: the longest time between two rounds of an agent that runs as it should. */
+  /** @param maxSpanMs The longest normal time between two iterations of the agent's loop. */
   constructor(limitMs: number) {
     this.#limitMs = limitMs;
   }
@@ -41,7 +39,7 @@ export class SilenceMeter {
     return this.#countedMs;
   }
 
-  /** The server has answered, or another life of it began. */
+  /** Resets the timer after the server has responded or has been restarted. */
   restart(nowMs: number): void {
     this.#countedMs = 0;
     this.#last = { atMs: nowMs, vitals: null };

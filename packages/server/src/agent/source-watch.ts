@@ -1,3 +1,5 @@
+// Monitors the source cluster that a standby cluster follows. It finds the source's primary, measures the lag, maintains this cluster's replication slot on the source's servers, and drops those slots after a promotion.
+
 import {
   addressText,
   type ClusterState,
@@ -25,19 +27,19 @@ import {
   sourceFault,
 } from '../postgres/index.ts';
 
-/** The leader's look tells how far the cluster is behind, and finds a new primary of the source; the others only see whether they could lead. */
+/** The standby leader observes often, to measure the lag and to find a new primary of the source. The other members only check that they could take over. */
 const LOOK_INTERVAL_MS = { leader: 500, other: 5000 };
 const LOOK_DEADLINE_MS = 2000;
-/** Slots on servers that are not streamed from move forward only when somebody moves them. */
+/** Slots on servers that this cluster does not stream from must be advanced explicitly. */
 const SLOTS_INTERVAL_MS = 10_000;
-/** A restartpoint on a large server takes its time. */
+/** A restartpoint can take a long time on a large server. */
 const SHUTDOWN_DEADLINE_MS = 60_000;
 const SHUTDOWN_INTERVAL_MS = 1000;
 
-/** For so long after a promotion the servers of the former source are asked to drop our slots. */
+/** After a promotion, the agent tries for this long to drop its slots on the former source. */
 const LEAVE_LIMIT_MS = 86_400_000;
 
-/** What is known of the record at the end of the WAL here, when it ended at `lsn`. */
+/** Whether the last local WAL record was a shutdown checkpoint when the WAL ended at `lsn`. */
 interface ShutdownFacts {
   readonly isLast: boolean | null;
   readonly lsn: Lsn | null;
@@ -47,12 +49,12 @@ interface ShutdownFacts {
 
 const NOT_ASKED: ShutdownFacts = { isLast: null, lsn: null, askedAtMs: Number.NEGATIVE_INFINITY, isAsked: false };
 
-/** What the look at one server of the source gave. */
+/** The result of observing one server of the source. */
 type Outcome =
   | { readonly kind: 'seen'; readonly systemId: string; readonly server: SourceFacts['servers'][number] }
   | { readonly kind: 'fault'; readonly fault: SourceFacts['faults'][number] };
 
-/** Looks at the servers of the source again and again, on a kept connection to each, and remembers how far it ever was. Never holds up who asks. */
+/** Polls the source's servers over one persistent connection each, and remembers the furthest position seen. No method blocks the caller. */
 export class SourceWatch {
   readonly #self: MemberId;
   readonly #server: PostgresServer;
@@ -63,7 +65,7 @@ export class SourceWatch {
   readonly #histories = new Map<string, Map<number, TimelineHistory>>();
   #source: SourceSpec | null = null;
   #slot = '';
-  /** The source that was followed, and those of its servers that still may have a slot of ours. */
+  /** The source that was followed before the promotion, and its servers that may still have this cluster's slot. */
   #left: {
     readonly source: SourceSpec;
     readonly hosts: readonly SourceAddress[];
@@ -87,12 +89,12 @@ export class SourceWatch {
     this.#log = log;
   }
 
-  /** What was seen last; null before the first look. */
+  /** The latest observation, or null before the first. */
   get facts(): SourceFacts | null {
     return this.#facts;
   }
 
-  /** For the member's report; null where there is no source. */
+  /** Returns the part of the member's report about the source, or null if this is not a standby cluster. */
   reportWith(server: ServerReport): SourceReport | null {
     if (this.#source === null) return null;
     const now = this.#now();
@@ -104,12 +106,12 @@ export class SourceWatch {
       ageMs: this.#lookedAtMs === null ? null : Math.round(now - this.#lookedAtMs),
       newest: newest && { timeline: newest.timeline, lsn: newest.lsn, ageMs: Math.round(now - newest.atMs) },
       primarySeenMs: this.#primaryAtMs === null ? null : Math.round(now - this.#primaryAtMs),
-      // What was found out of an earlier end says nothing of this one.
+      // A result for an earlier end of WAL does not apply to the current one.
       endsWithShutdown: lsn !== null && lsn === heldBy(server) ? isLast : null,
     };
   }
 
-  /** To be called at each round of the agent. Begins a look when one is due. */
+  /** Must be called in every iteration of the agent's loop. Starts an observation if one is due. */
   round(state: ClusterState, report: ServerReport): void {
     if (!state.standby) {
       if (this.#source !== null) this.#end(this.#source);
@@ -147,7 +149,7 @@ export class SourceWatch {
     const systemId = seen[0]?.systemId ?? null;
     this.#facts = {
       systemId,
-      // Until the cluster has an identifier of its own, that of the first server counts.
+      // Until the cluster has its own system identifier, that of the first server applies.
       servers: seen.filter(each => each.systemId === systemId).map(({ server }) => server),
       faults: outcomes.flatMap(outcome => (outcome.kind === 'fault' ? [outcome.fault] : [])),
     };
@@ -178,7 +180,7 @@ export class SourceWatch {
     }
   }
 
-  /** A kept connection may have died unnoticed: then a fresh one is asked. */
+  /** Runs `use` on the persistent connection. That connection may have broken unnoticed, so a failure is retried once on a new one. */
   async #ask<T>(source: SourceSpec, address: SourceAddress, use: (connection: Connection) => Promise<T>): Promise<T> {
     const name = addressText(address);
     let kept = this.#connections.get(name);
@@ -201,7 +203,7 @@ export class SourceWatch {
     }
   }
 
-  /** Only asked while no primary of the source answers: it costs a restartpoint, which may take long. Looks go on meanwhile. */
+  /** Checks in the background whether the local WAL ends with a shutdown checkpoint. This runs only while no primary of the source responds, because it needs a restartpoint, which can be slow. */
   #lookForShutdown(report: ServerReport): void {
     const hasPrimary = this.#facts?.servers.some(({ role }) => role === 'primary');
     const heldLsn = heldBy(report);
@@ -209,7 +211,7 @@ export class SourceWatch {
     if (this.#shutdown.isAsked || this.#now() - this.#shutdown.askedAtMs < SHUTDOWN_INTERVAL_MS) return;
     this.#shutdown = { isLast: null, lsn: null, askedAtMs: this.#now(), isAsked: true };
     const note = (isLast: boolean | null): void => {
-      // What could not be told is asked again.
+      // An inconclusive check is repeated.
       this.#shutdown = { ...this.#shutdown, isLast, lsn: isLast === null ? null : heldLsn, isAsked: false };
       this.#onNews();
     };
@@ -231,7 +233,7 @@ export class SourceWatch {
     );
   }
 
-  /** The cluster follows nobody any more. */
+  /** Resets the state when the cluster is no longer a standby. */
   #end(source: SourceSpec): void {
     this.#left = { source, hosts: source.hosts, atMs: this.#now(), triedAtMs: Number.NEGATIVE_INFINITY };
     this.#source = null;
@@ -242,7 +244,7 @@ export class SourceWatch {
     this.#primaryAtMs = null;
   }
 
-  /** Our slots would hold back WAL on the servers of the former source, which may come back only later: each is dropped when it answers. */
+  /** Drops this cluster's slots on the former source, where they would retain WAL. Its servers may be down for a while, so each is retried until it responds. */
   #leave(): void {
     const left = this.#left;
     if (left === null || this.#looking || this.#now() - left.triedAtMs < SLOTS_INTERVAL_MS) return;
@@ -265,7 +267,7 @@ export class SourceWatch {
   }
 }
 
-/** Up to where the replica holds the WAL on its own disk. */
+/** Returns the LSN up to which a replica has WAL on its own disk, or null if that is unknown. */
 function heldBy(server: ServerReport): Lsn | null {
   if (server.kind !== 'replica') return null;
   const { receiveLsn, replayLsn } = server;

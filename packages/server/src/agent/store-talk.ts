@@ -1,3 +1,5 @@
+// The agent's connection to the store. Members never communicate directly: each publishes its report to the store, receives the others' reports from it, and changes the cluster state by compare-and-swap.
+
 import {
   type ClusterState,
   type EventDraft,
@@ -12,7 +14,7 @@ import { type Decision, hear, type HeardMember } from '@understudy/core/failover
 import type { FactKeeper } from './facts.ts';
 import type { AgentOptions } from './messages.ts';
 
-/** A change that others won is decided anew at once; a store that does not answer is asked again after this. */
+/** Delay before the next change after the store has failed. A change that lost to another member's is decided again at once. */
 const STORE_RETRY_MS = 200;
 
 const monotonicMs = (): number => performance.now();
@@ -22,11 +24,11 @@ interface TalkPorts {
   readonly facts: FactKeeper;
   readonly say: (kind: EventKind, message: string) => void;
   readonly onEvent: (event: EventDraft) => void;
-  /** Something is known that may decide otherwise. */
+  /** Called when something has changed that may lead to a different decision. */
   readonly onNews: () => void;
 }
 
-/** What a member and the others tell each other through the store: its reports and theirs, and changes of the state. */
+/** Publishes this member's reports, caches the cluster state and all members' reports, and submits state changes. */
 export class StoreTalk {
   readonly #options: AgentOptions;
   readonly #ports: TalkPorts;
@@ -37,7 +39,7 @@ export class StoreTalk {
   #sequence = 0;
   #lastTold = { signature: '', atMs: Number.NEGATIVE_INFINITY, restMs: 0 };
   #isChanging = false;
-  /** The outcome of a change that was sent is not known; at the beginning there may be one of an earlier life. */
+  /** True while the outcome of a submitted change is unknown. It starts as true because a previous agent process may have left one. */
   #isUnsettled = true;
   #changedAtMs = Number.NEGATIVE_INFINITY;
   #retryAtMs = 0;
@@ -47,22 +49,22 @@ export class StoreTalk {
     this.#ports = ports;
   }
 
-  /** The newest state; null before the first. */
+  /** The latest cluster state, or null before the first one has arrived. */
   get state(): ClusterState | null {
     return this.#now?.state ?? null;
   }
 
-  /** The newest report of each member, this one's own too. */
+  /** The latest report of each member, including this one. */
   get heard(): ReadonlyMap<MemberId, HeardMember> {
     return this.#heard;
   }
 
-  /** When the newest report was sent that the store has answered. */
+  /** The send time of the latest report that the store has confirmed. */
   get answeredAtMs(): number {
     return this.#answeredAtMs;
   }
 
-  /** For how long the store has answered nothing, apart from a rest, in which it was not asked. */
+  /** Returns how long the store has confirmed nothing, not counting the idle delay, during which no report was sent. */
   unansweredMs(now: number): number {
     return Math.max(0, now - this.#answeredAtMs - this.#lastTold.restMs);
   }
@@ -79,12 +81,12 @@ export class StoreTalk {
     return this.#isUnsettled;
   }
 
-  /** When a change was last begun. */
+  /** When the last change was submitted. */
   get changedAtMs(): number {
     return this.#changedAtMs;
   }
 
-  /** Returns how to stop. */
+  /** Starts watching the store. Returns a function that stops it. */
   listen(): () => void {
     return this.#ports.store.watch({ state: now => this.#hearState(now), report: report => this.#hearReport(report) });
   }
@@ -107,13 +109,13 @@ export class StoreTalk {
     if (!known || signatureOf(known.report) !== signatureOf(report)) this.#ports.onNews();
   }
 
-  /** What this member knows of itself goes into its own decisions at once, whether or not it is told. */
+  /** Makes this member's report available to its own decisions at once, whether or not it is published. */
   noteOwn(report: MemberReport, now: number): void {
     this.#heard.set(report.id, { report, heardAtMs: now });
     this.#ports.facts.noteReport(report, now);
   }
 
-  /** At every heartbeat, and at once when something has changed that others decide by. `restMs`: by how much the next heartbeat will be late. */
+  /** Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has changed. `restMs` announces by how much idle mode delays the next heartbeat. */
   tell(report: MemberReport, now: number, restMs: number): void {
     const signature = signatureOf(report);
     const last = this.#lastTold;
@@ -124,16 +126,16 @@ export class StoreTalk {
       () => {
         this.#ports.facts.noteLease(now);
         if (now - this.#answeredAtMs - last.restMs > this.#options.failover.leaseMs) this.#backAtMs = monotonicMs();
-        // As of the sending: news that was held up on its way must not make the silence of others look longer than it was.
+        // Use the send time, so that a delayed response does not make the other members appear unresponsive for longer than they were.
         this.#answeredAtMs = Math.max(this.#answeredAtMs, now);
-        // Whoever is missing is now known to have been missing for longer.
+        // Missing members are now known to have been missing for longer, which may change the decision.
         if (report.sight) this.#ports.onNews();
       },
       () => undefined,
     );
   }
 
-  /** Nothing happens while another change is under way, or the store has just failed: it is decided again. */
+  /** Submits a state change by compare-and-swap. Does nothing while another change is in flight or just after the store has failed; `decide` will return the change again. */
   async change(next: ClusterState, reason: string, inputs: Decision['inputs']): Promise<void> {
     await this.#swap(async before => {
       this.#changedAtMs = monotonicMs();
@@ -153,8 +155,9 @@ export class StoreTalk {
   }
 
   /**
-   * A change whose answer was lost (by an earlier life of this agent, too) may still come into force. Before PostgreSQL's names follow what the store
-   * seems to say, the unchanged state is swapped for itself: then nothing that was sent before can take effect any more.
+   * Rewrites the unchanged state by compare-and-swap, so that no change that was sent earlier can still take effect.
+   *
+   * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later. This must be ruled out before `synchronous_standby_names` is set from the state that the store appears to have.
    */
   async settle(): Promise<void> {
     await this.#swap(async ({ revision, state }) => {
@@ -163,7 +166,7 @@ export class StoreTalk {
     });
   }
 
-  /** One at a time; after one that failed the store is left alone for a moment. */
+  /** Runs one change at a time, and pauses briefly after a failure. */
   async #swap(swap: (before: VersionedState) => Promise<void>): Promise<void> {
     if (!this.#now || this.#isChanging || monotonicMs() < this.#retryAtMs) return;
     this.#isChanging = true;
@@ -178,7 +181,7 @@ export class StoreTalk {
   }
 }
 
-/** What others decide by; a change of it is told at once, the rest with the next heartbeat. */
+/** Summarizes the fields that affect other members' decisions. A change in these is published at once, and any other change with the next heartbeat. */
 function signatureOf(report: MemberReport): string {
   const { server, promisedTerm, openTerm, operation, alarms, startedAtMs, pendingRestart, installedVersion, sight } = report;
   const parts: unknown[] = [

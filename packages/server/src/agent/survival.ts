@@ -1,22 +1,25 @@
+// Checks before a release that PostgreSQL will keep running after the agent's service has exited.
+
 import { execFile } from 'node:child_process';
 import { readFile } from 'node:fs/promises';
 import { promisify } from 'node:util';
 import { PostgresError } from '../postgres/index.ts';
 
-/** What systemd leaves of a service's processes when its own program has ended: all, or none. */
+/** The values of systemd's KillMode that leave the other processes of a service running when its main process exits. */
 const SURVIVED: ReadonlySet<string> = new Set(['process', 'none']);
 
-/** The unit of systemd that processes of this control group (/proc/PID/cgroup) belong to; null: no service. Pure. */
+/** Returns the systemd service named in the contents of /proc/PID/cgroup, or null if the process belongs to none. */
 export function serviceOf(cgroup: string): string | null {
   const path = cgroup.split('\n').find(line => line.startsWith('0::') || line.includes(':name=systemd:'));
-  // A terminal on a desktop is a scope below user@UID.service, which does not end when we do.
+  // A desktop terminal is a scope below user@UID.service, which does not stop when this process exits.
   if (path?.endsWith('.scope')) return null;
   return /\/([^/]+\.service)(\/|$)/.exec(path ?? '')?.[1] ?? null;
 }
 
 /**
- * Throws `release-failed` where PostgreSQL would be killed at the end of this service: by a systemd unit that ends all of its processes, or in a container whose first
- * process we belong to. One that was started by something else, and adopted, is not concerned.
+ * Checks that PostgreSQL would not be killed when this service exits, either by a systemd unit that kills all its processes or because the service is the first process of a container. An adopted server in another systemd unit passes the check.
+ *
+ * @throws `release-failed`
  */
 export async function requireSurvival(pid: number | null): Promise<void> {
   if (pid === null || process.platform !== 'linux') return;

@@ -1,3 +1,5 @@
+// Keeps members on the same machine from sharing tablespace directories.
+
 import { type FSWatcher, watch } from 'node:fs';
 import { join } from 'node:path';
 import {
@@ -9,10 +11,7 @@ import {
   type Tablespace,
 } from '../postgres/index.ts';
 
-/**
- * Gives a replica that shares its machine with other members a place of its own for each tablespace, the moment it has replayed that there is one: PostgreSQL would write the same files as its
- * primary. It is told of new ones by the system, since the first table may follow within milliseconds.
- */
+/** Gives a replica its own directory for each tablespace as soon as it has replayed CREATE TABLESPACE. Otherwise it would write to the same files as a primary on the same machine. A file system watch is used because the first table may follow within milliseconds. */
 export class TablespaceWatch {
   readonly #server: PostgresServer;
   readonly #onSeen: (tablespace: Tablespace, outcome: Separation) => void;
@@ -24,7 +23,7 @@ export class TablespaceWatch {
     this.#onSeen = onSeen;
   }
 
-  /** To be called at each round; `isConcerned`: it runs as a replica, and shares its machine. */
+  /** Must be called in every iteration of the agent's loop, with true if the server runs as a replica and shares its machine. */
   keep(isConcerned: boolean): void {
     if (isConcerned === (this.#watcher !== null)) return;
     this.#watcher?.close();
@@ -34,7 +33,7 @@ export class TablespaceWatch {
       this.#watcher = watch(join(this.#server.spec.paths.dataDirectory, 'pg_tblspc'), () => this.#look());
       this.#watcher.on('error', () => this.keep(false));
     } catch {
-      // The directory is being replaced: the next round tries again.
+      // The directory is being replaced. The next iteration tries again.
       return;
     }
     this.#look();

@@ -1,3 +1,7 @@
+// Observes the local PostgreSQL server and its disk, and derives the `ServerReport` that the member publishes.
+//
+// An observation queries the server over a persistent connection. A ping opens a new connection without logging in, which distinguishes a hung server from one that is only waiting for a lock.
+
 import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
 import {
   type DiskReport,
@@ -11,32 +15,29 @@ import {
 import { MessageClock } from './message-clock.ts';
 import { SilenceMeter } from './silence.ts';
 
-/** How often the disk is probed; each probe is a write and an fsync. */
+/** How often the disk is probed. Each probe is a write and an fsync. */
 const DISK_INTERVAL_MS = 1000;
-/** Others may fill it while the cluster writes nothing. */
+/** The disk is still probed in idle mode, because other programs can fill it. */
 const RESTING_DISK_INTERVAL_MS = 3000;
-/** A server that has not answered for this long is told as unresponsive; less is a busy machine, and routers would hold work for nothing. */
+/** A server is reported as unresponsive after this long without a response. A shorter delay is normal on a busy machine, and would make routers hold requests needlessly. */
 const SLOW_MS = 1000;
-/** A replica that is about to open looks closed for a moment. */
+/** A replica counts as closed only after this long, because one that is about to accept connections briefly looks the same. */
 const CLOSED_MS = 1000;
-/** One look gives up after this, and after twice as long each time that the one before got no answer: on a starved machine short ones would never end. */
+/** Timeout of an observation. It doubles after each failure, up to the maximum, because short observations would never complete on an overloaded machine. */
 const LOOK_MS = 1000;
 const MAX_LOOK_MS = 8000;
-/**
- * How often a look also shows that new connections are served, which costs the server a process. A postmaster that was stopped is seen at each round, from outside; what else keeps it from
- * its work (a disk) mostly keeps the look from its answer, too.
- */
+/** How often an observation includes a ping, which costs the server a process. That can be rare: a stopped postmaster is detected from outside in every iteration, and other causes, such as a hung disk, usually block the observation too. */
 const FRESH_INTERVAL_MS = 10_000;
-/** A server that answers no look is greeted this often, with this much time for an answer. */
+/** Interval and timeout of pings while the server does not respond to observations. */
 const GREET_INTERVAL_MS = 500;
 const GREETED_MS = 1500;
-/** What a server answers with an error lives. */
+/** Error codes that prove that the server is alive, because it sent them. */
 const ANSWERS: ReadonlySet<string> = new Set(['authentication-failed', 'query-failed']);
 
 /**
- * Watches one server: a look has a deadline, and a refusal is an answer, too. At most one look
- * of the rounds is under way, and beside it those that are taken anew after an action; what the newest saw counts. What is known can be asked for
- * at any moment without waiting, so that a server that hangs does not hang its agent.
+ * Monitors one server. The latest result is always available without waiting, so a hung server cannot hang its agent.
+ *
+ * Every observation has a timeout, and a refused login counts as a response. At most one periodic observation runs at a time. Observations after an action may overlap with it, and the one that started last wins.
  */
 export class ServerWatcher {
   readonly #server: PostgresServer;
@@ -46,23 +47,23 @@ export class ServerWatcher {
   #report: ServerReport | null = null;
   #observation: Observation | null = null;
   #systemId: string | null = null;
-  /** When the running server last answered; null until it has done so once. */
+  /** When the running server last responded, or null if it has not yet. */
   #answeredAtMs: number | null = null;
-  /** Since when it has looked like a replica that is closed. */
+  /** Since when the server has appeared to be a replica that accepts no connections. */
   #closedSinceMs: number | null = null;
   #unansweredLooks = 0;
-  /** When the running server last took a new connection, and when it was last tried without a look. */
+  /** When the last successful ping began, and when the last ping outside an observation was sent. */
   #greetedAtMs = Number.NEGATIVE_INFINITY;
   #greetingAtMs = Number.NEGATIVE_INFINITY;
-  /** It took a connection a moment ago, though it answers no look. */
+  /** True if the server recently responded to a ping although it does not respond to observations. */
   #isGreeted = false;
   #refusal: string | null = null;
   #isStopped = false;
   readonly #silence: SilenceMeter;
   readonly #messages = new MessageClock();
-  /** The last report of the disk that was not well. */
+  /** The result of the last disk probe if it found a problem, otherwise null. */
   #disk: { readonly report: DiskReport; readonly sinceMs: number } | null = null;
-  /** How long a probe of the disk that has not come back tells of the disk, and not of a machine without a processor to spare. */
+  /** Measures how long a disk probe has been pending, discounting time during which the machine was starved of CPU. */
   readonly #diskSilence: SilenceMeter;
   #diskProbedAtMs = Number.NEGATIVE_INFINITY;
   #looking: Promise<void> | null = null;
@@ -79,52 +80,52 @@ export class ServerWatcher {
     this.#diskSilence = new SilenceMeter(config.heartbeatMs * 2);
   }
 
-  /** The last full look at a running server. */
+  /** The last complete observation of the running server. */
   get observation(): Observation | null {
     return this.#observation;
   }
 
-  /** When the running server last answered (monotonic); 0 before it has. */
+  /** When the running server last responded (monotonic clock), or 0 if it has not yet. */
   get answeredAtMs(): number {
     return this.#answeredAtMs ?? 0;
   }
 
-  /** When the last look ended, whatever it saw. */
+  /** When the last observation ended, successfully or not. */
   get lookedAtMs(): number {
     return this.#lookedAtMs;
   }
 
-  /** How long the last look took. */
+  /** How long the last observation took. */
   get lookTookMs(): number {
     return this.#lookTookMs;
   }
 
-  /** When the last look that told something began (monotonic): what is known is true of no moment before that. */
+  /** When the last successful observation began (monotonic clock). The report reflects the server's state at or after that time. */
   get knownSinceMs(): number {
     return this.#knownSinceMs;
   }
 
-  /** Why the server refuses to be looked at, in its own words; null when it does not. */
+  /** The server's error message if it rejects the agent's login or query, otherwise null. */
   get refusal(): string | null {
     return this.#refusal;
   }
 
-  /** The running server has not answered since it was started. */
+  /** True if the running server has not responded to an observation since it started. */
   get isBlind(): boolean {
     return this.#answeredAtMs === null;
   }
 
-  /** The server answered the last look, and its disk the last probe. */
+  /** True if the last observation and the last disk probe both succeeded. */
   get isAnswering(): boolean {
     return this.#unansweredLooks === 0 && this.#refusal === null && this.#disk === null && !this.#isStopped;
   }
 
-  /** A signal has stopped the postmaster, when it was last looked at from outside. */
+  /** True if the postmaster was stopped by a signal at the last check of its process state. */
   get isStopped(): boolean {
     return this.#isStopped;
   }
 
-  /** For how long the disk has been full, whether the server runs or not; null: it has room. */
+  /** How long the disk has been full, whether or not the server runs. Null if it has free space. */
   get diskFullForMs(): number | null {
     return this.#disk?.report.kind === 'full' ? Math.round(this.#now() - this.#disk.sinceMs) : null;
   }
@@ -133,20 +134,20 @@ export class ServerWatcher {
     return this.#systemId;
   }
 
-  /** To be called at each round: counts the silence of a server that has not answered. */
+  /** Must be called in every iteration of the agent's loop. Accumulates the time for which the server or its disk has not responded. */
   measureSilence(): void {
     const { pid } = this.#server;
     if (pid === null) return;
     const now = this.#now();
     if (this.#disk?.report.kind === 'hanging') this.#diskSilence.measure(now, readVitals(pid), false);
     this.#isStopped = isStopped(pid);
-    // A server that answers is not looked into: that costs a few files a process.
+    // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isSilent = this.#isStopped || this.#silence.countedMs > this.#config.heartbeatMs;
     if (isSilent && now - this.#greetingAtMs >= GREET_INTERVAL_MS) {
       this.#greetingAtMs = now;
       void this.#greet(GREETED_MS);
     }
-    // A greeting from before the silence tells nothing of it.
+    // A ping counts only if it is recent and more recent than the last response.
     this.#isGreeted = this.#greetedAtMs > (this.#answeredAtMs ?? 0) && now - this.#greetedAtMs < GREETED_MS;
     this.#silence.measure(now, isSilent ? readVitals(pid) : null, this.#isGreeted);
   }
@@ -159,19 +160,19 @@ export class ServerWatcher {
     return greeted;
   }
 
-  /** What the server is now; null while nothing is known of this life of it. */
+  /** Returns the server's current state, or null if nothing is known since the postmaster last started or exited. */
   report(): ServerReport | null {
     const silentMs = Math.round(this.#silence.countedMs);
     if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: silentMs };
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const was = this.#report.kind;
-    // Where logins wait for a lock, the transaction that holds it may be a router's: that would hold back its COMMIT from a server that is told as unresponsive, and nobody would ever get in.
+    // If logins are waiting for a lock, a router's transaction may be holding it. The router would withhold its COMMIT from a server that is reported as unresponsive, which would be a deadlock, so allow more time.
     const patienceMs = this.#isGreeted ? this.#config.hangTimeoutMs : Math.min(SLOW_MS, this.#config.hangTimeoutMs);
     if (silentMs >= patienceMs) return { kind: 'unresponsive', forMs: silentMs, was };
     return this.#failing(was) ?? this.#report;
   }
 
-  /** Must be told of each start and end of a postmaster: what was known of it is void. Its disk is the same. */
+  /** Must be called whenever the postmaster starts or exits. Discards everything except the state of the disk. */
   reset(): void {
     this.#observation = null;
     this.#answeredAtMs = null;
@@ -185,7 +186,7 @@ export class ServerWatcher {
     this.#report = this.#server.pid === null ? null : { kind: 'starting', sinceMs: 0 };
   }
 
-  /** Looks once; joins a look of this kind that is under way. */
+  /** Observes the server, or joins the periodic observation that is in progress. */
   async look(): Promise<void> {
     this.#looking ??= this.#timedLook().finally(() => {
       this.#looking = null;
@@ -193,7 +194,7 @@ export class ServerWatcher {
     await this.#looking;
   }
 
-  /** Looks from the beginning: what a look that is under way sees may be older than the change that was made. */
+  /** Always starts a new observation, because one in progress may predate the change that the caller has just made. */
   async lookAnew(): Promise<void> {
     await this.#timedLook();
   }
@@ -206,7 +207,7 @@ export class ServerWatcher {
     });
   }
 
-  /** A look during which the postmaster began or ended tells nothing: then it is taken again. */
+  /** Repeats the observation if the postmaster started or exited during it. */
   async #look(): Promise<void> {
     for (;;) {
       const { pid } = this.#server;
@@ -229,10 +230,10 @@ export class ServerWatcher {
       if (this.#server.pid !== pid) return;
       if (!greeted) throw new PostgresError('server-unresponsive', 'it takes no new connection');
       this.#refusal = null;
-      // One that began later has seen more.
+      // An observation that started later has already delivered a newer result.
       if (beganAtMs < this.#knownSinceMs) return;
       this.#answeredAtMs = this.#now();
-      // What PostgreSQL has flushed meanwhile went to this disk.
+      // PostgreSQL has flushed more WAL, so the disk is not hung.
       if (seen.kind === 'primary' && this.#observation?.kind === 'primary' && seen.flushLsn > this.#observation.flushLsn)
         this.#diskSilence.restart(this.#answeredAtMs);
       this.#observation = this.#withMessageAge(seen, this.#answeredAtMs);
@@ -251,7 +252,7 @@ export class ServerWatcher {
     }
   }
 
-  /** A server that takes no connections yet: nothing is known of it, unless it is a replica that is closed for longer. */
+  /** Handles a server that accepts no connections. It is reported as starting, unless it is a replica that has been closed for a while. */
   async #lookClosed(pid: number, beganAtMs: number): Promise<void> {
     const isClosed = await this.#server.isClosed();
     if (this.#server.pid !== pid) return;
@@ -273,7 +274,7 @@ export class ServerWatcher {
     return { ...seen, receiver: receiver && { ...receiver, lastMessageAgeMs } };
   }
 
-  /** What was seen of it before holds on: it does its work. One that has refused from its start on may be anything, and is given the time of one that starts. */
+  /** A server that responded before is still working, so the last observation stays valid. One that has refused the agent since it started is in an unknown state, and gets the same time as a starting server. */
   #noteRefusal(words: string): void {
     this.#refusal = words;
     this.#unansweredLooks = 0;
@@ -292,7 +293,7 @@ export class ServerWatcher {
 
   async #lookStopped(): Promise<void> {
     const beganAtMs = this.#now();
-    // The report says what is wrong with a directory that has no identifier.
+    // If the directory has no system identifier, the report explains what is wrong with it.
     const [stopped, systemId] = await Promise.all([this.#server.reportStopped(), this.#server.systemId().catch(() => null)]);
     if (this.#server.pid !== null) return;
     this.#observation = null;
@@ -302,7 +303,7 @@ export class ServerWatcher {
     if (stopped.kind !== 'absent') this.#probeDisk();
   }
 
-  /** Not awaited: a disk that does not answer must not hold up the look. */
+  /** Probes the disk in the background, so that a hung disk does not block the observation. */
   #probeDisk(): void {
     const now = this.#now();
     if (now - this.#diskProbedAtMs < (this.#isResting() ? RESTING_DISK_INTERVAL_MS : DISK_INTERVAL_MS)) return;
@@ -323,7 +324,7 @@ export class ServerWatcher {
   }
 }
 
-/** The part of an observation that is told to others. */
+/** Extracts the part of an observation that is published to the other members. */
 function reportOf(seen: Observation): ServerReport {
   if (seen.kind === 'primary') {
     const { kind, timeline, history, insertLsn, flushLsn, senders, synchronousNames, synchronousNamesInForce, failoverSlots } = seen;

@@ -1,3 +1,5 @@
+// Assembles the HTTP API as a Hono application: middleware, error handling, health checks and the read-only routes. Operations, the topology, the tour and the dashboard are registered by their own modules.
+
 import { type MemberId, parseBytes, UnderstudyError } from '@understudy/core/cluster';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
@@ -20,18 +22,18 @@ import type { StatusDocument } from './types.ts';
 import { loadAnswer } from './warnings.ts';
 
 export interface ApiOptions {
-  /** The address that will be listened on; on loopback the Host header is checked against DNS rebinding. */
+  /** The listen address. On a loopback address, the Host header is checked to prevent DNS rebinding. */
   readonly host: string;
-  /** The built dashboard (its index.html); null or missing: a plain page. */
+  /** Directory with the built dashboard's index.html. If it is null or missing, a plain status page is served. */
   readonly dashboardDirectory: string | null;
   readonly version: string;
-  /** The member of this machine, for which health checks ask when they name none; not given: any member of the cluster. */
+  /** The local member, which health checks refer to unless they name another. If omitted, any member can satisfy a check. */
   readonly member?: MemberId;
-  /** Silence on an event stream after which a comment is sent. */
+  /** Idle time after which an event stream sends a keep-alive comment. */
   readonly keepAliveMs?: number;
 }
 
-/** The HTTP door of a cluster as a function from request to answer; `serveApi` puts it on a port. */
+/** Creates the HTTP API of a cluster. Use `serveApi` to listen on a port. */
 export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   const app = new Hono({ strict: false });
   app.use(secureHeaders({ strictTransportSecurity: false, contentSecurityPolicy: PAGE_POLICY }));
@@ -52,13 +54,13 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   return app;
 }
 
-/** A state of the cluster that a cache between us kept would be a lie. */
+/** Keeps intermediate caches from serving an outdated cluster state. */
 const keepOutOfCaches: MiddlewareHandler = async (c, next) => {
   await next();
   if (c.res.headers.get('Content-Type')?.startsWith('application/json')) c.header('Cache-Control', 'no-store');
 };
 
-/** The page loads nothing from anywhere else. Inline styles: charts set the sizes of their elements. */
+/** The dashboard loads nothing from other origins. Inline styles are allowed because the charts set the sizes of their elements. */
 const PAGE_POLICY = {
   defaultSrc: ["'self'"],
   styleSrc: ["'self'", "'unsafe-inline'"],
@@ -68,7 +70,7 @@ const PAGE_POLICY = {
   formAction: ["'self'"],
 };
 
-/** HAProxy asks with OPTIONS or HEAD as well as GET; all three are answered by the status code. */
+/** HAProxy sends OPTIONS or HEAD as well as GET. All three get the same status code. */
 const HEALTH_METHODS = ['GET', 'OPTIONS'];
 
 function addHealth(app: Hono, facade: ClusterFacade, own: MemberId | undefined): void {
@@ -91,12 +93,12 @@ function lagOf(c: Context): number | null {
   return bytes;
 }
 
-/** Proxies in between close a connection that is silent for longer. */
+/** HTTP proxies may close a connection that is idle for longer. */
 const KEEP_ALIVE_MS = 15_000;
 
 function addReading(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
   app.get('/status', c => c.json(publicStatus(facade.status())));
-  // Texts without literals still say what an application does.
+  // Requires the token, because statements reveal what an application does even without their literals.
   app.get('/statements', refuseCrossSite(), requireToken(facade), c =>
     c.body(statementStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
   );
@@ -106,7 +108,7 @@ function addReading(app: Hono, facade: ClusterFacade, options: ApiOptions): void
   app.get('/events', c => events(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
   app.get('/plan', async c => {
     const query = check(planQuery, c.req.query());
-    // One that has moved is no member any more.
+    // The name is not validated for a move, because a member that has already moved is no longer in the cluster.
     const member = query.kind === 'move' ? (query.member ?? null) : existing(facade, query.member);
     const request = plannedRequest(member, query);
     const plan = planOperation(facade, request);
@@ -117,7 +119,7 @@ function addReading(app: Hono, facade: ClusterFacade, options: ApiOptions): void
   const meter = new FailoverMeter(facade);
   app.get('/metrics', async c => {
     const inputs = { status: facade.status(), history: facade.state().history, load: await facade.load(), meter, version: options.version };
-    // What draws them takes longer to load than the rest of the API, and most clusters on laptops are never scraped.
+    // Loaded on demand: prom-client takes longer to load than the rest of the API, and most development clusters are never scraped.
     const { METRICS_CONTENT_TYPE, metricsText } = await import('./metrics.ts');
     const body = await metricsText(inputs);
     return c.body(body, 200, { 'Content-Type': METRICS_CONTENT_TYPE });

@@ -1,8 +1,10 @@
+// Maps errors from the error catalogue to HTTP status codes and response bodies.
+
 import { ERRORS, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import { HTTPException } from 'hono/http-exception';
 import type { ErrorAnswer } from './types.ts';
 
-/** Statuses that say more than the exit code of the same error does. */
+/** Errors whose HTTP status is more specific than the one derived from their exit code. */
 const STATUS: Partial<Record<ErrorCode, ErrorStatus>> = {
   'bad-token': 401,
   'cross-site': 403,
@@ -12,7 +14,7 @@ const STATUS: Partial<Record<ErrorCode, ErrorStatus>> = {
   'internal-error': 500,
 };
 
-/** The HTTP statuses of errors. */
+/** The HTTP status codes of error responses. */
 export type ErrorStatus = 400 | 401 | 403 | 404 | 409 | 413 | 500 | 503 | 504;
 
 export function statusOf(code: ErrorCode): ErrorStatus {
@@ -39,7 +41,7 @@ export function errorAnswer(error: UnderstudyError): ErrorAnswer {
   return { error: { code: error.code, message: error.message, action: error.action, details: error.details } };
 }
 
-/** Any failure of a request as an error of the catalogue. What is not from the catalogue is a defect, and says so. */
+/** Converts any failure of a request to an `UnderstudyError`. An unexpected error is a bug and becomes `internal-error`. */
 export function asUnderstudyError(error: unknown): UnderstudyError {
   if (error instanceof UnderstudyError) return error;
   if (error instanceof HTTPException) return new UnderstudyError('bad-request', { why: error.message || `status ${error.status}` });

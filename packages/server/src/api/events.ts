@@ -1,23 +1,26 @@
+// Streams the cluster's event log as server-sent events for GET /events.
+
 import type { ClusterEvent } from '@understudy/core/cluster';
 import { Doorbell } from '../waiting.ts';
 import type { ClusterFacade } from './facade.ts';
 
-/** The most events that one answer or one chunk carries. */
+/** Maximum number of events in one response or stream chunk. */
 export const EVENTS_LIMIT_MAX = 2000;
-/** How many events are shown when nobody says how many. */
+/** Number of events returned if the request has no `limit`. */
 export const EVENTS_LIMIT_DEFAULT = 100;
 
 export interface EventStreamOptions {
-  /** Continue behind this event; null: begin with the newest `limit`. */
+  /** Resume after this event ID. If null, start with the latest `limit` events. */
   readonly afterId: number | null;
   readonly limit: number;
-  /** A comment is sent after so much silence, so that proxies keep the connection. */
+  /** Idle time after which a comment is sent, so that proxies keep the connection open. */
   readonly keepAliveMs: number;
 }
 
 /**
- * The cluster's events as server-sent events, without end. A client has no queue of its own: it has a place in the event log and is given
- * what comes behind it when it has taken the last chunk. One that is slower than the log is long gets a `gap` message and goes on.
+ * Returns an endless stream of server-sent events.
+ *
+ * Nothing is queued per client. Each has a cursor into the event log and gets the next events once it has read the previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues from there.
  */
 export function eventStream(facade: ClusterFacade, options: EventStreamOptions): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
@@ -55,7 +58,7 @@ function gapBefore(lastId: number | null, next: ClusterEvent | undefined): strin
   return missed > 0 ? `event: gap\ndata: ${JSON.stringify({ missed })}\n\n` : '';
 }
 
-/** JSON text has no line breaks, so one data line is enough. */
+/** Formats one event as an SSE message. Serialized JSON has no line breaks, so one data line is enough. */
 export function formatEvent(event: ClusterEvent): string {
   return `id: ${event.id}\ndata: ${JSON.stringify(event)}\n\n`;
 }

@@ -1,3 +1,5 @@
+// A typed wrapper around prom-client that produces the response to one Prometheus scrape.
+
 import { BUCKETS_MS, type Histogram, observed } from '@understudy/core/routing';
 import { Counter, Gauge, type Metric, Registry } from 'prom-client';
 import { fullName, type LabelsOf, type MetricName, type MetricOf, METRICS, specOf } from './metrics-catalogue.ts';
@@ -7,10 +9,7 @@ interface Series {
   readonly histogram: Histogram;
 }
 
-/**
- * One answer to a scrape. Everything is drawn anew for each, so nothing that has left the cluster lingers; a metric that is told nothing
- * is there with its name alone: a time of 0 would be taken for 1970, and raise an alarm.
- */
+/** Collects the metrics for one scrape. Each scrape uses a new registry, so series of removed members do not linger. A gauge that was not set has no sample, because a timestamp of 0 would be read as 1970 and trigger alerts. */
 export class Exposition {
   readonly #registry = new Registry();
   readonly #metrics = new Map<MetricName, Gauge | Counter>();
@@ -24,7 +23,7 @@ export class Exposition {
     (this.#metrics.get(name) as Gauge).set(labels, value);
   }
 
-  /** Adds to what it stands at in this answer. */
+  /** Adds to a counter's value in this scrape. */
   count<N extends MetricOf<'counter'>>(name: N, labels: LabelsOf<N>, value: number): void {
     (this.#metrics.get(name) as Counter).inc(labels, value);
   }
@@ -43,7 +42,7 @@ export class Exposition {
     switch (kind) {
       case 'gauge':
         this.#metrics.set(name, new Gauge(about));
-        // Without labels it begins as 0.
+        // prom-client initializes a gauge without labels to 0, so remove that sample.
         if (labels.length === 0) this.#registry.getSingleMetric(about.name)?.remove();
         return;
       case 'counter':
@@ -52,7 +51,7 @@ export class Exposition {
       case 'histogram': {
         const series: Series[] = [];
         this.#histograms.set(name, series);
-        // Its own Histogram counts by itself; ours were counted elsewhere.
+        // prom-client's Histogram only takes individual observations, but these histograms are already aggregated.
         const get = async (): Promise<unknown> => ({
           name: about.name,
           help,
@@ -68,7 +67,7 @@ export class Exposition {
   }
 }
 
-/** Cumulative buckets in seconds, the sum and the count. */
+/** Returns the cumulative buckets (in seconds), the sum and the count. */
 function lines(name: string, { labels, histogram }: Series): readonly object[] {
   let below = 0;
   const buckets = [...BUCKETS_MS, Number.POSITIVE_INFINITY].map((bound, i) => {

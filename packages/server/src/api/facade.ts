@@ -1,3 +1,5 @@
+// The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the dashboard's development server can supply a fake.
+
 import type { ClusterEvent, ClusterState, MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { PromotionVerdict, PromotionWish, RestartStep } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
@@ -5,7 +7,7 @@ import type { ServerLoad } from '../postgres/server-load.ts';
 import type { NodeStatus } from '../store/etcd/nodes.ts';
 import type { StatusDocument, StatusSample, TourChapter, TourDocument } from './types.ts';
 
-/** Something that an operator asks for. */
+/** An operation that an operator requests. */
 export type OperationRequest =
   | { readonly kind: 'switchover'; readonly to: MemberId | null }
   | { readonly kind: 'failover'; readonly to: MemberId | null; readonly acceptDataLoss: boolean }
@@ -14,27 +16,27 @@ export type OperationRequest =
   | { readonly kind: 'add-replica'; readonly applyDelayMs?: number | undefined; readonly follows?: MemberId | null }
   | { readonly kind: 'remove-replica'; readonly id: MemberId }
   | RestartRequest
-  /** The member `to`, on another machine, takes the place of `from`. */
+  /** Replaces the member `from` with the member `to` on another machine. */
   | { readonly kind: 'move'; readonly from: MemberId; readonly to: MemberId }
-  /** All servers go on without Understudy. */
+  /** Leaves all servers running without Understudy. */
   | { readonly kind: 'release' }
-  /** Makes a standby cluster take writes. */
+  /** Promotes a standby cluster so that it accepts writes. */
   | ({ readonly kind: 'promote' } & PromotionWish)
-  /** Makes the cluster the standby of another one, at that connection string. */
+  /** Turns the cluster into a standby of the cluster at the connection string `standbyOf`. */
   | { readonly kind: 'demote'; readonly standbyOf: string }
   | { readonly kind: 'shutdown' };
 
-/** Servers that are to be started anew, one after the other. */
+/** A rolling restart. */
 export type RestartRequest =
   | {
       readonly kind: 'restart';
-      /** Those with settings that wait for it, all, or one. */
+      /** The servers with settings that are pending a restart, all servers, or one member. */
       readonly which: { readonly kind: 'pending' } | { readonly kind: 'all' } | { readonly kind: 'member'; readonly id: MemberId };
     }
-  /** Those that run another minor version than is installed. */
+  /** Restarts the servers that run a different minor version than the installed one. */
   | { readonly kind: 'upgrade' };
 
-/** What became of it. Refusals and failures are thrown as UnderstudyError. */
+/** The result of a successful operation. Refusals and failures are thrown as `UnderstudyError`. */
 export interface OperationResult {
   /** One sentence. */
   readonly message: string;
@@ -42,15 +44,15 @@ export interface OperationResult {
   readonly term: number | null;
 }
 
-/** What its servers and the disk of this machine carry. */
+/** Resource usage of the cluster's servers and of this machine. */
 export interface ClusterLoad {
-  /** Of those that answered. */
+  /** Only the members that responded. */
   readonly members: ReadonlyMap<MemberId, ServerLoad>;
-  /** Null: the system does not tell. */
+  /** Null if the operating system does not report it. */
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
-  /** Of this machine. */
+  /** The certificates of this machine. */
   readonly certificates: readonly CertificateLife[];
-  /** None where the cluster runs without etcd. */
+  /** Empty if the cluster runs without etcd. */
   readonly etcd: readonly NodeStatus[];
 }
 
@@ -59,55 +61,55 @@ export interface CertificateLife {
   readonly endsAtMs: number;
 }
 
-/** All that the HTTP API (and by it the CLI and the dashboard) may ask of a running cluster. */
+/** Everything that the HTTP API, and through it the CLI and the dashboard, can request from a running cluster. */
 export interface ClusterFacade {
   status(): StatusDocument;
-  /** What the status was over the last minutes, oldest first. */
+  /** Returns the status samples of the last few minutes, oldest first. */
   samples(): readonly StatusSample[];
   state(): ClusterState;
-  /** What routers may send where. */
+  /** Returns the topology that routers use. */
   topology(): Topology;
-  /** Events with a number above `afterId`, oldest first, at most `limit`; older ones may have been dropped. */
+  /** Returns up to `limit` events with an ID above `afterId`, oldest first. Older events may have been dropped. */
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[];
   subscribe(listener: (event: ClusterEvent) => void): () => void;
-  /** Samples of what the router routes, until the returned function is called. */
+  /** Delivers samples of routed statements until the returned function is called. */
   watchStatements(listener: (sample: StatementSample) => void): () => void;
-  /** Performs it and waits for the outcome, at most `timeoutMs`. Throws UnderstudyError. */
+  /** Performs the operation and waits up to `timeoutMs` for its result. Throws `UnderstudyError`. */
   perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult>;
-  /** What a restart or an upgrade would do now. Throws UnderstudyError. */
+  /** Returns the steps that a restart or an upgrade would take now. Throws `UnderstudyError`. */
   restartSteps(request: RestartRequest): readonly RestartStep[];
-  /** Why the cluster cannot be released now; null when it can. */
+  /** Returns the reason why the cluster cannot be released now, or null if it can. */
   releaseRefusal(): UnderstudyError | null;
-  /** What a promotion would do now. Throws UnderstudyError. */
+  /** Returns what a promotion would do now. Throws `UnderstudyError` if it would be refused. */
   promotion(wish: PromotionWish): Extract<PromotionVerdict, { kind: 'ready' }>;
-  /** What would be refused of a demotion, the source's own answer apart. Throws UnderstudyError. */
+  /** Throws `UnderstudyError` if a demotion would be refused. Does not contact the source. */
   checkDemotion(standbyOf: string): void;
-  /** Whether `add-replica` makes a member on this machine, or a person starts it on another. */
+  /** Whether `add-replica` creates a member on this machine, or an operator starts it on another. */
   readonly newMembers: 'here' | 'elsewhere';
-  /** The user's own server, if this is a one-machine cluster that was built around it. */
+  /** The user's existing server, if this is a single-machine cluster that adopted one. */
   readonly adopted?: { readonly member: MemberId; readonly dataDirectory: string } | null;
   readonly tour: TourDoor;
-  /** The token that operations must carry. */
+  /** The bearer token that operations require. */
   readonly token: string;
-  /** Where a read-only client connects: role router goes through the proxy, the others to a server itself. */
+  /** Returns a connection URL. The role `router` connects through the proxy, and the others directly to a server. */
   url(role: 'router' | 'primary' | 'replica'): string;
-  /** The same for now: without the password, when people have changed it since. `agent`: the primary, as Understudy itself logs in. */
+  /** Like `url`, but omits the password if it has been changed since. The role `agent` connects to the primary with Understudy's own login. */
   currentUrl(role: UrlRole): Promise<string>;
-  /** Asked for now, or a moment ago. */
+  /** Returns the current resource usage, possibly from a short-lived cache. */
   load(): Promise<ClusterLoad>;
-  /** What another primary would not have of this one, as sentences. */
+  /** Describes, one sentence each, what exists only on the current primary and would be lost by a switchover. */
   losses(): Promise<readonly string[]>;
 }
 
 export type UrlRole = 'router' | 'primary' | 'replica' | 'agent';
 
-/** The guided tour of the running cluster. Refusals and failures are thrown as UnderstudyError. */
+/** Controls the guided tour on the running cluster. Refusals and failures are thrown as `UnderstudyError`. */
 export interface TourDoor {
   document(): TourDocument;
-  /** Makes the small blog and lets its readers and writer work. */
+  /** Creates the sample blog and starts its readers and its writer. */
   start(): Promise<TourDocument>;
   /** Plays one chapter to its end. */
   play(chapter: string): Promise<TourChapter>;
-  /** Ends the work and removes what the tour has made. */
+  /** Stops the workload and removes everything that the tour created. */
   stop(): Promise<TourDocument>;
 }

@@ -1,9 +1,11 @@
+// Counts events and failovers, and measures the phases of each failover, for the Prometheus metrics.
+
 import { EVENT_KINDS, type EventKind, type TermRecord } from '@understudy/core/cluster';
 import { type Histogram, newHistogram, observe } from '@understudy/core/routing';
 import type { ClusterFacade } from './facade.ts';
 import { TermWatch } from './term-watch.ts';
 
-/** What can begin a change of the primary. */
+/** The possible causes of a change of primary. */
 export type Trigger = Exclude<TermRecord['trigger'], 'bootstrap'>;
 const TRIGGERS: Readonly<Record<Trigger, true>> = {
   'primary-exited': true,
@@ -23,7 +25,7 @@ const TRIGGERS: Readonly<Record<Trigger, true>> = {
 export const PHASES = ['detect', 'elect', 'promote', 'establish'] as const;
 export type Phase = (typeof PHASES)[number];
 
-/** Counts the events and the changes of the primary that happen while this process watches: the history that is kept forgets. */
+/** Counts the events and changes of primary since this process started. The stored history is truncated, so it cannot serve as a counter. */
 export class FailoverMeter {
   readonly events: Map<EventKind, number> = new Map(Object.keys(EVENT_KINDS).map(kind => [kind as EventKind, 0]));
   readonly failovers: Map<Trigger, number> = new Map(Object.keys(TRIGGERS).map(trigger => [trigger as Trigger, 0]));
@@ -43,7 +45,7 @@ export class FailoverMeter {
     });
   }
 
-  /** Counts what is new in the history and has come to its end. */
+  /** Counts the terms that have been established since the last call. */
   take(history: readonly TermRecord[]): void {
     for (const record of this.#terms.take(history)) {
       const trigger = record.trigger as Trigger;
@@ -53,7 +55,7 @@ export class FailoverMeter {
   }
 }
 
-/** How long each phase of a change of the primary took; null until it has happened. */
+/** Returns the duration of each phase of a change of primary, in milliseconds. A phase that has not completed is null. */
 export function phasesMs(record: TermRecord): Readonly<Record<Phase, number | null>> {
   const { detectMs, raisedAtMs, electedAtMs, promotedAtMs, establishedAtMs } = record;
   return {

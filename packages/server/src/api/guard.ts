@@ -1,17 +1,20 @@
+// Middleware that protects the HTTP API against DNS rebinding, cross-site requests and unauthenticated operations.
+
 import { createHash, timingSafeEqual } from 'node:crypto';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { MiddlewareHandler } from 'hono';
 
 const LOOPBACK_NAMES: ReadonlySet<string> = new Set(['localhost', '127.0.0.1', '[::1]']);
 
-/** Whether an address to listen on can be reached from this machine only. */
+/** True if a listen address is reachable only from this machine. */
 export function isLoopback(host: string): boolean {
   return host === 'localhost' || host === '::1' || host.startsWith('127.');
 }
 
 /**
- * A page of another site can point its own name at 127.0.0.1 and then read our answers as its own (DNS rebinding); the Host header
- * still has that name. Health checks of HTTP/1.0 send none, which no browser can do.
+ * Rejects requests with a foreign Host header while the API listens on loopback.
+ *
+ * Another site could resolve its own name to 127.0.0.1 and read the responses as same-origin (DNS rebinding), but the Host header would still carry that name. A request without the header is allowed: HTTP/1.0 health checks omit it, and browsers cannot.
  */
 export function refuseForeignHosts(listenHost: string): MiddlewareHandler {
   return async (c, next) => {
@@ -24,7 +27,7 @@ export function refuseForeignHosts(listenHost: string): MiddlewareHandler {
   };
 }
 
-/** Requests that change something must not come from another site's page. Programs send neither of these headers. */
+/** Rejects requests from another site's page, based on the Sec-Fetch-Site and Origin headers. Non-browser clients send neither. */
 export function refuseCrossSite(): MiddlewareHandler {
   return async (c, next) => {
     const site = c.req.header('sec-fetch-site');
@@ -46,7 +49,7 @@ function hostOf(origin: string): string | null {
   }
 }
 
-/** The token is read for each request: it may have been rotated. */
+/** Requires the bearer token. It is read for each request because it may have been rotated. */
 export function requireToken(holder: { readonly token: string }): MiddlewareHandler {
   return async (c, next) => {
     const given = /^Bearer (.+)$/i.exec(c.req.header('authorization') ?? '')?.[1];
@@ -55,7 +58,7 @@ export function requireToken(holder: { readonly token: string }): MiddlewareHand
   };
 }
 
-/** Compares digests, so that neither the length nor the first wrong letter can be learned from the time it takes. */
+/** Compares digests, so that timing reveals neither the token's length nor the first wrong character. */
 function equalInConstantTime(a: string, b: string): boolean {
   return timingSafeEqual(createHash('sha256').update(a).digest(), createHash('sha256').update(b).digest());
 }

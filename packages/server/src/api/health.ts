@@ -1,7 +1,9 @@
+// Evaluates the health checks for load balancers, such as GET /primary and GET /replica, against a status document.
+
 import { formatDuration, type MemberId } from '@understudy/core/cluster';
 import type { HealthAnswer, MemberStatus, StatusDocument } from './types.ts';
 
-/** What a load balancer can ask; the names are those of Patroni's REST API, old ones included. */
+/** Maps each health check path to its kind. The paths are those of Patroni's REST API, including its legacy aliases. */
 export const HEALTH_CHECKS = {
   primary: 'primary',
   leader: 'primary',
@@ -26,13 +28,13 @@ type HealthKind = (typeof HEALTH_CHECKS)[HealthPath];
 
 export interface HealthQuestion {
   readonly path: HealthPath;
-  /** Null: is there any such member in the cluster? */
+  /** The member to check. If null, any member can satisfy the check. */
   readonly member: MemberId | null;
-  /** A replica further behind than this does not count. */
+  /** A replica with more lag than this fails the check. */
   readonly maxLagBytes: number | null;
 }
 
-/** Answers from a status document; the status code is 200 or 503. */
+/** Evaluates a health check. `ok` selects the HTTP status, 200 or 503. */
 export function checkHealth(status: StatusDocument, question: HealthQuestion): { readonly ok: boolean; readonly answer: HealthAnswer } {
   const kind = HEALTH_CHECKS[question.path];
   if (kind === 'liveness') return { ok: true, answer: describe(null, 'the supervisor answers') };
@@ -51,7 +53,7 @@ function satisfies(
 ): boolean {
   if (member.state !== 'running') return false;
   const open = isOpenPrimary(status, member);
-  // Whoever asks for a replica to read from does not mean one that shows the past on purpose.
+  // A delayed replica is behind on purpose, so it does not qualify as a replica to read from.
   const replica = member.role === 'replica' && member.applyDelayMs === undefined && withinLag(member, maxLagBytes);
   switch (kind) {
     case 'primary':
@@ -74,7 +76,7 @@ function satisfies(
   }
 }
 
-/** Elected and confirmed: while a primary waits for its replicas the verdict is no-primary, and no write may be sent to it. */
+/** True if the member is the elected and confirmed primary. While a primary waits for its replicas, the verdict is `no-primary` and it must not receive writes. */
 function isOpenPrimary(status: StatusDocument, member: MemberStatus): boolean {
   return status.verdict !== 'no-primary' && member.role === 'primary' && member.id === status.primary;
 }

@@ -1,3 +1,5 @@
+// The HTTP API: health checks, status, events, metrics and operations.
+
 export { createApi } from './create.ts';
 export { errorAnswer } from './errors.ts';
 export type * from './facade.ts';

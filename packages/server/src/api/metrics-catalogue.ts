@@ -1,14 +1,13 @@
-/** What a metric is. Labels take their values from closed lists or are members, so that a cluster never has many series. */
+// The definitions of all Prometheus metrics.
+
+/** The definition of a metric. Label values are member IDs or come from fixed lists, which keeps the cardinality low. */
 export interface MetricSpec {
   readonly type: 'gauge' | 'counter' | 'histogram';
   readonly labels: readonly string[];
   readonly help: string;
 }
 
-/**
- * Every metric, by its name behind `understudy_`. GET /metrics, docs/reference/metrics.md and the check of the Grafana dashboard and
- * the alert rules are made from this. Counters begin at 0 when the process that counts is started, as Prometheus expects.
- */
+/** All metrics, keyed by name without the `understudy_` prefix. GET /metrics, docs/reference/metrics.md, and the checks of the Grafana dashboard and the alert rules are derived from this table. Counters restart at 0 with the process that counts them, as Prometheus expects. */
 export const METRICS = {
   info: { type: 'gauge', labels: ['cluster', 'version'], help: 'Version and name; always 1.' },
   verdict: { type: 'gauge', labels: ['verdict'], help: 'State of the cluster: 1 for the current state, 0 for the others.' },
@@ -180,18 +179,18 @@ export const METRICS = {
 
 export type MetricName = keyof typeof METRICS;
 
-/** What is known of a metric. */
+/** Returns the definition of a metric. */
 export function specOf(name: MetricName): MetricSpec {
   return METRICS[name];
 }
 
-/** The names whose metric is of this type. */
+/** The names of all metrics of type `T`. */
 export type MetricOf<T extends MetricSpec['type']> = { [N in MetricName]: (typeof METRICS)[N]['type'] extends T ? N : never }[MetricName];
 
-/** The labels of a metric with their values. */
+/** The label values that metric `N` requires. */
 export type LabelsOf<N extends MetricName> = Readonly<Record<(typeof METRICS)[N]['labels'][number], string>>;
 
-/** As Prometheus knows it. */
+/** Returns the name as Prometheus sees it, with the `understudy_` prefix. */
 export function fullName(name: MetricName): string {
   return `understudy_${name}`;
 }

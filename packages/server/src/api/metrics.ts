@@ -1,3 +1,5 @@
+// Renders GET /metrics from the status document, the term history and the servers' resource usage.
+
 import type { ArchiveStatus } from '@understudy/core/archive';
 import { lagBytes, parseLsn, type TermRecord } from '@understudy/core/cluster';
 import type { RouterTraffic } from '@understudy/core/routing';
@@ -7,10 +9,10 @@ import type { ClusterLoad } from './facade.ts';
 import { type FailoverMeter, phasesMs } from './failover-meter.ts';
 import type { MemberStatus, StatusDocument } from './types.ts';
 
-/** Members have one of these; each is a series of its own, so that a change of role is seen as such. */
+/** Each role is a separate series, so that a role change shows as a change of value. */
 const ROLES: readonly MemberStatus['role'][] = ['primary', 'replica', 'none'];
 const VERDICTS: readonly StatusDocument['verdict'][] = ['healthy', 'degraded', 'no-primary'];
-/** Told from the start, so that the first one that happens is an increase. */
+/** These series are exported as 0 from the start, so that the first occurrence shows as an increase. */
 const RETRY_CAUSES = [
   '25006',
   '40001',
@@ -38,7 +40,7 @@ export interface MetricsInputs {
   readonly version: string;
 }
 
-/** Prometheus' text exposition of one status document and of what was counted. */
+/** Returns all metrics in Prometheus' text exposition format. */
 export async function metricsText({ status, history, load, meter, version }: MetricsInputs): Promise<string> {
   const to = new Exposition();
   clusterMetrics(to, status, version);
@@ -131,13 +133,13 @@ function loadMetrics(to: Exposition, { members, disk, certificates, etcd }: Clus
   }
 }
 
-/** Null when one of the two positions is not known. */
+/** Returns null if either LSN is unknown. */
 function receiveLagBytes(status: StatusDocument, member: MemberStatus): number | null {
   const flushed = status.members.find(({ id }) => id === status.primary)?.receiveLsn;
   return flushed && member.receiveLsn ? lagBytes(parseLsn(flushed), parseLsn(member.receiveLsn)) : null;
 }
 
-/** The last change of the primary, phase by phase. */
+/** Exports the recent terms by cause, and the phases of the last change of primary. */
 function historyMetrics(to: Exposition, history: readonly TermRecord[]): void {
   const terms = new Map<string, number>();
   for (const { trigger } of history) terms.set(trigger, (terms.get(trigger) ?? 0) + 1);
@@ -159,7 +161,7 @@ function meterMetrics(to: Exposition, meter: FailoverMeter, history: readonly Te
 }
 
 function routerMetrics(to: Exposition, { router }: StatusDocument): void {
-  // Where routers are machines of their own they have no process here: one that has said something is up.
+  // Routers on other machines have no local process, so they count as up once they have reported traffic.
   to.set('router_up', {}, Number(router.pid !== null || router.traffic !== undefined));
   to.set('router_clients', {}, router.clients);
   to.set('router_held', {}, router.held);

@@ -1,3 +1,5 @@
+// Generates the OpenAPI document that GET /openapi.json serves.
+
 import * as z from 'zod';
 import { HEALTH_CHECKS } from './health.ts';
 import { OPERATIONS } from './operations.ts';
@@ -5,7 +7,7 @@ import * as schemas from './schemas.ts';
 
 type Json = Readonly<Record<string, unknown>>;
 
-/** The shapes of the answers by their names in the document. */
+/** The response schemas, keyed by their names in the OpenAPI document. */
 export const ANSWER_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
   Status: schemas.statusSchema,
   Events: schemas.eventsSchema,
@@ -22,7 +24,7 @@ export const ANSWER_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
   Error: schemas.errorSchema,
 };
 
-/** The OpenAPI 3.1 document; its schemas are those that the requests are checked with. */
+/** Builds the OpenAPI 3.1 document from the same schemas that validate requests. */
 export function openApiDocument(version: string): Json {
   return {
     openapi: '3.1.0',

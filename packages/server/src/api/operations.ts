@@ -1,3 +1,5 @@
+// The HTTP routes that change the cluster. One table defines both the routes and their OpenAPI entries.
+
 import { isMemberId, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { Context, Hono } from 'hono';
 import { bodyLimit } from 'hono/body-limit';
@@ -6,31 +8,31 @@ import type { ClusterFacade, OperationRequest, RestartRequest } from './facade.t
 import { refuseCrossSite, requireToken } from './guard.ts';
 import { applyDelayMs, memberId } from './schemas.ts';
 
-/** Bodies are a name and a number or two. */
+/** Request bodies hold only a name and a few numbers. */
 const BODY_LIMIT_BYTES = 16 * 1024;
 
-/** How long an answer is waited for when the caller does not say. A new replica is a copy of all data, a restart one of every server. */
+/** How long to wait for an operation if the request has no timeout. Adding a replica copies all data, and a restart goes through every server. */
 const TIMEOUT_MS = { operation: 30_000, long: 600_000 } as const;
 
 const LONG: ReadonlySet<OperationRequest['kind']> = new Set(['add-replica', 'restart', 'upgrade', 'move', 'release']);
 
-/** One operation: where it is asked for, its line in the OpenAPI document, what its body may say, and what that asks of the cluster. */
+/** Defines one operation: its route, its OpenAPI summary, the schema of its body, and the conversion to an `OperationRequest`. */
 export interface ApiOperation {
   readonly method: 'post' | 'delete';
   readonly path: string;
   readonly summary: string;
   readonly body: z.ZodType;
-  /** Throws `bad-request`, `unknown-member`. */
+  /** Validates the body and builds the request. Throws `bad-request` or `unknown-member`. */
   readonly read: (body: unknown, facade: ClusterFacade, id: string) => { readonly request: OperationRequest; readonly timeoutMs: number };
 }
 
-/** How long an operation may take before it answers `timed-out`; it goes on meanwhile. */
+/** The largest timeout that a request may set. After the timeout the API returns `timed-out`, and the operation continues. */
 const TIMEOUT_MS_MAX = 3_600_000;
 const timeoutMs = z.number().int().min(1).max(TIMEOUT_MS_MAX).optional();
 const plainBody = z.strictObject({ timeoutMs });
 const flag = z.boolean().optional();
 
-/** `member`: the member of that name; null when none was named. */
+/** `member` resolves a name to an existing member, and returns null if no name was given. */
 type RequestOf<T> = (body: T, member: (id: string | null | undefined) => MemberId | null, id: string) => OperationRequest;
 
 function operation<T extends { readonly timeoutMs?: number | undefined }>(
@@ -53,7 +55,7 @@ function operation<T extends { readonly timeoutMs?: number | undefined }>(
   };
 }
 
-/** Of which nothing more can be said. */
+/** Defines an operation that has no parameters besides the timeout. */
 function plain(kind: 'upgrade' | 'pause' | 'resume' | 'release' | 'shutdown', summary: string): ApiOperation {
   return operation(`post /${kind}`, summary, plainBody, () => ({ kind }));
 }
@@ -112,7 +114,7 @@ export const OPERATIONS: readonly ApiOperation[] = [
   plain('shutdown', 'Stop the cluster cleanly.'),
 ];
 
-/** Everything that changes the cluster. All of it needs the token and refuses other sites' pages. */
+/** Registers the routes that change the cluster. All of them require the token and reject cross-site requests. */
 export function addOperations(app: Hono, facade: ClusterFacade): void {
   const guards = [refuseCrossSite(), requireToken(facade), bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: tooLarge })] as const;
   for (const { method, path, read } of OPERATIONS) {
@@ -123,7 +125,7 @@ export function addOperations(app: Hono, facade: ClusterFacade): void {
   }
 }
 
-/** Throws `bad-request`. */
+/** Builds a restart request for one member, all members, or those with pending settings. Throws `bad-request` if both `id` and `all` are given. */
 export function restartRequest(id: MemberId | null, all: boolean): RestartRequest {
   if (id !== null && all) throw new UnderstudyError('bad-request', { why: 'name a member, or say all' });
   return { kind: 'restart', which: id !== null ? { kind: 'member', id } : { kind: all ? 'all' : 'pending' } };
@@ -143,7 +145,7 @@ async function bodyOf(c: Context): Promise<unknown> {
   }
 }
 
-/** Throws `bad-request` with the first thing that is wrong. */
+/** Validates a request's body or query against a schema. Throws `bad-request` with the first issue. */
 export function check<T>(schema: z.ZodType<T>, value: unknown): T {
   const result = schema.safeParse(value);
   if (result.success) return result.data;
@@ -151,7 +153,7 @@ export function check<T>(schema: z.ZodType<T>, value: unknown): T {
   throw new UnderstudyError('bad-request', { why: `${issue.path.join('.') || 'it'}: ${issue.message}` });
 }
 
-/** The member of that name; null when none was named. Throws `unknown-member`. */
+/** Returns the ID if it names a member, or null if none was given. Throws `unknown-member` otherwise. */
 export function existing(facade: ClusterFacade, id: string | null | undefined): MemberId | null {
   if (id === null || id === undefined) return null;
   const members = facade.status().members.map(member => member.id);

@@ -1,10 +1,12 @@
+// Serves the dashboard's static files.
+
 import { existsSync } from 'node:fs';
 import { serveStatic } from '@hono/node-server/serve-static';
 import type { Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
 import type { StatusDocument } from './types.ts';
 
-/** Serves the built dashboard where there is one, else one plain page that says what is known. */
+/** Serves the built dashboard if it exists, and a plain HTML status page otherwise. */
 export function addPage(app: Hono, facade: ClusterFacade, dashboardDirectory: string | null): void {
   if (dashboardDirectory !== null && existsSync(dashboardDirectory)) {
     app.use('/*', serveStatic({ root: dashboardDirectory }));

@@ -1,3 +1,5 @@
+// Dry runs of operations, for GET /plan and `--dry-run`. A plan lists the steps that an operation would take, or the reason why it would be refused.
+
 import { type ClusterState, formatDuration, type MemberId, REPLICAS_MAX, UnderstudyError } from '@understudy/core/cluster';
 import { errorAnswer } from './errors.ts';
 import type { PromotionWish, RestartStep } from '@understudy/core/failover';
@@ -5,13 +7,10 @@ import { gapSentence, lossSentences } from './promotion-words.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
 import type { MemberStatus, PlanAnswer, StatusDocument } from './types.ts';
 
-/** What a cluster without a primary refuses. */
+/** Operations that a standby cluster refuses, because it has no primary. */
 export const ABOUT_A_PRIMARY: ReadonlySet<OperationRequest['kind']> = new Set(['switchover', 'failover', 'restart', 'upgrade', 'move']);
 
-/**
- * What the operation would do to the cluster as it is now, and why it would be refused. Touches nothing.
- * `newMembers`: whether a new one can be made on this machine, or a person starts it on another; `restartSteps`: what a rolling restart would do.
- */
+/** Returns what the operation would do to the cluster in its current state, or why it would be refused. Changes nothing. */
 export function planOperation(facade: PlanSources, request: OperationRequest): PlanAnswer {
   try {
     const { member, steps } = planned(facade, request);
@@ -22,7 +21,7 @@ export function planOperation(facade: PlanSources, request: OperationRequest): P
   }
 }
 
-/** Whether another one would lead afterwards: what is only on the present primary is gone then. */
+/** True if the operation makes another member the primary, so that anything that exists only on the current primary is lost. */
 export function changesPrimary(facade: Pick<ClusterFacade, 'restartSteps' | 'status'>, request: OperationRequest): boolean {
   if (request.kind === 'restart' || request.kind === 'upgrade')
     return facade.restartSteps(request).some(({ kind }) => kind === 'switchover');
@@ -287,14 +286,14 @@ function replicas(status: StatusDocument): readonly MemberStatus[] {
   return status.members.filter(({ role, state, applyDelayMs }) => role === 'replica' && state === 'running' && applyDelayMs === undefined);
 }
 
-/** Whom a switchover makes the primary that names nobody: all have the same WAL then, so priority decides, then the name (bestTarget in core/failover/intents.ts). */
+/** Predicts the target of a switchover that names none. All replicas have the same WAL by then, so priority decides, then the name. Mirrors `bestTarget` in core. */
 function successor(status: StatusDocument, specs: ClusterState['members']): MemberStatus | null {
   const fit = replicas(status).filter(({ id, inCohort }) => specs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0));
   const priority = ({ id }: MemberStatus): number => specs[id]?.priority ?? 0;
   return fit.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Cohort members first, then the least lag, then by name: what the election prefers, as far as it can be told from outside. */
+/** Predicts the winner of an election as well as the status allows: cohort members first, then the smallest lag, then the name. */
 function best(candidates: readonly MemberStatus[]): MemberStatus | null {
   const rank = (member: MemberStatus): number => (member.inCohort ? 0 : 1);
   const lag = (member: MemberStatus): number => member.lagBytes ?? Number.MAX_SAFE_INTEGER;

@@ -1,7 +1,9 @@
+// The messages that explain the consequences of promoting a standby cluster.
+
 import { formatDuration } from '@understudy/core/cluster';
 import type { PromotionVerdict, SourceGap } from '@understudy/core/failover';
 
-/** How far the standby cluster is behind its source, as far as it is known. */
+/** Describes how far the standby cluster is behind its source, as far as that is known. */
 export function gapSentence({ leader, behindBytes, knownMs, lastCommitAtMs }: SourceGap): string {
   const commit =
     lastCommitAtMs === null
@@ -12,7 +14,7 @@ export function gapSentence({ leader, behindBytes, knownMs, lastCommitAtMs }: So
   return `${leader} is ${behindBytes} bytes behind the source, as it was last seen ${formatDuration(Math.round(knownMs / 1000) * 1000)} ago; ${commit}.`;
 }
 
-/** What is lost by it, and what the operator must see to. */
+/** Describes what the promotion loses, and what the operator must ensure. */
 export function lossSentences(loss: Extract<PromotionVerdict, { kind: 'ready' }>['loss'], source: string): readonly string[] {
   switch (loss) {
     case 'nothing-lost':

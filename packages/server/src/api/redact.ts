@@ -1,4 +1,6 @@
-/** The same URL without its password; text that is no URL comes back as it is. */
+// Removes the password from connection URLs before they are shown.
+
+/** Returns the URL without its password. Text that is not a URL is returned unchanged. */
 export function withoutPassword(url: string): string {
   try {
     const parsed = new URL(url);

@@ -1,9 +1,11 @@
+// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them.
+
 import { APPLY_DELAY_MS_MAX, ERRORS, type ErrorCode, EVENT_KINDS, type EventKind, TRIGGERS } from '@understudy/core/cluster';
 import * as z from 'zod';
 import type { OperationRequest } from './facade.ts';
 import type * as types from './types.ts';
 
-/** The shapes of all that goes in and out over HTTP; the OpenAPI document is made from these. */
+/** A member ID: a lowercase letter followed by up to 15 lowercase letters or digits. */
 
 export const memberId: z.ZodString = z.string().regex(/^[a-z][a-z0-9]{0,15}$/, 'is not the name of a member');
 const lsn = z.string().regex(/^[0-9A-F]{1,8}\/[0-9A-F]{1,8}$/);

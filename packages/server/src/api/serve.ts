@@ -1,3 +1,5 @@
+// Runs the HTTP API on a port, with or without TLS.
+
 import type { Server } from 'node:http';
 import { createServer as createTlsServer, type Server as TlsServer } from 'node:https';
 import type { AddressInfo } from 'node:net';
@@ -5,7 +7,7 @@ import { createAdaptorServer } from '@hono/node-server';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 
-/** A certificate and its private key, in PEM. */
+/** A certificate and its private key, in PEM format. */
 export interface ApiTls {
   readonly cert: string;
   readonly key: string;
@@ -13,24 +15,24 @@ export interface ApiTls {
 
 export interface ApiServer {
   readonly host: string;
-  /** The port that was really taken, also when 0 was asked for. */
+  /** The port that was actually bound, even if 0 was requested. */
   readonly port: number;
-  /** Shows another certificate from now on. Throws when it is none; does nothing where the API is plain HTTP. */
+  /** Uses another certificate for new connections. Throws if it is invalid. Does nothing on plain HTTP. */
   useTls(tls: ApiTls): void;
-  /** Takes no more requests, ends event streams, and resolves when the port is free. */
+  /** Stops accepting requests, ends event streams, and resolves when the port is free. */
   close(): Promise<void>;
 }
 
-/** Answers under way get this long when the server closes; event streams never end by themselves. */
+/** Time that responses in progress get when the server closes. Event streams never end by themselves. */
 const CLOSE_GRACE_MS = 500;
 
-/** Puts the API on a port, as HTTPS with this certificate; null: plain HTTP. Throws `port-taken`. */
+/** Starts listening, with HTTPS if `tls` is given. Throws `port-taken`. */
 export async function serveApi(
   app: Hono,
   address: { readonly host: string; readonly port: number },
   tls: ApiTls | null = null,
 ): Promise<ApiServer> {
-  // The name stands in for the Host header that health checks of HTTP/1.0 do not send.
+  // The hostname is the fallback for HTTP/1.0 health checks, which send no Host header.
   const common = { fetch: app.fetch, hostname: 'localhost' };
   const server = createAdaptorServer(tls === null ? common : { ...common, createServer: createTlsServer, serverOptions: { ...tls } }) as
     | Server

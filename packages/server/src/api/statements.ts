@@ -1,13 +1,13 @@
+// Streams samples of routed statements as server-sent events for GET /statements.
+
 import type { StatementSample } from '@understudy/core/routing';
 import { Doorbell } from '../waiting.ts';
 import type { ClusterFacade } from './facade.ts';
 
-/** Samples that a slow reader may be behind; older ones are dropped: it is shown what is new. */
+/** Maximum number of samples queued for a slow client. The oldest are dropped first. */
 const BACKLOG_LIMIT = 20;
 
-/**
- * What the router routes, as server-sent events, for as long as somebody reads. Only while there is such a reader does the router make them.
- */
+/** Returns a stream of statement samples. The router takes samples only while such a stream is open. */
 export function statementStream(facade: ClusterFacade, keepAliveMs: number): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
   const backlog: StatementSample[] = [];
@@ -25,7 +25,7 @@ export function statementStream(facade: ClusterFacade, keepAliveMs: number): Rea
         controller.enqueue(encoder.encode('retry: 1000\n\n'));
       },
       async pull(controller) {
-        // A ring may be of samples that were taken already.
+        // A wakeup may refer to samples that were already sent, so check again.
         while (backlog.length === 0 && !closed) if ((await doorbell.wait(keepAliveMs)) === 'silence') break;
         if (closed) return;
         const chunk = backlog.splice(0).map(sample => `data: ${JSON.stringify(sample)}\n\n`);

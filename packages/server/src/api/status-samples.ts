@@ -1,10 +1,12 @@
+// Keeps a short history of lag and traffic, so that the dashboard's charts have data as soon as the page opens.
+
 import type { StatusDocument, StatusSample } from './types.ts';
 
-/** One a second for five minutes: what the charts of a page that is opened now begin with. */
+/** One sample per second, for five minutes. */
 const SAMPLE_INTERVAL_MS = 1000;
 const SAMPLES_MAX = 300;
 
-/** What is kept of a status document, so that lag and traffic can be seen over time by those who look later. */
+/** Extracts the lag and the traffic counters from a status document. */
 export function sampleOf(status: StatusDocument, atMs: number): StatusSample {
   const replicas = status.members.filter(({ role }) => role === 'replica');
   return {
@@ -17,7 +19,7 @@ export function sampleOf(status: StatusDocument, atMs: number): StatusSample {
   };
 }
 
-/** The samples of the last minutes. Its timer keeps no process alive. */
+/** Samples the status periodically and keeps the last few minutes. Its timer does not keep the process alive. */
 export class StatusSamples {
   readonly #samples: StatusSample[] = [];
   readonly #timer: NodeJS.Timeout;

@@ -1,7 +1,9 @@
+// Detects completed changes of primary in the term history, for metrics and traces.
+
 import type { TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from './facade.ts';
 
-/** Tells each change of the primary once, when it has come to its end. What had ended before the watch began is not told, nor is the first term of a cluster. */
+/** Reports each change of primary once, when its term is established. Skips the cluster's first term and terms that were established before the tracker was created. */
 export class TermWatch {
   #term: number;
 
@@ -15,7 +17,7 @@ export class TermWatch {
     );
   }
 
-  /** What has ended since the last call. */
+  /** Returns the terms that have been established since the last call. */
   take(history: readonly TermRecord[]): readonly TermRecord[] {
     const ended = history.filter(record => record.term > this.#term && isOver(record));
     this.#term = Math.max(this.#term, ...ended.map(record => record.term));

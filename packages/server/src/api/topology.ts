@@ -1,14 +1,16 @@
+// GET /topology, the long-polling endpoint through which in-process routers follow the cluster.
+
 import { formatLsn } from '@understudy/core/cluster';
 import type { Topology } from '@understudy/core/routing';
 import type { Context, Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
 import type { TopologyAnswer } from './types.ts';
 
-/** How often the topology is looked at while somebody waits for its next change. */
+/** How often the topology is polled while a request waits for a change. */
 const LOOK_MS = 20;
 const WAIT_LIMIT_MS = 30_000;
 
-/** GET /topology: who may be sent what, as routers in applications follow it. With `after` and `wait` it answers at the next change. */
+/** Registers GET /topology. With `after` (a version) and `wait` (milliseconds), the response is delayed until the topology changes. */
 export function addTopology(app: Hono, facade: ClusterFacade): void {
   const watch = new TopologyWatch(() => facade.topology());
   app.get('/topology', async c => {
@@ -24,7 +26,7 @@ function answer(c: Context, watch: TopologyWatch): Response {
   return c.json({ version, topology: JSON.parse(version) } satisfies TopologyAnswer);
 }
 
-/** The topology in its wire form is its own version. One timer looks for all who wait. */
+/** Detects topology changes for all waiting requests with one timer. The serialized topology serves as its own version. */
 class TopologyWatch {
   readonly #topology: () => Topology;
   readonly #waiting: Set<(version: string) => void> = new Set();
@@ -44,7 +46,7 @@ class TopologyWatch {
     });
   }
 
-  /** Resolves when the version is another one, the time is up, or the client is gone. */
+  /** Resolves when the version changes, the timeout expires, or the client disconnects. */
   change(version: string, limitMs: number, gone: AbortSignal): Promise<void> {
     return new Promise(resolve => {
       const done = (): void => {

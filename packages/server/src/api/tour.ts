@@ -1,8 +1,10 @@
+// The HTTP routes of the guided tour.
+
 import type { Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
 import { refuseCrossSite, requireToken } from './guard.ts';
 
-/** The guided tour. Looking is free; what it does to the cluster needs the token like any operation. */
+/** Reading the tour's state needs no token. Starting, playing and stopping it do, like any other operation. */
 export function addTour(app: Hono, facade: ClusterFacade): void {
   const guards = [refuseCrossSite(), requireToken(facade)] as const;
   app.get('/tour', c => c.json(facade.tour.document()));

@@ -1,3 +1,5 @@
+// The JSON types of the HTTP API, shared with the CLI and the dashboard. Their field names are a public interface.
+
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { ClusterEvent, ErrorCode, MemberId, TermRecord } from '@understudy/core/cluster';
 
@@ -6,12 +8,12 @@ import type { RouterTraffic } from '@understudy/core/routing';
 export type { ArchiveStatus } from '@understudy/core/archive';
 export type { RoutedStatement, StatementSample } from '@understudy/core/routing';
 
-/** `status --json` and GET /status, schema 1: fields may be added, never renamed. LSNs are in PostgreSQL's text form. */
+/** The output of `status --json` and GET /status. In schema 1, fields may be added but never renamed. LSNs are in PostgreSQL's text format. */
 export interface StatusDocument {
   readonly schema: 1;
   readonly cluster: string;
   readonly verdict: 'healthy' | 'degraded' | 'no-primary';
-  /** One sentence for a person. */
+  /** A one-sentence, human-readable summary. */
   readonly summary: string;
   readonly term: number;
   readonly primary: MemberId | null;
@@ -20,23 +22,23 @@ export interface StatusDocument {
     readonly mode: 'quorum' | 'async';
     readonly acks: number;
     readonly cohort: readonly MemberId[];
-    /** Whether a commit acknowledged now survives the loss of the primary. */
+    /** True if a commit that is acknowledged now survives the loss of the primary. */
     readonly protected: boolean;
   };
   readonly endpoints: { readonly router: string; readonly http: string };
   readonly members: readonly MemberStatus[];
   readonly router: RouterStatus;
-  /** Of a standby cluster; absent of any other. */
+  /** Present only in a standby cluster. */
   readonly standby?: StandbyStatus | undefined;
-  /** The archive of WAL and base backups; absent when there is none. */
+  /** Present only if WAL and base backups are archived. */
   readonly archive?: ArchiveStatus | undefined;
-  /** Human decisions that are waited for. */
+  /** Conditions that need an operator's decision. */
   readonly alarms: readonly { readonly member: MemberId; readonly code: string; readonly message: string }[];
   readonly supervisorPid: number;
   readonly dataDirectory: string;
 }
 
-/** GET /load: how much there is on the servers and their disk, and what somebody should look after. */
+/** GET /load: resource usage of the servers and the disk, with warnings. */
 export interface LoadAnswer {
   readonly warnings: readonly Warning[];
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
@@ -45,7 +47,7 @@ export interface LoadAnswer {
   readonly etcd: readonly { readonly name: string; readonly role: 'leader' | 'follower' | 'none'; readonly databaseBytes: number | null }[];
 }
 
-/** Nothing is wrong yet, and something will be if nobody acts. */
+/** A condition that is harmless now but will cause a failure unless an operator acts. */
 export interface Warning {
   readonly code:
     | 'disk-fills'
@@ -58,7 +60,7 @@ export interface Warning {
     | 'etcd-node-down'
     | 'etcd-fills'
     | 'backup-old';
-  /** Null: it is of no single member. */
+  /** Null if the warning does not concern a single member. */
   readonly member: MemberId | null;
   readonly message: string;
 }
@@ -71,26 +73,26 @@ export interface MemberLoad {
   readonly sessionsLimit: number;
   readonly blocked: number;
   readonly longestTransactionMs: number;
-  /** Of the database in which it is greatest. */
+  /** The highest value among all databases. */
   readonly transactionIdAge: number;
 }
 
-/** How a standby cluster follows its source. */
+/** The replication state of a standby cluster. */
 export interface StandbyStatus {
   /** Addresses of the source's servers. */
   readonly source: string;
-  /** The member that is to stream from the source; null: there is none yet. */
+  /** The member that streams from the source, or null if none has been chosen yet. */
   readonly leader: MemberId | null;
-  /** The source's server that it streams from; null: from none. */
+  /** The source server that the leader streams from, or null if it is not streaming. */
   readonly streamsFrom: string | null;
-  /** Whether that is a primary or a replica there. */
+  /** The role of that server in the source cluster. */
   readonly streamsFromRole: 'primary' | 'replica' | null;
-  /** How far the leader's replay is behind what the source was last seen to have; null: not known. */
+  /** How far the leader's replay is behind the last observed position of the source. Null if unknown. */
   readonly lagBytes: number | null;
   readonly lagMs: number | null;
-  /** How long ago a server of the source was last seen; null: by no member that is heard of. */
+  /** Time since a server of the source was last observed. Null if no reporting member has observed one. */
   readonly sourceSeenMs: number | null;
-  /** When the last transaction that the leader has replayed was committed, by the source's wall clock. */
+  /** Commit time of the last transaction that the leader replayed, by the source's wall clock. */
   readonly lastCommitAtMs: number | null;
 }
 
@@ -100,7 +102,7 @@ export interface MemberStatus {
   readonly state: 'running' | 'starting' | 'cloning' | 'rewinding' | 'stopped' | 'unreachable' | 'failed';
   readonly host: string;
   readonly port: number;
-  /** Where it stands, as its file says; absent where it says nothing. */
+  /** The zone from the member's configuration file, if it names one. */
   readonly zone?: string | undefined;
   readonly postmasterPid: number | null;
   readonly timeline: number | null;
@@ -108,33 +110,33 @@ export interface MemberStatus {
   readonly replayLsn: string | null;
   readonly lagBytes: number | null;
   readonly lagMs: number | null;
-  /** How far each stage of replication is behind the primary, as the primary sees it; absent when it streams to nobody of that name. */
+  /** Lag of each replication stage as seen by the primary. Absent if the primary does not stream to this member. */
   readonly lagStages?: LagStages | undefined;
-  /** Replay was paused by an operator: the replica takes no reads. Absent when it is not. */
+  /** Present if an operator has paused replay. The replica then serves no reads. */
   readonly replayPaused?: true | undefined;
-  /** PostgreSQL's, e.g. 18.4; absent while it is not known. */
+  /** The running PostgreSQL version, such as 18.4. Absent while unknown. */
   readonly version?: string | undefined;
-  /** What the next start takes; absent when it is what runs. */
+  /** The version that the next start will use. Absent if it equals the running version. */
   readonly installedVersion?: string | undefined;
-  /** Settings whose new values wait for a restart; absent without any. */
+  /** Settings that are pending a restart. Absent if there are none. */
   readonly pendingRestart?: readonly string[] | undefined;
-  /** A delayed replica: it shows each change so much later, on purpose. Absent: at once. */
+  /** The configured apply delay. Present only for a delayed replica. */
   readonly applyDelayMs?: number | undefined;
-  /** A cascading replica: from whom it is to stream, and from whom it does now; null: from nobody. Absent: it follows the primary. */
+  /** Present only for a cascading replica. `upstream` is the configured source, and `from` is the current one, or null if it is not streaming. */
   readonly cascade?: { readonly upstream: MemberId; readonly from: MemberId | null } | undefined;
-  /** Of a standby cluster: it streams from the source, and the others from it. Absent where it does not. */
+  /** Present on the member of a standby cluster that streams from the source. The other members stream from it. */
   readonly standbyLeader?: true | undefined;
   readonly inCohort: boolean;
-  /** How much of its copy of the primary has arrived; null: the primary has not said how much there is. Absent while it is not cloning. */
+  /** Progress of a running clone. `totalBytes` is null if the primary has not reported a size. */
   readonly copied?: { readonly bytes: number; readonly totalBytes: number | null } | undefined;
-  /** The WAL file that a starting server has come to in its recovery; absent where that is not known. */
+  /** The WAL file that a starting server is replaying, if known. */
   readonly replaying?: string | undefined;
-  /** What it is doing, with progress, when it is neither running nor stopped. */
+  /** The current activity with its progress, if the member is neither running nor stopped. */
   readonly detail: string | null;
   readonly agentPid: number | null;
 }
 
-/** The way of WAL to a replica: sent by the primary, written and flushed by the replica, replayed there. Null: not known yet. */
+/** Lag at each stage of replication: sent by the primary, then written, flushed and replayed by the replica. Null means not known yet. */
 export interface LagStages {
   readonly sent: StageLag | null;
   readonly written: StageLag | null;
@@ -149,27 +151,27 @@ export interface StageLag {
 
 export interface RouterStatus {
   readonly clients: number;
-  /** Statements answered by each member as reads. */
+  /** Number of reads that each member has served. */
   readonly reads: Readonly<Record<MemberId, number>>;
   readonly writes: number;
-  /** Statements that wait for a primary or a fresh replica now. */
+  /** Statements that are currently waiting for a primary or for a sufficiently fresh replica. */
   readonly held: number;
   readonly pid: number | null;
-  /** All else that it counts; absent before it has said anything. */
+  /** The router's other statistics. Absent until it has reported for the first time. */
   readonly traffic?: RouterTraffic | undefined;
 }
 
-/** GET /events as JSON; oldest first. As SSE each event is one message with the same fields and `id` as Last-Event-ID. */
+/** GET /events as JSON, oldest first. As SSE, each event is one message with the same fields, and its `id` is the Last-Event-ID. */
 export interface EventsAnswer {
   readonly events: readonly ClusterEvent[];
 }
 
-/** GET /history: how each term came to be, oldest first. */
+/** GET /history: how each term began, oldest first. */
 export interface HistoryAnswer {
   readonly terms: readonly TermRecord[];
 }
 
-/** What is kept of one status document. Counters of statements are since the router began (`routerPid`). */
+/** The part of a status document that is kept for charts. Statement counters are cumulative since the router process (`routerPid`) started. */
 export interface StatusSample {
   readonly atMs: number;
   readonly primary: string | null;
@@ -179,64 +181,64 @@ export interface StatusSample {
   readonly lag: Readonly<Record<string, { readonly bytes: number | null; readonly ms: number | null }>>;
 }
 
-/** GET /samples: the last minutes, one a second, oldest first. */
+/** GET /samples: one sample per second for the last few minutes, oldest first. */
 export interface SamplesAnswer {
   readonly samples: readonly StatusSample[];
 }
 
-/** GET /topology: what routers may send where. `version` changes with it; positions are in PostgreSQL's text form. */
+/** GET /topology: the servers that routers may use. `version` changes whenever the topology does. LSNs are in PostgreSQL's text format. */
 export interface TopologyAnswer {
   readonly version: string;
   readonly topology: unknown;
 }
 
-/** GET /url, for who has the token. */
+/** GET /url, which requires the token. */
 export interface UrlAnswer {
   readonly url: string;
 }
 
-/** GET /plan: what an operation would do now, and why it would be refused. */
+/** GET /plan: what an operation would do now, or why it would be refused. */
 export interface PlanAnswer {
   readonly allowed: boolean;
-  /** The member that would lead, or would go; null when that is not known before. */
+  /** The member that would become the primary or be removed. Null if that is not known in advance. */
   readonly member: MemberId | null;
-  /** What would happen, in order. Empty when refused. */
+  /** The steps in order. Empty if the operation would be refused. */
   readonly steps: readonly string[];
-  /** Null when it is allowed. */
+  /** Null if the operation is allowed. */
   readonly refusal: ErrorBody | null;
-  /** Of the steps, those that tell what is lost or left behind. Absent: nothing is. */
+  /** The steps that describe something being lost or left behind. Absent if there are none. */
   readonly losses?: readonly string[] | undefined;
 }
 
-/** What an error is over HTTP and in `--json`: one of the catalogue, with its details. */
+/** An error from the error catalogue, as it appears in HTTP responses and `--json` output. */
 export interface ErrorBody {
   readonly code: ErrorCode;
   readonly message: string;
-  /** What to do about it. */
+  /** What the user can do about the error. */
   readonly action: string;
   readonly details: Readonly<Record<string, string | number>>;
 }
 
-/** Every answer that is not a success. */
+/** The body of every error response. */
 export interface ErrorAnswer {
   readonly error: ErrorBody;
 }
 
-/** The answer of health checks; the status code says the same (200 yes, 503 no). */
+/** The body of a health check's response. The status code carries the result: 200 for pass, 503 for fail. */
 export interface HealthAnswer {
   readonly member: MemberId | null;
   readonly role: MemberStatus['role'] | null;
   readonly state: MemberStatus['state'] | null;
   readonly timeline: number | null;
   readonly lagBytes: number | null;
-  /** Why. */
+  /** The reason for the result. */
   readonly message: string;
 }
 
-/** GET /tour: the guided tour, as far as it has come. */
+/** GET /tour: the current state of the guided tour. */
 export interface TourDocument {
   readonly state: 'off' | 'starting' | 'on' | 'stopping';
-  /** What the blog's readers and writer do; null while there are none. */
+  /** Statistics of the sample blog's readers and writer. Null while they are not running. */
   readonly workload: TourWorkload | null;
   readonly chapters: readonly TourChapter[];
 }
@@ -244,11 +246,11 @@ export interface TourDocument {
 export interface TourWorkload {
   readonly readsPerSecond: number;
   readonly writesPerSecond: number;
-  /** Since the start of the tour. */
+  /** Reads since the tour started. */
   readonly reads: number;
-  /** Writes that were acknowledged. */
+  /** Acknowledged writes. */
   readonly writes: number;
-  /** Statements that ended with an error, or whose connection did. */
+  /** Statements that failed or lost their connection. */
   readonly failed: number;
   readonly lastFailure: string | null;
 }
@@ -256,20 +258,20 @@ export interface TourWorkload {
 export interface TourChapter {
   readonly id: string;
   readonly title: string;
-  /** The idea, in two or three sentences. */
+  /** The concept that the chapter teaches, in two or three sentences. */
   readonly idea: string;
-  /** What is done to the cluster. */
+  /** Describes what the chapter does to the cluster. */
   readonly doing: string;
   readonly state: 'ready' | 'running' | 'done' | 'failed';
-  /** What was measured, in the order in which it was. */
+  /** The measurements, in the order in which they were taken. */
   readonly findings: readonly TourFinding[];
-  /** Why it could not be played to its end. */
+  /** The error that ended the chapter early, if any. */
   readonly failure: ErrorBody | null;
   readonly question: string;
-  /** What can be answered, and which of it is right, from 0. */
+  /** The possible answers to the question. `right` is the zero-based index of the correct one. */
   readonly choices: readonly string[];
   readonly right: number;
-  /** Why. */
+  /** Explains the correct answer. */
   readonly answer: string;
 }
 

@@ -1,10 +1,12 @@
+// Builds the response of GET /load and derives warnings about resources that are running out.
+
 import { formatBytes, type MemberId } from '@understudy/core/cluster';
 import type { ServerLoad } from '../postgres/server-load.ts';
 import type { ClusterLoad } from './facade.ts';
 import type { LoadAnswer, StatusDocument, Warning } from './types.ts';
 
 const DAY_MS = 86_400_000;
-/** The same as in docs/monitoring/alerts.yaml. */
+/** These match docs/monitoring/alerts.yaml. */
 const LIMITS = {
   diskFree: 0.1,
   sessions: 0.9,
@@ -13,11 +15,11 @@ const LIMITS = {
   slotBytes: 2 * 1024 ** 3,
   certificateMs: 21 * DAY_MS,
   backupMs: 2 * DAY_MS,
-  /** etcd takes no more writes at 2 GB, unless it is told otherwise. */
+  /** By default, etcd stops accepting writes at 2 GB. */
   etcdBytes: 1.6 * 1024 ** 3,
 } as const;
 
-/** What is told of it. Pure. */
+/** Summarizes the resource usage for GET /load. */
 export function loadAnswer(load: ClusterLoad, status: StatusDocument, nowMs: number): LoadAnswer {
   const { disk, members, certificates, etcd } = load;
   return {
@@ -42,7 +44,7 @@ function sessionsOf({ sessions }: ServerLoad): number {
   return Object.values(sessions).reduce((sum, count) => sum + count, 0);
 }
 
-/** What will stop the cluster, or slow it down, if nobody looks after it; each with what to do. Pure. */
+/** Returns the conditions that will stop or slow down the cluster unless an operator acts. Each message includes advice. */
 export function warningsOf(load: ClusterLoad, { archive }: Pick<StatusDocument, 'archive'>, nowMs: number): readonly Warning[] {
   const { disk, members, certificates, etcd } = load;
   const warnings: Warning[] = [];

@@ -1,3 +1,7 @@
+// Reads and writes the contents of an archive: WAL, timeline histories, base backups and a few JSON records. It defines the object names on top of an `ArchiveStorage`.
+//
+// WAL and backup objects are written once, under names that follow from their content's position, so repeating a write is idempotent. `position.json` is overwritten, and records up to which time all acknowledged commits are archived.
+
 import { type ClusterState, type Lsn, type TimelineHistory, formatLsn, parseLsn } from '@understudy/core/cluster';
 import {
   type ArchivedPosition,
@@ -20,10 +24,10 @@ import { parseTimelineHistory } from '../postgres/timeline-files.ts';
 import { compress, decompress } from './compression.ts';
 import { ArchiveError, type ArchivePlace } from './place.ts';
 
-/** Whose archive it is. Written first, and never changed. */
+/** Identifies the cluster that owns an archive. It is written first and never changed. */
 export interface ArchiveOwner {
   readonly schema: 1;
-  /** A copy of a cluster has its system identifier, but writes other WAL on the same timelines: this tells them apart. */
+  /** Distinguishes a cluster from its copies, which have the same system identifier but write different WAL on the same timelines. */
   readonly id: string;
   readonly cluster: string;
   /** In decimal. */
@@ -31,7 +35,7 @@ export interface ArchiveOwner {
   readonly segmentBytes: number;
 }
 
-/** What is known of a base backup without reading it. Written last: without it there is none. */
+/** The metadata of a base backup. It is written last, so a backup without it is incomplete. */
 export interface BackupRecord {
   readonly schema: 1;
   readonly id: string;
@@ -41,26 +45,26 @@ export interface BackupRecord {
   readonly endLsn: string;
   readonly endedAtMs: number;
   readonly from: string;
-  /** The full backup since which this one has the changes; absent: it is a full one. */
+  /** For an incremental backup, the ID of the full backup that it is based on. */
   readonly basedOn?: string;
-  /** Of the data directory, and as it lies here. */
+  /** The uncompressed size. `storedBytes` is the size in the archive. */
   readonly bytes: number;
   readonly storedBytes: number;
   readonly files: number;
-  /** The archives of the tablespaces and of the data directory, one behind the other. */
+  /** Names of the chunks that hold the concatenated tar archives of the tablespaces and the data directory. */
   readonly pieces: readonly string[];
-  /** Where those of the tablespaces end; absent: there are none. */
+  /** The offset at which each tablespace's tar archive ends. Absent if there are no tablespaces. */
   readonly tablespaces?: readonly { readonly oid: string; readonly endBytes: number }[];
 }
 
-/** An archive that is written to while it is read is listed anew so often. */
+/** How many times a reader lists an archive that changes while it is being read. */
 const LISTINGS = 10;
 
 const OWNER = 'archive.json';
 const POSITION = 'position.json';
 const PROOF = 'proof.json';
 
-/** What lies where in an archive; see docs/operating/backups.md. */
+/** An archive of WAL and base backups. docs/operating/backups.md describes the layout. */
 export class Archive {
   readonly place: ArchivePlace;
   readonly owner: ArchiveOwner;
@@ -70,10 +74,7 @@ export class Archive {
     this.owner = owner;
   }
 
-  /**
-   * The way to a moment, while the archive goes on: parts of WAL that are put together while it is listed may be missed under their old names and under the new ones. Then it is
-   * listed again.
-   */
+  /** Plans the recovery to a target. Partial WAL objects that are merged during the listing can be missed under both their old and new names, so a plan that ends at a gap is retried with a new listing. */
   async plan(moment: Moment): Promise<RecoveryResult> {
     for (let tries = 1; ; tries += 1) {
       const result = planRecovery(await this.listing(), moment);
@@ -81,15 +82,16 @@ export class Archive {
     }
   }
 
-  /** One that is there; null when nothing is. Throws `archive-damaged`. */
+  /** Opens an existing archive, or returns null if the storage has none. Throws `archive-damaged`. */
   static async find(place: ArchivePlace): Promise<Archive | null> {
     const content = await place.read(OWNER);
     return content === null ? null : new Archive(place, readJson<ArchiveOwner>(OWNER, content));
   }
 
   /**
-   * The archive of this cluster. Where there is none it is made, if it may be: a disk that is not mounted looks like an empty one, and what went there would be missing later. Throws
-   * `archive-foreign` when it is another's, `archive-unreachable` when it is gone.
+   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always allowed because an unmounted disk looks like an empty one, and anything written there would be missing later.
+   *
+   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has disappeared.
    */
   static async claim(place: ArchivePlace, owner: ArchiveOwner, mayMake: boolean): Promise<Archive> {
     if (!(await place.read(OWNER))) {
@@ -109,16 +111,13 @@ export class Archive {
     return content === null ? null : fromText(readJson<PositionText>(POSITION, content));
   }
 
-  /**
-   * Only where the archive still is: what was written until then may have gone into the empty directory on which its disk was mounted. Throws `archive-unreachable` then, and the WAL is archived again when the
-   * disk is back.
-   */
+  /** Records how far the archive is complete, after checking that it still exists. If its disk was unmounted, the preceding writes may have gone into the empty mount point. This throws `archive-unreachable` then, and the WAL is archived again when the disk is back. */
   async setPosition(position: ArchivedPosition): Promise<void> {
     if ((await this.place.read(OWNER)) === null) throw gone(this.place);
     await this.place.replace(POSITION, toJson(toText(position)));
   }
 
-  /** Throws `archive-damaged` when the archive has something else there. */
+  /** Stores a range of WAL. Throws `archive-damaged` if an object with the same name has different content. */
   async putWal(stretch: Omit<WalObject, 'name'>, content: Buffer): Promise<WalObject> {
     const packed = await compress(content);
     const name = `${walObjectName(stretch, this.owner.segmentBytes)}${packed.ending}`;
@@ -130,14 +129,11 @@ export class Archive {
     return await decompress(name, await this.#require(name));
   }
 
-  /**
-   * A segment as PostgreSQL wants it: whole, with zeros where nothing had been written yet. Parts that were put together since they were listed are looked up again: others have at least
-   * the same. Throws `archive-damaged` when they are gone.
-   */
+  /** Returns a full-size segment as PostgreSQL expects it, padded with zeros. If the listed parts have been merged since, the segment is listed again; the new objects cover at least the same range. Throws `archive-missing` if they cannot be found. */
   async readSegment({ startLsn, parts }: SegmentSource): Promise<Buffer> {
     const { timeline, endLsn } = parts.at(-1)!;
     for (let tries = 1, found = parts; ; tries += 1) {
-      // Less than there was is never taken for all.
+      // Never accept less WAL than the original listing had.
       const content = (found.at(-1)?.endLsn ?? 0n) >= endLsn ? await this.#assemble(startLsn, found) : null;
       if (content !== null) return content;
       if (tries === LISTINGS) throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.place.title}`);
@@ -149,7 +145,7 @@ export class Archive {
     }
   }
 
-  /** Null when a part is no longer there. */
+  /** Returns null if a part no longer exists. */
   async #assemble(startLsn: Lsn, parts: readonly WalObject[]): Promise<Buffer | null> {
     const packed = await Promise.all(parts.map(({ name }) => this.place.read(name)));
     const segment = Buffer.alloc(this.owner.segmentBytes);
@@ -165,7 +161,7 @@ export class Archive {
     throw new ArchiveError('archive-damaged', `${name} is in the archive with different content than on this server`);
   }
 
-  /** The parts and segments of a timeline. */
+  /** Lists the complete and partial segments of one timeline, or of all timelines if it is null. */
   async listWal(timeline: number | null): Promise<readonly WalObject[]> {
     const names = await this.place.list(timeline === null ? 'wal/' : walFolder(timeline));
     return names.flatMap(name => parseWalObject(name, this.owner.segmentBytes) ?? []);
@@ -179,7 +175,7 @@ export class Archive {
       throw new ArchiveError('archive-damaged', `${name} is in the archive with different content: another cluster writes there`);
   }
 
-  /** As it lies in pg_wal. */
+  /** Returns a timeline history file as it appears in pg_wal. */
   async readHistory(name: string): Promise<Buffer> {
     return await this.#require(`history/${name}`);
   }
@@ -195,7 +191,7 @@ export class Archive {
     return await decompress(name, await this.#require(name));
   }
 
-  /** The backup is there from now on. Throws `archive-missing` when a piece of it is not. */
+  /** Completes a backup by writing its manifest and its record. Throws `archive-missing` if one of its chunks is missing. */
   async putBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
     const there = new Set(await this.place.list(`base/${record.id}/`));
     const missing = record.pieces.find(name => !there.has(name));
@@ -217,20 +213,20 @@ export class Archive {
     return records.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
   }
 
-  /** Its record goes first, so that half a backup is never taken for one. */
+  /** Removes the record first, so that a partly removed backup is never mistaken for a complete one. */
   async removeBackup(id: string): Promise<void> {
     await this.place.remove(`base/${id}/backup.json`);
     for (const name of await this.place.list(`base/${id}/`)) await this.place.remove(name);
   }
 
-  /** What unfinished backups have left. */
+  /** Returns the IDs of backups that have objects but no record. */
   async unfinishedBackups(): Promise<readonly string[]> {
     const names = await this.place.list('base/');
     const whole = new Set(names.filter(name => name.endsWith('/backup.json')).map(idOf));
     return [...new Set(names.map(idOf))].filter(id => !whole.has(id));
   }
 
-  /** When the newest state was last brought back to see that it can be; null: never. */
+  /** Returns when a test restore last succeeded, or null if none has. */
   async provenAtMs(): Promise<number | null> {
     const content = await this.place.read(PROOF);
     return content === null ? null : readJson<{ readonly atMs: number }>(PROOF, content).atMs;
@@ -240,18 +236,18 @@ export class Archive {
     await this.place.replace(PROOF, toJson({ atMs }));
   }
 
-  /** In the form of a member's own copy of it. */
+  /** Stores the cluster state in the same format as a member's local copy. */
   async noteState(state: ClusterState): Promise<void> {
     await this.place.replace('state-copy.json', toJson(state));
   }
 
-  /** Replaces what an attempt has noted that came to nothing: nobody was on that timeline. */
+  /** Records that the cluster was restored onto a new timeline. Overwrites the record of a failed attempt, whose timeline was never used. */
   async noteSetBack(setBack: SetBack): Promise<void> {
     await this.place.replace(`set-back/${setBack.timeline}.json`, toJson(setBack));
   }
 
   async listing(): Promise<ArchiveListing> {
-    // Before all else: what it speaks of must be among what is found then.
+    // Read the position first, so that everything it covers is included in the listings that follow.
     const position = await this.position();
     const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
       await Promise.all((await this.place.list(prefix)).map(async name => parse(name, await this.#require(name))));

@@ -1,3 +1,5 @@
+// The archiver's main loops. On the primary's machine it streams WAL into the archive and triggers base backups. On every machine it advances the local servers' archive slots, so that they release WAL once it is archived.
+
 import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
@@ -12,18 +14,18 @@ import { ArchiveError, type ArchivePlace } from './place.ts';
 import { prove } from './prover.ts';
 import { archiveWal, lookAtWal, rest } from './wal-session.ts';
 
-/** The slots of all members are moved on this often. */
+/** How often the archive slots are advanced. */
 const SLOTS_MS = 10_000;
-/** With nothing new, it is still noted this often until when the archive is complete. */
+/** Without new WAL, the time up to which the archive is complete is still updated this often. */
 const IDLE_NOTE_MS = 5000;
 const FIRST_RETRY_MS = 250;
 const LAST_RETRY_MS = 10_000;
-/** An archive that fails for longer is an alarm. So is a server that gives us no WAL, but that has events of its own. */
+/** A storage failure raises an alarm after this time. A server that delivers no WAL gets longer, because it causes events of its own. */
 const ALARM_MS = 20_000;
 const SERVER_ALARM_MS = 300_000;
 const SERVER_DEADLINE_MS = 5000;
 
-/** Keeps the archive of one cluster: its WAL from whoever leads, base backups, and no more than is wanted. */
+/** Maintains one cluster's archive: streams WAL from the current primary, takes base backups, and applies the retention period. */
 export class Archiver {
   readonly #options: ArchiverOptions;
   readonly #place: ArchivePlace;
@@ -31,10 +33,10 @@ export class Archiver {
   readonly #backups: BackupKeeper;
   readonly #stopped = new AbortController();
   #servers: ArchivedServers;
-  /** Ends the stream from a server that leads no more, and a wait for the next try. */
+  /** Aborted when the primary changes, which ends the current stream or backoff. */
   #turn = new AbortController();
   #running: Promise<unknown> = Promise.resolve();
-  /** Whether an archive may be made where there is none. */
+  /** Whether the archive may be created if it does not exist. */
   #mayBegin: boolean;
   #position: ArchivedPosition | null = null;
   #notedAtMs = Number.NEGATIVE_INFINITY;
@@ -59,14 +61,14 @@ export class Archiver {
     });
   }
 
-  /** Where the servers are now. */
+  /** Updates the list of servers, and reconnects if the primary has changed. */
   use(servers: ArchivedServers): void {
     const before = this.#servers.primary;
     this.#servers = servers;
     if (before?.id !== servers.primary?.id || before?.port !== servers.primary?.port) this.#turn.abort();
   }
 
-  /** Runs until it is stopped. */
+  /** Runs until `stop` is called. */
   async run(): Promise<void> {
     this.#running = Promise.all([this.#archiveAlways(), this.#moveSlotsAlways()]);
     await this.#running;
@@ -87,12 +89,12 @@ export class Archiver {
     }
   }
 
-  /** The primary, if it is for us to bring in its WAL. */
+  /** The primary if it runs on this machine, in which case this archiver is responsible for its WAL. */
   get #leader(): ArchivedServer | null {
     return this.#servers.primary?.isHere ? this.#servers.primary : null;
   }
 
-  /** What has come of the WAL is brought in first. */
+  /** Archives the WAL that has already been received, then stops. */
   async stop(): Promise<void> {
     this.#stopped.abort();
     await this.#backups.stop();
@@ -107,7 +109,7 @@ export class Archiver {
     const archive = await Archive.claim(this.#place, owner, this.#mayBegin);
     this.#mayBegin = false;
     if (wal.historyText !== null) await archive.putHistory(wal.timeline, wal.historyText);
-    // Another machine may have gone on with it since we did.
+    // Read the position again, because another machine may have continued the archive meanwhile.
     const known = await archive.position();
     const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> => this.#note(archive, position, serverLsn);
     try {
@@ -119,7 +121,7 @@ export class Archiver {
     }
   }
 
-  /** The WAL that was due next is gone: what comes now is of use with a new base backup only, and that is due then. */
+  /** Restarts archiving at the server's current position after the next WAL was removed. The following WAL is only usable with a new base backup, which thereby becomes due. */
   async #beginAnew(archive: Archive, { timeline, lsn, history }: Awaited<ReturnType<typeof lookAtWal>>): Promise<void> {
     this.#tell(
       'archive-gap',
@@ -130,7 +132,7 @@ export class Archiver {
     await archive.setPosition(this.#position);
   }
 
-  /** So much has arrived. What the archive says of itself is what counts: a moment that it does not know to be there is not offered. */
+  /** Handles newly archived WAL. The status shows only the position that is saved in the archive, so it never offers a recovery target that the archive does not confirm. */
   async #note(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
     const isNew = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
@@ -148,7 +150,7 @@ export class Archiver {
     this.#tellStatus();
   }
 
-  /** The servers of this machine keep WAL only until it is archived, whoever does that. Their agents make the slots, and drop them when there is no archive any more. */
+  /** Advances the local slots to the archived position, whichever machine does the archiving. The agents create these slots, and drop them when archiving is turned off. */
   async #moveSlotsAlways(): Promise<void> {
     while (!this.#stopped.signal.aborted) {
       await rest(SLOTS_MS, this.#stopped.signal).catch(() => undefined);
@@ -158,7 +160,7 @@ export class Archiver {
     }
   }
 
-  /** What others have brought in. */
+  /** Reads the progress that other machines have made. */
   async #lookAtArchive(): Promise<void> {
     try {
       const archive = await Archive.find(this.#place);
@@ -171,10 +173,7 @@ export class Archiver {
     }
   }
 
-  /**
-   * A member that cannot be asked now keeps more for a while. So does one on another timeline than the archive: the same position is another place there, and what lies before it may
-   * not have arrived (after a cluster was set back, it lies ahead).
-   */
+  /** Advances the slots of the local servers. An unreachable server retains its WAL a while longer. So does a server on another timeline than the archive, because the same LSN refers to different WAL there, which may not be archived yet (after a restore, the archive's LSN is ahead). */
   async #moveSlots({ timeline, lsn }: ArchivedPosition): Promise<void> {
     const { primary, replicas } = this.#servers;
     const servers = (primary ? [primary, ...replicas] : replicas).filter(({ isHere }) => isHere);

@@ -1,3 +1,5 @@
+// Schedules the archive's periodic work: base backups, test restores and the removal of expired objects.
+
 import { type EventKind, formatBytes, type MemberId } from '@understudy/core/cluster';
 import { type ArchivedPosition, chooseBase, findExpired, isBackupDue, isUsable } from '@understudy/core/archive';
 import type { Endpoint } from '../postgres/connection.ts';
@@ -6,29 +8,29 @@ import { inWords } from '../postgres/errors.ts';
 import { takeBaseBackup } from './base-backup-taker.ts';
 import type { ArchivedServer, ArchivedServers } from './messages.ts';
 
-/** What is to be done is looked at this often, and after a backup that failed it is tried again. */
+/** How often the schedule is checked, and thus how soon a failed backup is retried. */
 const ROUND_MS = 60_000;
 
-/** What has expired is looked for this often: for that the whole archive is listed. */
+/** How often expired objects are removed. This lists the whole archive. */
 const CLEAN_UP_MS = 3_600_000;
-/** In an archive that is full, it is looked for this often. */
+/** The cleanup interval while the archive is full. */
 const MAKE_ROOM_MS = 10_000;
-/** The same failure is told again after so long. */
+/** An identical failure is reported again after this time. */
 const TELL_AGAIN_MS = 3_600_000;
-/** After a proof that failed, the next is not tried for so long. */
+/** Delay before a failed test restore is retried. */
 const PROOF_RETRY_MS = 3_600_000;
 
 export interface BackupKeeperOptions {
   readonly everyMs: number;
   readonly keepMs: number;
   readonly proveMs: number;
-  /** Brings the newest state back aside; throws when it cannot be. */
+  /** Restores the latest state into a temporary directory. Throws if that fails. */
   readonly prove: (archive: Archive) => Promise<void>;
   readonly endpoint: (server: ArchivedServer) => Endpoint;
   readonly tell: (kind: EventKind, member: MemberId | null, message: string) => void;
 }
 
-/** Takes base backups when they are due, proves now and then that they are good, and removes what nobody can want any more. */
+/** Takes base backups when they are due, verifies them periodically by a test restore, and removes what is past the retention period. */
 export class BackupKeeper {
   readonly #options: BackupKeeperOptions;
   readonly #stop = new AbortController();
@@ -45,17 +47,17 @@ export class BackupKeeper {
     this.#options = options;
   }
 
-  /** Those that the archive has, oldest first. */
+  /** The backups in the archive, oldest first. */
   get records(): readonly BackupRecord[] {
     return this.#records;
   }
 
-  /** When the newest state was last brought back as a proof; null: not yet. */
+  /** When a test restore last succeeded, or null if none has. */
   get provenAtMs(): number | null {
     return this.#provenAtMs;
   }
 
-  /** To be called now and then: does what is due, one thing at a time, and returns at once. */
+  /** Starts the tasks that are due in the background, one at a time. Must be called periodically. */
   look(archive: Archive, position: ArchivedPosition, servers: ArchivedServers): void {
     if (this.#underWay !== null || this.#stop.signal.aborted || performance.now() - this.#lookedAtMs < ROUND_MS) return;
     this.#lookedAtMs = performance.now();
@@ -66,14 +68,14 @@ export class BackupKeeper {
       });
   }
 
-  /** To be called when the archive is full: removes at once what nobody can want any more. */
+  /** Removes expired objects ahead of schedule. Called when the archive is full. */
   async makeRoom(archive: Archive): Promise<void> {
     if (this.#underWay !== null || performance.now() - this.#cleanedAtMs < MAKE_ROOM_MS) return;
     await this.lookOnly(archive);
     await this.#cleanUp(archive);
   }
 
-  /** Takes note of what there is. */
+  /** Reloads the list of backups and the time of the last test restore. */
   async lookOnly(archive: Archive): Promise<void> {
     this.#records = await archive.backups();
     this.#provenAtMs = await archive.provenAtMs();
@@ -88,13 +90,13 @@ export class BackupKeeper {
     await this.lookOnly(archive);
     const isChainDoubtful = this.#hasFailedProof && this.#records.at(-1)?.basedOn !== undefined;
     const isDue = isChainDoubtful || isBackupDue(this.#records.map(toBackup), position, this.#options.everyMs, Date.now());
-    // A backup needs the room of what has expired, and lets others expire.
+    // Clean up before a backup to free space for it, and afterwards because it makes older backups expire.
     if (isDue || performance.now() - this.#cleanedAtMs >= CLEAN_UP_MS) await this.#cleanUp(archive);
     if (isDue) {
       await this.#take(archive, position, servers);
       await this.#cleanUp(archive);
     }
-    // In a round of its own: a new cluster has enough to do.
+    // Do not verify in the same run as a backup, because a new cluster is busy enough.
     const isProofDue = Date.now() - (this.#provenAtMs ?? 0) >= this.#options.proveMs && performance.now() >= this.#nextProofMs;
     if (!isDue && isProofDue) await this.#prove(archive);
   }
@@ -110,16 +112,16 @@ export class BackupKeeper {
     } catch (error) {
       tell('backup-unproven', null, `A test restore of the archive failed: ${inWords(error as Error)}.`);
       this.#hasFailedProof = true;
-      // Not each minute: it copies all data.
+      // A test restore copies all data, so it is not retried every minute.
       this.#nextProofMs = performance.now() + PROOF_RETRY_MS;
     }
   }
 
-  /** From a replica, which has less to do; from the primary where there is none, or its copy ends before what the archive has. A server that was copied or rewound since the last full backup refuses an incremental one. */
+  /** Takes a backup from a replica, which has less load. Falls back to the primary if there is no replica or its backup ends before the archived WAL begins. Falls back to a full backup if an incremental one is refused, as it is by a server that was cloned or rewound since the last full backup. */
   async #take(archive: Archive, position: ArchivedPosition, { primary, replicas }: ArchivedServers): Promise<void> {
     const sources = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
     const sized = this.#records.map(record => ({ ...toBackup(record), bytes: record.bytes }));
-    // What has failed its test restore is not built on.
+    // Never base an incremental backup on one that failed its test restore.
     const full = this.#hasFailedProof ? null : chooseBase(sized, position, this.#options.keepMs, Date.now());
     const attempts = [...new Set([full, null])].flatMap(base => sources.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {

@@ -1,3 +1,5 @@
+// Streams a base backup from a server into the archive, in compressed chunks.
+
 import { type Lsn, formatLsn, parseLsn } from '@understudy/core/cluster';
 import { ArchiveDigests } from '../postgres/archive-digests.ts';
 import { requireMatch } from '../postgres/backup.ts';
@@ -10,14 +12,16 @@ import { disposable } from '../postgres/spent-memory.ts';
 import type { Tablespace } from '../postgres/tablespaces.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
-/** What PostgreSQL sends lies in the archive in pieces of this size, compressed one by one: each is tried, checked and fetched by itself. */
+/** A backup is stored in chunks of this size. Each is compressed, uploaded, verified and fetched on its own. */
 const PIECE_BYTES = 16 * 1024 * 1024;
-/** Pieces on their way at a time, which is what they take of memory. */
+/** Limits the concurrent uploads, and thus the memory use. */
 const PIECES_WAITING = 4;
 
 /**
- * Takes a base backup of a running server, primary or replica, into the archive, with the WAL that it needs, and checks it against PostgreSQL's manifest on the way. It is there
- * when this returns; after an error it is not, and leaves nothing in an archive that may be full. `base`: a full backup; a server that summarizes its WAL sends only what has changed since. Throws `clone-unverified`, ArchiveError, and the errors of withConnection.
+ * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against PostgreSQL's manifest while streaming. After an error, the partial backup is removed, since the archive may be full.
+ *
+ * @param base ID of a full backup. If the server summarizes its WAL, only the changes since that backup are sent.
+ * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBaseBackup(
   archive: Archive,
@@ -39,7 +43,7 @@ export async function takeBaseBackup(
       return await finish(connection, about, archive, sink);
     } catch (error) {
       await sink.abandon();
-      // One that is being stopped has no time for this: the next clean-up does it.
+      // There is no time for this during shutdown. The next cleanup removes the objects.
       if (!signal.aborted) await archive.removeBackup(id).catch(() => undefined);
       throw error;
     }
@@ -80,7 +84,7 @@ async function finish(
   return record;
 }
 
-/** From where to where the backup's own WAL goes: one range for each timeline that it went through, the newest first. */
+/** Returns the WAL range that a backup needs. The manifest has one range per timeline, newest first. */
 export function walRange(manifest: Buffer): { timeline: number; startLsn: Lsn; endLsn: Lsn } {
   const { 'WAL-Ranges': ranges = [] } = JSON.parse(manifest.toString('utf8')) as {
     'WAL-Ranges'?: readonly { readonly Timeline: number; readonly 'Start-LSN': string; readonly 'End-LSN': string }[];
@@ -91,17 +95,17 @@ export function walRange(manifest: Buffer): { timeline: number; startLsn: Lsn; e
   return { timeline: last.Timeline, startLsn: parseLsn(first['Start-LSN']), endLsn: parseLsn(last['End-LSN']) };
 }
 
-/** Cuts the archive that flows by into pieces, and reads it at the same time as what it will be read as later. */
+/** Splits the tar stream into chunks and uploads them. It also parses the stream as a restore would, to compute the files' checksums. */
 class PieceSink implements BackupSink {
   bytes = 0;
-  /** Where the archives of tablespaces end, which come before that of the data directory. */
+  /** The offsets at which the tablespaces' tar archives end. They precede that of the data directory. */
   readonly tablespaces: { readonly oid: string; readonly endBytes: number }[] = [];
   readonly manifest: Buffer[] = [];
   readonly #archive: Archive;
   readonly #id: string;
   readonly #digests = new ArchiveDigests(() => this.#makeRoom());
   readonly #pieces: Promise<{ readonly name: string; readonly bytes: number }>[] = [];
-  /** Pieces that are in the archive leave their memory to later ones: fresh memory costs more than to fill it. */
+  /** Buffers of uploaded chunks are reused, because allocating one costs more than filling it. */
   readonly #free: Buffer[] = [];
   #tablespace: Tablespace | null = null;
   #piece: Buffer | null = null;
@@ -148,14 +152,14 @@ class PieceSink implements BackupSink {
     this.#resume = resume;
   }
 
-  /** Everything has arrived. */
+  /** Uploads the last chunk and waits for all uploads. */
   async end(): Promise<{ digests: ReadonlyMap<string, FileDigest>; pieces: readonly string[]; storedBytes: number }> {
     if (this.#piece !== null) this.#cut(this.#piece);
     const [digests, pieces] = await Promise.all([this.#digests.end(), Promise.all(this.#pieces)]);
     return { digests, pieces: pieces.map(({ name }) => name), storedBytes: pieces.reduce((sum, { bytes }) => sum + bytes, 0) };
   }
 
-  /** Resolves when nothing is written any more. */
+  /** Resolves when no upload is in progress any more. */
   async abandon(): Promise<void> {
     this.#digests.abandon();
     await Promise.allSettled(this.#pieces);

@@ -1,39 +1,41 @@
+// Compresses archive objects with Zstandard where Node.js supports it, and with gzip otherwise.
+
 import { promisify } from 'node:util';
 import * as zlib from 'node:zlib';
 import { ArchiveError } from './place.ts';
 
 type Work = (content: Buffer, options: { readonly chunkSize: number; readonly level?: number }) => Promise<Buffer>;
 
-/** Node has Zstandard from 22.15 on. */
+/** Node.js supports Zstandard from version 22.15. */
 type MaybeZstd = Partial<
   Record<'zstdCompress' | 'zstdDecompress', (content: Buffer, options: object, done: (error: Error | null, result: Buffer) => void) => void>
 >;
 const { zstdCompress, zstdDecompress } = zlib as MaybeZstd;
 
-/** Threads do it: the event loop stays free. */
+/** The asynchronous functions run in the thread pool and do not block the event loop. */
 const gzip = promisify(zlib.gzip) as Work;
 const gunzip = promisify(zlib.gunzip) as Work;
 const zstd = zstdCompress ? (promisify(zstdCompress) as Work) : null;
 const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Work) : null;
 
-/** The fastest level: WAL is mostly zeros and repetitions, of which the others make little more. */
+/** The fastest level. WAL is mostly zeros and repetitions, so higher levels gain little. */
 const GZIP_LEVEL = 1;
 
-/** What comes out is put together from chunks, and by default they have 16 KB, which takes three times as long. */
+/** zlib assembles its output from buffers of this size. The default of 16 KB takes three times as long. */
 const PACKED_CHUNK_BYTES = 1024 * 1024;
-/** Enough for a piece of a base backup in one. */
+/** Large enough for one chunk of a base backup. */
 const LARGEST_CHUNK_BYTES = 16 * 1024 * 1024 + 1;
-/** Rarely more comes out than so many times what goes in. */
+/** The compression ratio is rarely higher than this. */
 const LIKELY_RATIO = 32;
 
-/** With the ending that says how: PostgreSQL's own people find their way with gunzip or zstd. */
+/** Returns the compressed content with the usual file extension, so that an administrator can unpack it with gunzip or zstd. */
 export async function compress(content: Buffer): Promise<{ readonly ending: '.zst' | '.gz'; readonly content: Buffer }> {
   return zstd
     ? { ending: '.zst', content: await zstd(content, { chunkSize: PACKED_CHUNK_BYTES }) }
     : { ending: '.gz', content: await gzip(content, { level: GZIP_LEVEL, chunkSize: PACKED_CHUNK_BYTES }) };
 }
 
-/** Throws `archive-damaged`. */
+/** Chooses the algorithm by the extension of `name`. Throws `archive-damaged`. */
 export async function decompress(name: string, content: Buffer): Promise<Buffer> {
   if (name.endsWith('.zst') && !unzstd)
     throw new ArchiveError(

@@ -1,3 +1,5 @@
+// Archive storage in a local or network file system.
+
 import { randomBytes } from 'node:crypto';
 import { link, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join, relative, sep } from 'node:path';
@@ -7,7 +9,7 @@ import { ArchiveError, type ArchivePlace } from './place.ts';
 
 const UNFINISHED = '.unfinished';
 
-/** An archive in a directory: of another disk, or one that other machines share. */
+/** Stores an archive in a directory, typically on another disk or on a share that other machines also use. */
 export class DirectoryPlace implements ArchivePlace {
   readonly title: string;
   readonly gatherMs = 2000;
@@ -33,7 +35,7 @@ export class DirectoryPlace implements ArchivePlace {
     return await this.#guarded(name, () => readFile(join(this.#root, name)).catch(absent));
   }
 
-  /** A hard link is made for one only; where the file system has none, the name itself is opened exclusively before. */
+  /** Uses a hard link, which only one of several concurrent writers can create. Without hard links, the name is claimed by an exclusive open instead. */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#guarded(name, async () => {
       const path = join(this.#root, name);
@@ -63,7 +65,7 @@ export class DirectoryPlace implements ArchivePlace {
     await this.#guarded(name, () => rm(join(this.#root, name), { force: true }));
   }
 
-  /** Written, synced, and read back. */
+  /** Writes a temporary file, syncs it, and reads it back to verify it. Returns its path. */
   async #writeAside(path: string, content: Buffer): Promise<string> {
     const side = `${path}.${randomBytes(4).toString('hex')}${UNFINISHED}`;
     await mkdir(dirname(path), { recursive: true, mode: 0o700 });
@@ -99,7 +101,7 @@ function absent(error: unknown): null {
   throw error;
 }
 
-/** File systems without hard links (exFAT, some network shares). */
+/** Fallback for file systems without hard links, such as exFAT and some network shares. */
 async function takeName(error: unknown, side: string, path: string): Promise<void> {
   if (!['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS'].includes(errnoOf(error) ?? '')) throw error;
   await (await open(path, 'wx', 0o600)).close();

@@ -1,7 +1,9 @@
+// Helpers that describe a recovery plan: the disk space that it needs, and the WAL gap at which it ends.
+
 import type { RecoveryPlan } from '@understudy/core/archive';
 import { formatLsn } from '@understudy/core/cluster';
 
-/** Why a way that ends at a gap does not lead further. One sentence without its dot. */
+/** Returns the error message for a plan that ends at a gap in the WAL, without a final period. */
 export function tellGap({ segments }: RecoveryPlan): string {
   const end = formatLsn(segments.at(-1)!.parts.at(-1)!.endLsn);
   return `WAL is missing in the archive after ${end}; you can only go back to moments before that, or after the next base backup`;

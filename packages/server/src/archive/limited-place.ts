@@ -1,12 +1,11 @@
+// Adds a timeout to every call of an archive storage.
+
 import { ArchiveError, type ArchivePlace } from './place.ts';
 
-/** Sixteen megabytes over a slow line. */
+/** Long enough for 16 MB over a slow link. */
 const ANSWER_LIMIT_MS = 120_000;
 
-/**
- * A place that is not waited for without end: a network share that hangs answers neither with yes nor with no. What was asked of it stays on its way, so as long as anything of
- * that is, no more is asked: it would only pile up.
- */
+/** Wraps a storage that may hang, such as a network share. A call that has timed out cannot be cancelled, so further calls fail immediately until it has completed, instead of piling up. */
 export class LimitedPlace implements ArchivePlace {
   readonly title: string;
   readonly gatherMs: number;

@@ -1,10 +1,11 @@
+// Entry point of the archiver process. It is a separate process so that slow or hung storage blocks nothing else, and it exits when its supervisor does.
+
 import { channel } from '../store/link.ts';
 import { parentLink } from '../store/process-link.ts';
 import { Archiver } from './archiver.ts';
 import type { ArchivedServers, FromArchiver, ToArchiver } from './messages.ts';
 import { openPlace } from './open-place.ts';
 
-/** The program of the archive's process: a place that answers slowly, or not at all, holds up nobody else. It ends when its supervisor does. */
 function main(): void {
   const link = parentLink();
   const control = channel(link, 'control');
@@ -25,7 +26,7 @@ function main(): void {
           .catch(fail);
         return;
       case 'servers':
-        // It may come while the place is still being opened, and is not said again.
+        // This message may arrive while the storage is still being opened, and it is not repeated, so remember it.
         servers = said.servers;
         archiver?.use(servers);
         return;

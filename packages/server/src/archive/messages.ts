@@ -1,10 +1,12 @@
+// The IPC messages between the supervisor and the archiver process.
+
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
 import type { Credentials } from '../postgres/credentials.ts';
 import type { TlsSources } from '../postgres/tls-files.ts';
 import type { ProverOptions } from './prover.ts';
 
-/** A server of the cluster. One of this machine is reached as its superuser, one elsewhere as a replica reaches it. */
+/** A server of the cluster. The archiver connects to a local one as the superuser, and to a remote one as the replication role. */
 export interface ArchivedServer {
   readonly id: MemberId;
   readonly host: string;
@@ -15,36 +17,36 @@ export interface ArchivedServer {
 export interface ArchiverOptions {
   /** A directory, or `s3://bucket/prefix`. */
   readonly to: string;
-  /** Tells this cluster from its copies. */
+  /** Distinguishes this cluster from its copies. */
   readonly archiveId: string;
-  /** Nothing was ever archived there. */
+  /** True if nothing has been archived to this location yet, so the archive may be created. */
   readonly isNew: boolean;
   readonly cluster: string;
   readonly credentials: Credentials;
-  /** This machine's certificate, for servers elsewhere. */
+  /** This machine's certificate, for connections to remote servers. */
   readonly tls: TlsSources | null;
-  /** A base backup is taken this often. */
+  /** Interval between base backups. */
   readonly everyMs: number;
-  /** How far back one can go. */
+  /** The retention period. */
   readonly keepMs: number;
-  /** The newest state is brought back aside this often, to see that it can be. */
+  /** Interval between test restores. */
   readonly proveMs: number;
   readonly prover: ProverOptions;
 }
 
-/** Where the cluster's servers are now. The WAL is brought in from the machine of the primary; the others keep what the archive does not have yet. */
+/** The cluster's current servers. The primary's machine archives the WAL, and the other servers retain what is not archived yet. */
 export interface ArchivedServers {
-  /** Null: nobody leads. */
+  /** Null while there is no primary. */
   readonly primary: ArchivedServer | null;
   readonly replicas: readonly ArchivedServer[];
-  /** The document in etcd, to lie beside the backups; absent on one machine. It holds no secret. */
+  /** The cluster state from etcd, which is saved beside the backups. It contains no secrets. Absent in a single-machine cluster. */
   readonly state?: ClusterState;
 }
 
 export type ToArchiver =
   | { readonly kind: 'begin'; readonly options: ArchiverOptions; readonly servers: ArchivedServers }
   | { readonly kind: 'servers'; readonly servers: ArchivedServers }
-  /** Archive what there still is, and exit. */
+  /** Archive the WAL that has been received, and exit. */
   | { readonly kind: 'stop' };
 
 export type FromArchiver =

@@ -1,39 +1,35 @@
-/**
- * Where an archive lies: names with contents of at most some ten megabytes, which are written once. Every method may take as long as the other side does, and throws
- * ArchiveError when it fails.
- */
+// The object store interface on which an archive is built, and the archive's errors.
+
+/** A store of named objects of up to a few tens of megabytes, most of which are written once. Methods have no timeout of their own, and throw `ArchiveError` on failure. */
 export interface ArchivePlace {
-  /** For people: a path or a URL, without secrets. */
+  /** A path or URL for messages, without secrets. */
   readonly title: string;
-  /** New WAL is gathered for so long before it is written: where each request is paid for, longer. */
+  /** How long new WAL is buffered before it is written. This is longer for storage that charges per request. */
   readonly gatherMs: number;
-  /** Names that begin with `prefix`, which ends with a slash, or is empty for all. In no order. */
+  /** Lists the names that start with `prefix`, in no particular order. The prefix is empty or ends with a slash. */
   list(prefix: string): Promise<readonly string[]>;
-  /** Null: there is nothing of that name. */
+  /** Returns null if the object does not exist. */
   read(name: string): Promise<Buffer | null>;
-  /**
-   * Writes something new, durably, and has read it back when it returns. False when there is something of that name already, which stays as it is. Two that write one name
-   * at the same time: one of them gets false.
-   */
+  /** Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name exists. Of two concurrent writers of one name, one gets false. */
   create(name: string, content: Buffer): Promise<boolean>;
-  /** The same for what changes: a reader gets the old contents or the new. */
+  /** Atomically creates or overwrites an object, so that a reader gets either the old or the new content. */
   replace(name: string, content: Buffer): Promise<void>;
-  /** Nothing happens when it is not there. */
+  /** Does nothing if the object does not exist. */
   remove(name: string): Promise<void>;
 }
 
 export type ArchiveErrorCode =
-  /** It cannot be reached, or does not let us in. */
+  /** The storage is unreachable or denies access. */
   | 'archive-unreachable'
-  /** No room is left. */
+  /** The storage is out of space. */
   | 'archive-full'
-  /** What came back is not what was written, or two different things want one name. */
+  /** An object differs from what was written, or two different contents claim one name. */
   | 'archive-damaged'
-  /** Something that was there is not any more. */
+  /** An object that existed has disappeared. */
   | 'archive-missing'
-  /** It holds what another cluster has written. */
+  /** The archive belongs to another cluster. */
   | 'archive-foreign'
-  /** WAL that was not archived yet is gone from the servers. */
+  /** The servers have removed WAL that was not archived yet. */
   | 'archive-gap';
 
 export class ArchiveError extends Error {

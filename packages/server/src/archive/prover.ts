@@ -1,3 +1,5 @@
+// Verifies an archive by a test restore.
+
 import { rm, statfs } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
@@ -13,22 +15,19 @@ import { tellGap } from './gap.ts';
 import { restoreMoment } from './restore-moment.ts';
 import { bytesOfCopy } from './room.ts';
 
-/** How backups are proven. */
+/** Options for a test restore. */
 export interface ProverOptions {
-  /** Of this machine; made for each proof, and removed after it. */
+  /** A local directory that is created for each test restore and removed afterwards. */
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
-  /** Where copies of embedded binaries may be kept that the account can reach. */
+  /** Directory for copies of the embedded binaries that PostgreSQL's system account can access. */
   readonly binaryCopies: string;
 }
 
-/** Room that is to be left on the disk, beyond what the copy takes: nobody has asked for it. */
+/** A test restore needs this multiple of its size in free space. It runs unrequested, so it must not fill the disk. */
 const ROOM_LEFT = 1.5;
 
-/**
- * Brings the newest state of the archive back aside, has PostgreSQL replay all WAL, open the database and write to it, and throws it away. Every file is compared with the manifest on the way. Throws what
- * keeps it from being brought back.
- */
+/** Restores the latest state of the archive into a temporary directory and deletes it again. Every file is checked against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws the error that prevented the restore. */
 export async function prove(archive: Archive, credentials: Credentials, options: ProverOptions): Promise<void> {
   const result = await archive.plan({ kind: 'newest' });
   if (!result.ok) throw new Error('the archive does not have a complete base backup yet');
@@ -37,7 +36,7 @@ export async function prove(archive: Archive, credentials: Credentials, options:
   const needed = (await bytesOfCopy(archive, plan)) * ROOM_LEFT;
   const account = await chooseAccount();
   const member = join(options.directory, 'member');
-  // Of an archiver that was killed.
+  // Remove what a killed archiver may have left behind.
   await removeMember(member);
   await rm(options.directory, { recursive: true, force: true });
   await makePrivateDirectory(account, options.directory);

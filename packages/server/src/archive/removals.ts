@@ -1,13 +1,12 @@
+// Searches the archived WAL for transactions that removed table files, so that `restore --before` can find an accidental DROP TABLE.
+
 import { type ArchiveListing, planRecovery, type Removal, RemovalFinder, type SegmentSource } from '@understudy/core/archive';
 import type { Archive } from './archive.ts';
 
-/** Segments that are fetched while the one before them is read. */
+/** Number of segments that are fetched concurrently. */
 const FETCHED_AHEAD = 4;
 
-/**
- * The transactions that removed tables' files, the newest first, as far back as the archive goes. What lies between two base backups is read at a time: what somebody has just done by mistake is
- * found without a look at all the rest.
- */
+/** Yields the transactions that removed table files, newest first, back to the start of the archive. It reads the WAL between two base backups at a time, so a recent mistake is found without reading the whole archive. */
 export async function* removalsNewestFirst(archive: Archive, listing: ArchiveListing): AsyncGenerator<Removal> {
   let until: bigint | null = null;
   for (const backup of listing.backups.toSorted((a, b) => b.endedAtMs - a.endedAtMs)) {

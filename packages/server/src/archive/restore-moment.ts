@@ -1,3 +1,7 @@
+// Point-in-time recovery: executes a recovery plan to build a data directory.
+//
+// The base backup is unpacked into a temporary directory. PostgreSQL then replays the WAL in single-user mode, so that no client can connect, while a `WalFeeder` fetches segments from the archive. At the target the server is promoted onto a new timeline, and the directory is renamed into place.
+
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
@@ -20,28 +24,29 @@ import { WalFeeder } from './wal-feeder.ts';
 export interface RestoreOptions {
   readonly plan: RecoveryPlan;
   readonly moment: Moment;
-  /** The least timeline on which the restored cluster may go on; null: any. */
+  /** The lowest timeline on which the restored cluster may continue, or null for any. */
   readonly timeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
-  /** What is done to the data before anybody can connect; absent: what makes it that of another cluster. */
+  /** SQL to run before any client can connect. By default, the statements that turn the data into that of a new cluster. */
   readonly statements?: readonly string[];
   readonly signal?: AbortSignal;
 }
 
-/** Where a recovery came to an end, in PostgreSQL's own words. */
+/** Where a recovery ended, as PostgreSQL reported it. */
 export interface Recovered {
-  /** It goes on there, on a timeline of its own. */
+  /** The LSN at which the new timeline begins. */
   readonly lsn: Lsn;
   readonly timeline: number;
-  /** When the last transaction that is in was committed, as PostgreSQL prints it; null: none was replayed after the base backup. */
+  /** Commit time of the last replayed transaction, as PostgreSQL prints it. Null if none was replayed after the base backup. */
   readonly lastCommit: string | null;
-  /** The first transaction that is not in any more, and when it was committed; null: there was none. */
+  /** The first transaction that was not replayed, with its commit time. Null if there was none. */
   readonly stoppedBefore: { readonly transaction: string; readonly committed: string } | null;
 }
 
 /**
- * Makes a member's data directory as of a moment: a base backup, checked against its manifest, and the WAL after it, replayed up to there; with the passwords of the cluster that it
- * now belongs to. All of it in a side directory that is renamed into place at the end. Throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, ArchiveError.
+ * Builds a member's data directory as of the recovery target, from a base backup that is checked against its manifest and from the WAL after it. The result has the passwords of the cluster that it now belongs to.
+ *
+ * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
  */
 export async function restoreMoment(spec: ServerSpec, archive: Archive, options: RestoreOptions): Promise<Recovered> {
   const { account, credentials, paths, provider } = spec;
@@ -56,7 +61,7 @@ export async function restoreMoment(spec: ServerSpec, archive: Archive, options:
     }
     if (options.timeline !== null && options.timeline > plan.timeline + 1)
       await reserveTimeline(account, side, plan.timeline, options.timeline);
-    // Of a backup that was taken from a replica.
+    // A backup that was taken from a replica contains this file.
     await rm(join(side, 'standby.signal'), { force: true });
     await writeIsolatedSettings(spec, side);
     await writeFileAtomically(account, join(side, 'recovery.signal'), '');
@@ -73,7 +78,7 @@ export async function restoreMoment(spec: ServerSpec, archive: Archive, options:
           `restore_command=${feeder.restoreCommand}`,
           `recovery_target_timeline=${plan.timeline}`,
           'recovery_target_action=promote',
-          // Else it would insist on limits as large as the old cluster's.
+          // With hot standby on, PostgreSQL would require limits such as max_connections to be as high as in the old cluster.
           'hot_standby=off',
           'archive_mode=off',
           'log_timezone=UTC',
@@ -95,7 +100,7 @@ export async function restoreMoment(spec: ServerSpec, archive: Archive, options:
       } catch (error) {
         if (!endedBeforeTarget(error)) throw error;
         if (plan.endsAtGap) throw new ArchiveError('archive-gap', tellGap(plan), { cause: error });
-        // Nothing was committed between the moment and the end of the archive's WAL: then that is what the cluster was.
+        // Nothing was committed between the target and the end of the archived WAL, so replaying everything gives the requested state.
         return await recoverAll();
       }
     });
@@ -116,7 +121,7 @@ function endedBeforeTarget(error: unknown): boolean {
   return error instanceof PostgresError && (error.detail ?? '').includes('recovery ended before configured recovery target was reached');
 }
 
-/** Reads the messages of xlogrecovery.c; they are in English, since we start the server so. */
+/** Parses the log messages of xlogrecovery.c. The server is started with English messages. */
 export function readRecovered(log: string): Pick<Recovered, 'lastCommit' | 'stoppedBefore'> {
   const stop = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
   const last = /last completed transaction was at log time ([^\n]+)/.exec(log);

@@ -1,16 +1,18 @@
+// Parses the `s3://` URL of an archive.
+
 import { ArchiveError } from './place.ts';
 
-/** Where a bucket is, and how it wants to be spoken to. Credentials are no part of it: they are found as AWS's own tools find them. */
+/** The location and connection options of a bucket. Credentials are not included; they are looked up the same way as by the AWS tools. */
 export interface S3Address {
   readonly bucket: string;
   /** Empty, or ending with a slash. */
   readonly prefix: string;
-  /** Of a store that is not Amazon's; null: what AWS's variables and files say. */
+  /** Endpoint of an S3-compatible service. If null, the AWS environment variables and configuration files apply. */
   readonly endpoint: string | null;
   readonly region: string | null;
-  /** Whether the bucket is part of the path, not of the host's name. */
+  /** True if the bucket name goes into the path instead of the host name. */
   readonly pathStyle: boolean;
-  /** Encryption by the store: `AES256`, `aws:kms`, or a key of one's own from a file. */
+  /** Server-side encryption: with `AES256` or `aws:kms`, or with a customer-provided key from a file (SSE-C). */
   readonly encryption:
     | { readonly kind: 'none' }
     | { readonly kind: 'store'; readonly algorithm: 'AES256' | 'aws:kms'; readonly kmsKey: string | null }
@@ -19,7 +21,7 @@ export interface S3Address {
 
 const OPTIONS: ReadonlySet<string> = new Set(['endpoint', 'region', 'path-style', 'sse', 'kms-key', 'key-file']);
 
-/** Reads `s3://bucket/prefix?endpoint=…&region=…&path-style=true&sse=AES256`. Throws `archive-unreachable` with what is wrong. */
+/** Parses `s3://bucket/prefix?endpoint=…&region=…&path-style=true&sse=AES256`. Throws `archive-unreachable` with the reason if it is invalid. */
 export function parseS3Address(text: string): S3Address {
   const refuse = (why: string): ArchiveError => new ArchiveError('archive-unreachable', `${text.split('?')[0]} ${why}`);
   if (!URL.canParse(text)) throw refuse('is not an address such as s3://bucket/prefix');

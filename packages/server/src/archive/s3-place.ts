@@ -1,3 +1,5 @@
+// Archive storage in Amazon S3 or a compatible object store.
+
 import { readFileSync } from 'node:fs';
 import {
   DeleteObjectCommand,
@@ -12,16 +14,16 @@ import {
 import { ArchiveError, type ArchivePlace } from './place.ts';
 import { parseS3Address, type S3Address } from './s3-address.ts';
 
-/** A store that answers nothing for so long is taken for away: it is tried again. */
+/** After these timeouts the service counts as unavailable, and the request is retried. */
 const CONNECTION_TIMEOUT_MS = 5000;
 const REQUEST_TIMEOUT_MS = 60_000;
 const ATTEMPTS = 3;
 
 type Encryption = Pick<PutObjectCommandInput, 'ServerSideEncryption' | 'SSEKMSKeyId'>;
-/** A key of one's own is shown with every request. */
+/** A customer-provided key (SSE-C) must be sent with every request. */
 type OwnKey = Pick<PutObjectCommandInput, 'SSECustomerAlgorithm' | 'SSECustomerKey'>;
 
-/** An archive in a bucket of Amazon S3, or of a store that speaks its protocol. */
+/** Stores an archive in an S3 bucket. */
 export class S3Place implements ArchivePlace {
   readonly title: string;
   readonly gatherMs = 5000;
@@ -30,7 +32,7 @@ export class S3Place implements ArchivePlace {
   readonly #encryption: Encryption;
   readonly #ownKey: OwnKey;
 
-  /** Throws `archive-unreachable` when the address, or the file of the key, cannot be read. */
+  /** Throws `archive-unreachable` if the address is invalid or the key file cannot be read. */
   constructor(text: string) {
     const address = parseS3Address(text);
     const { bucket, prefix, endpoint, region, pathStyle } = address;
@@ -41,7 +43,7 @@ export class S3Place implements ArchivePlace {
     this.#client = new S3Client({
       forcePathStyle: pathStyle,
       maxAttempts: ATTEMPTS,
-      // Stores that do not know the newer checksums keep them as a part of the object. What arrives is read back anyhow.
+      // Services that do not support the newer checksums store them as part of the object. New objects are verified by reading them back anyway.
       requestChecksumCalculation: 'WHEN_REQUIRED',
       responseChecksumValidation: 'WHEN_REQUIRED',
       requestHandler: { connectionTimeout: CONNECTION_TIMEOUT_MS, requestTimeout: REQUEST_TIMEOUT_MS },
@@ -68,7 +70,7 @@ export class S3Place implements ArchivePlace {
     return await this.#guarded(name, () => this.#get(name));
   }
 
-  /** The store refuses a second one (If-None-Match); those that do not know this are asked before, and what is there is compared after. */
+  /** Uses If-None-Match to refuse a second writer. For services that lack it, the name is also checked before the upload and the content is compared afterwards. */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#guarded(name, async () => {
       if (await this.#exists(name)) return false;

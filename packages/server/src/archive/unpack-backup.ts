@@ -1,3 +1,5 @@
+// Unpacks a base backup from the archive into a directory, as the first step of a restore.
+
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
@@ -13,18 +15,22 @@ import { disposable } from '../postgres/spent-memory.ts';
 import { unpackStream, unpackTablespaceInside } from '../postgres/unpack.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
-/** Pieces of a base backup that are fetched ahead of the one that is unpacked. */
+/** Number of chunks that are fetched ahead of the one being unpacked. */
 const PIECES_AHEAD = 4;
 
 interface UnpackOptions {
-  /** An empty directory. */
+  /** An empty directory to unpack into. */
   readonly side: string;
   readonly account: Account | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
   readonly signal: AbortSignal | undefined;
 }
 
-/** Unpacks a base backup, checked against its manifest; an incremental one together with its full one. Throws `clone-unverified`, ArchiveError. */
+/**
+ * Unpacks a base backup and checks it against its manifest. An incremental backup is combined with its full backup.
+ *
+ * @throws `clone-unverified`, `ArchiveError`
+ */
 export async function unpackBackup(
   archive: Archive,
   backup: ArchivedBackup,
@@ -41,7 +47,7 @@ export async function unpackBackup(
   };
   const paths = await unpackOne(archive, record, side, account, onBytes);
   if (full !== null) {
-    // Inside, so that it goes with a restore that fails.
+    // Use a subdirectory, so that it is removed together with a failed restore.
     const earlier = join(side, 'understudy_full_backup');
     await makePrivateDirectory(account, earlier);
     await unpackOne(archive, full, earlier, account, onBytes);
@@ -57,7 +63,7 @@ function recordOf(records: readonly BackupRecord[], id: string): BackupRecord {
   return record;
 }
 
-/** Gives the paths of its files. */
+/** Returns the paths of the unpacked files. */
 async function unpackOne(
   archive: Archive,
   record: BackupRecord,
@@ -80,7 +86,7 @@ async function unpackOne(
   return digests.keys();
 }
 
-/** What flows by, taken piece by piece of other lengths than it comes in. */
+/** Splits a stream of buffers into consecutive sections of given lengths. */
 class Content {
   readonly #source: AsyncGenerator<Buffer>;
   #rest: Buffer = Buffer.alloc(0);
@@ -104,11 +110,11 @@ class Content {
   }
 }
 
-/** In order, some of them fetched ahead. */
+/** Yields the backup's chunks in order, prefetching the next few. */
 async function* pieces(archive: Archive, record: BackupRecord, onBytes: (bytes: number) => void): AsyncGenerator<Buffer> {
   const fetch = (name: string): Promise<Buffer> => {
     const piece = archive.readPiece(name);
-    // Told where it is waited for.
+    // Avoid an unhandled rejection. The error surfaces when the chunk is awaited.
     piece.catch(() => undefined);
     return piece;
   };

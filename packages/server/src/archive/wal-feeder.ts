@@ -1,3 +1,5 @@
+// Supplies WAL segments to PostgreSQL during a recovery. The feeder downloads them into a spool directory, and a small shell script, run as `restore_command`, moves them from there.
+
 import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -9,16 +11,16 @@ import type { Archive } from './archive.ts';
 import { ArchiveError } from './place.ts';
 import { rest } from './wal-session.ts';
 
-/** Segments that lie ready before PostgreSQL asks for them. */
+/** Number of segments that are fetched before PostgreSQL requests them. */
 const AHEAD = 16;
 const FETCHES_AT_ONCE = 4;
 const POLL_MS = 10;
 const DIRECTORY = 'wal-to-replay-';
 
 /**
- * What PostgreSQL runs for each WAL file that it wants (restore_command): a file that is to come is waited for, one that it has had already it finds in pg_wal. An exit code
- * above 128 ends the recovery, where 1 would be taken for the end of the WAL: so a file that cannot be moved, as on a full disk, ends it too. Nobody brings any more when nothing has come for
- * five minutes.
+ * The `restore_command` script. It waits for a segment that is in the plan. For one that was already delivered it exits with 1, and PostgreSQL finds it in pg_wal.
+ *
+ * PostgreSQL takes exit code 1 for the end of the WAL, whereas a code above 128 aborts the recovery. The script therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing arrives for five minutes.
  */
 const FETCH = `#!/bin/sh
 dir=\${0%/*}
@@ -34,16 +36,16 @@ done
 mv "$dir/ready/$1" "$2" && : > "$dir/taken/$1" || exit 255
 `;
 
-/** Brings WAL from an archive while PostgreSQL replays it, no more than a few segments ahead. */
+/** Fetches WAL from an archive while PostgreSQL replays it, staying only a few segments ahead. */
 export class WalFeeder {
   readonly #archive: Archive;
   readonly #segments: readonly SegmentSource[];
   readonly #parent: string;
-  /** Of this recovery alone: the server of an earlier one that was killed may still wait for its next segment, and would take it away from this one. */
+  /** Unique to this recovery. The server of an earlier, killed recovery may still be waiting for its next segment and would otherwise take it. */
   readonly #directory: string;
   readonly #account: Account | null;
 
-  /** `parent`: where the WAL may lie until it is replayed. */
+  /** @param parent Directory in which segments are spooled until they are replayed. */
   constructor(archive: Archive, segments: readonly SegmentSource[], parent: string, account: Account | null) {
     this.#archive = archive;
     this.#segments = segments;
@@ -52,13 +54,13 @@ export class WalFeeder {
     this.#account = account;
   }
 
-  /** The value of restore_command: a percent sign is PostgreSQL's, a quote the shell's. */
+  /** The value for `restore_command`, with percent signs escaped for PostgreSQL and quotes for the shell. */
   get restoreCommand(): string {
     const script = join(this.#directory, 'fetch').replaceAll('%', '%%').replaceAll("'", String.raw`'\''`);
     return `sh '${script}' "%f" "%p"`;
   }
 
-  /** Feeds a recovery that `recover` runs. Throws what it throws, or rather what kept the WAL from coming. */
+  /** Feeds segments while `recover` runs. If the recovery fails because a fetch failed, throws the fetch's error instead of the recovery's. */
   async during<T>(recover: () => Promise<T>): Promise<T> {
     const done = new AbortController();
     await this.#prepare();
@@ -79,10 +81,7 @@ export class WalFeeder {
     }
   }
 
-  /**
-   * To be called after a recovery to the end of the WAL. PostgreSQL takes whatever it cannot read for that end, and opens the database as it was there. Throws `archive-damaged` when it has not asked
-   * for everything.
-   */
+  /** Call this after a recovery to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that point, so this throws `archive-damaged` unless every segment was requested. */
   async requireAllTaken(): Promise<void> {
     const taken = new Set(await readdir(join(this.#directory, 'taken')));
     const next = this.#segments.findIndex(({ name }) => !taken.has(name));
@@ -110,7 +109,7 @@ export class WalFeeder {
     let next = 0;
     const worker = async (): Promise<void> => {
       for (let i = next++; i < this.#segments.length; i = next++) {
-        // In order: the one that is waited for must never be kept out by later ones.
+        // The window moves in segment order, so later segments never crowd out the one that PostgreSQL is waiting for.
         while (i >= AHEAD && !(await exists(join(this.#directory, 'taken', this.#segments[i - AHEAD]!.name)))) await rest(POLL_MS, signal);
         signal.throwIfAborted();
         const segment = this.#segments[i]!;

@@ -1,3 +1,9 @@
+// Streams one server's WAL into the archive, and tracks up to which time the archive is complete.
+//
+// The session periodically samples the server's clock and then its flush LSN. Every commit that was acknowledged by that time lies before that LSN. Once the archive has reached the LSN, the sample's time is therefore a safe recovery target, and is reported as the archived position.
+//
+// After a failover, the session resumes where the histories of the archive and the new primary diverge, and follows the timeline switches from there.
+
 import { type Lsn, parseLsn, type WalPosition } from '@understudy/core/cluster';
 import { type ArchivedPosition, chain, gaplessSince, resumeAt, segmentStart } from '@understudy/core/archive';
 import pg from 'pg';
@@ -10,18 +16,18 @@ import { streamWal } from './wal-stream.ts';
 import { WalWriter } from './wal-writer.ts';
 
 const ASK_DEADLINE_MS = 5000;
-/** Moments of which it is not yet known that all until then is archived. */
+/** Maximum number of samples that wait for the archive to reach their LSN. */
 const MOMENTS_MAX = 1000;
 
-/** What a server says of its WAL. */
+/** A server's identity and current WAL position. */
 export interface SourceWal extends WalPosition {
   readonly systemId: string;
   readonly segmentBytes: number;
-  /** PostgreSQL's own file; null on the first timeline, which has none. */
+  /** Content of the timeline history file, or null on timeline 1, which has none. */
   readonly historyText: string | null;
 }
 
-/** Asks a server what it writes. Throws as withConnection does. */
+/** Queries a server's system identifier, segment size, timeline and WAL position. Throws the errors of `withConnection`. */
 export async function lookAtWal(connection: Connection): Promise<SourceWal> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [size] = await connection.query("SELECT setting FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'");
@@ -43,16 +49,17 @@ export interface WalSessionOptions {
   readonly archive: Archive;
   readonly endpoint: Endpoint;
   readonly wal: SourceWal;
-  /** Up to where the archive is complete; null: it begins now. */
+  /** The position up to which the archive is complete, or null for a new archive. */
   readonly known: ArchivedPosition | null;
   readonly signal: AbortSignal;
-  /** Called after each look: how far the archive is, and the server. What it throws ends the session. */
+  /** Called after each flush with the archive's position and the server's LSN. An error from it ends the session. */
   readonly onPosition: (position: ArchivedPosition, serverLsn: Lsn) => Promise<void>;
 }
 
 /**
- * Archives the WAL of one server from where the archive ends, over as many timelines as it has, until the signal comes. Throws `archive-gap` when the server does not have the next
- * WAL any more, other errors of the archive, and those of withConnection.
+ * Archives a server's WAL from the end of the archive onwards, across timeline switches, until the signal aborts.
+ *
+ * @throws `archive-gap` if the server no longer has the next WAL, any other `ArchiveError`, and the errors of `withConnection`.
  */
 export async function archiveWal(options: WalSessionOptions): Promise<void> {
   const { archive, wal, known } = options;
@@ -68,7 +75,7 @@ export async function archiveWal(options: WalSessionOptions): Promise<void> {
   }
 }
 
-/** Returns with the next timeline when this one has come to its end. */
+/** Archives one timeline, and returns the start of the next when it ends. */
 async function archiveTimeline(options: WalSessionOptions, writer: WalWriter, sinceLsn: Lsn): Promise<{ timeline: number; lsn: Lsn }> {
   const { wal, onPosition } = options;
   const history = wal.history.filter(({ timeline }) => timeline < writer.timeline);
@@ -87,12 +94,12 @@ async function archiveTimeline(options: WalSessionOptions, writer: WalWriter, si
   } finally {
     done.abort();
     await watching.catch(() => undefined);
-    // The last words of a server that has gone; what does not arrive now is read again from the next one.
+    // Save the last WAL from a server that has gone down. If that fails, the WAL is read again from the next primary.
     await bringIn().catch(() => undefined);
   }
 }
 
-/** Of which moments all that was acknowledged by then is archived. */
+/** Samples of the server's clock and flush LSN, used to convert an archived LSN into a time. */
 class Moments {
   readonly #open: { readonly atMs: number; readonly lsn: Lsn }[] = [];
   #reachedAtMs: number | null = null;
@@ -104,7 +111,7 @@ class Moments {
     if (this.#open.length > MOMENTS_MAX) this.#open.shift();
   }
 
-  /** The newest of them; null before there is one. */
+  /** Returns the latest time up to which all acknowledged commits are archived, or null if there is none yet. */
   reached(archivedLsn: Lsn): number | null {
     const last = this.#open.findLastIndex(({ lsn }) => lsn <= archivedLsn);
     if (last >= 0) this.#reachedAtMs = this.#open.splice(0, last + 1).at(-1)!.atMs;
@@ -129,12 +136,12 @@ async function receive({ endpoint }: WalSessionOptions, writer: WalWriter, signa
   }
 }
 
-/** undefined_file: "requested WAL segment … has already been removed". */
+/** SQLSTATE 58P01 (undefined_file): "requested WAL segment … has already been removed". */
 function isGone({ cause }: Error): boolean {
   return cause instanceof pg.DatabaseError && cause.code === '58P01';
 }
 
-/** Has what came brought in every now and then, and notes where the server was when. */
+/** Periodically samples the server's position and flushes the received WAL to the archive. */
 async function watch(
   { archive, endpoint }: WalSessionOptions,
   moments: Moments,
@@ -153,7 +160,7 @@ async function watch(
   }
 }
 
-/** The clock is read before the position: whatever was acknowledged by then lies before it. */
+/** Reads the clock before the LSN, so that every commit acknowledged by that time lies before the LSN. */
 async function askPosition(connection: Connection): Promise<{ atMs: number; lsn: Lsn }> {
   const [clock, position] = await connection.query(
     `SELECT floor(extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now;
@@ -162,7 +169,7 @@ async function askPosition(connection: Connection): Promise<{ atMs: number; lsn:
   return { atMs: Number(clock?.[0]?.['now']), lsn: parseLsn(position?.[0]?.['lsn'] ?? '') };
 }
 
-/** Throws the signal's reason when it comes. */
+/** Waits for `ms` milliseconds. Throws the signal's reason if it aborts first. */
 export async function rest(ms: number, signal: AbortSignal): Promise<void> {
   signal.throwIfAborted();
   await new Promise<void>((resolve, reject) => {

@@ -1,28 +1,32 @@
+// A client for PostgreSQL's physical streaming replication protocol, comparable to pg_receivewal.
+
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import pg from 'pg';
 import type { Connection } from '../postgres/connection.ts';
 
-/** Takes WAL as it comes. The data must be copied if it is kept. */
+/** Receives streamed WAL. It must copy `data` in order to keep it. */
 export interface WalSink {
   write(startLsn: Lsn, data: Buffer): void;
   readonly hasRoom: boolean;
 }
 
 export type StreamEnd =
-  /** The sink has no room. */
+  /** The sink cannot take more data (backpressure). */
   | { readonly kind: 'full' }
-  /** This is all that the server has of the timeline; the next one begins there. */
+  /** The timeline has ended. The fields give the start of the next one. */
   | { readonly kind: 'timeline-ended'; readonly timeline: number; readonly lsn: Lsn };
 
-/** The server is told this often what has come, and whenever it asks. */
+/** Interval of standby status updates. One is also sent whenever the server requests it. */
 const STATUS_MS = 1000;
-/** From 1 January 1970 to 1 January 2000, where PostgreSQL's time begins. */
+/** PostgreSQL's epoch, 1 January 2000, in Unix milliseconds. */
 const EPOCH_MS = 946_684_800_000;
 
 /**
- * Streams WAL from a server as a replica gets it (protocol-replication in PostgreSQL's documentation), for as long as there is some, on a connection that is used for nothing
- * after. What has come is acknowledged at once, wherever it goes from here: a server that shuts down waits for its streams, and is not to wait for an archive. So no slot may be
- * tied to it. Throws `query-failed` when the server does not have the WAL any more, and as withConnection does when the connection ends.
+ * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's documentation). The connection cannot be reused afterwards.
+ *
+ * WAL is acknowledged on receipt, before it is archived, because a server that shuts down waits for its streams and must not wait for the archive. For that reason the stream must not use a replication slot.
+ *
+ * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection ends.
  */
 export async function streamWal(
   connection: Connection,
@@ -46,7 +50,7 @@ export async function streamWal(
           if (chunk[17] === 1) tell();
           return;
         }
-        // What had been sent before we had enough comes again with the next stream.
+        // Data that arrives after the sink became full is dropped. The next stream requests it again.
         if (chunk[0] !== WAL_DATA || isFull) return;
         try {
           const startLsn = chunk.readBigUInt64BE(1);
@@ -78,7 +82,7 @@ export async function streamWal(
 const KEEPALIVE = 'k'.charCodeAt(0);
 const WAL_DATA = 'w'.charCodeAt(0);
 
-/** Standby status update: written, flushed and applied up to there; no answer is asked for. */
+/** Builds a standby status update that reports WAL as written and flushed up to `received`, and requests no reply. */
 function statusMessage(received: Lsn): Buffer {
   const message = Buffer.alloc(34);
   message.write('r', 0, 'latin1');

@@ -1,38 +1,37 @@
+// Buffers streamed WAL into segments and uploads them to the archive.
+
 import type { Lsn } from '@understudy/core/cluster';
 import { nextPart, type WalObject } from '@understudy/core/archive';
 import type { Archive } from './archive.ts';
 
-/** Segments that may wait for the archive before no more is taken in: what they hold is memory. */
+/** Backpressure starts when this many segments wait for their upload, because each is held in memory. */
 const SEGMENTS_WAITING = 4;
 
 export interface WalStart {
   readonly timeline: number;
-  /** The beginning of a segment. */
+  /** The start of a segment. */
   readonly lsn: Lsn;
-  /** What the archive has of that segment already, in order and without a gap. */
+  /** The parts of that segment that are already archived, in order and contiguous. */
   readonly parts: readonly WalObject[];
 }
 
-/** One segment as it fills. */
+/** The segment that is being filled. */
 interface Segment {
   readonly startLsn: Lsn;
   readonly content: Buffer;
   filled: number;
-  /** Those that the archive has, in order and without a gap. */
+  /** Its archived parts, in order and contiguous. */
   parts: readonly WalObject[];
 }
 
-/**
- * Puts the WAL of one timeline into the archive: whole segments as they are full, and the newest one in parts when it is asked to. An error of the archive ends it; what had
- * not arrived by then is to be read from a server again.
- */
+/** Writes one timeline's WAL to the archive: each segment when it is full, and the current segment in parts on `flush`. After an archive error the writer is unusable, and the WAL that was not archived must be streamed again. */
 export class WalWriter {
   readonly timeline: number;
   readonly #archive: Archive;
   readonly #segmentBytes: number;
   #segment: Segment;
   #archivedLsn: Lsn;
-  /** What is on its way; settled in order. */
+  /** The end of the chain of uploads. Uploads run concurrently, but their results are applied in order. */
   #last: Promise<void> = Promise.resolve();
   #waiting = 0;
   #partUnderWay = false;
@@ -51,17 +50,17 @@ export class WalWriter {
     return this.#segment.startLsn + BigInt(this.#segment.filled);
   }
 
-  /** Everything before this is in the archive. */
+  /** All WAL before this LSN is in the archive. */
   get archivedLsn(): Lsn {
     return this.#archivedLsn;
   }
 
-  /** Whether it takes more: not while too much waits for the archive, or when that has failed. */
+  /** False while too many segments wait for their upload, and after an upload has failed. */
   get hasRoom(): boolean {
     return this.#failure === null && this.#waiting < SEGMENTS_WAITING;
   }
 
-  /** The next bytes; afterwards it may have no room. */
+  /** Appends WAL, which must start at `receivedLsn`. The caller should check `hasCapacity` afterwards. */
   write(startLsn: Lsn, data: Buffer): void {
     if (startLsn !== this.receivedLsn) throw new RangeError(`WAL of ${startLsn} came where ${this.receivedLsn} was due`);
     for (let taken = 0; taken < data.length; ) {
@@ -73,13 +72,13 @@ export class WalWriter {
     }
   }
 
-  /** Has what came of the newest segment archived as a part, unless one is on its way. */
+  /** Uploads the new bytes of the current segment as a part, unless a part is already being uploaded. */
   flush(): void {
     const segment = this.#segment;
     const endLsn = this.receivedLsn;
     if (this.#partUnderWay || this.#failure !== null || endLsn <= (segment.parts.at(-1)?.endLsn ?? segment.startLsn)) return;
     const { startLsn, replaces } = nextPart(segment.parts, segment.startLsn, endLsn);
-    // What comes next is written behind these bytes.
+    // No copy is needed, because later writes only append after these bytes.
     const content = segment.content.subarray(Number(startLsn - segment.startLsn), segment.filled);
     this.#partUnderWay = true;
     this.#put({ timeline: this.timeline, startLsn, endLsn }, content, part => {
@@ -89,7 +88,7 @@ export class WalWriter {
     });
   }
 
-  /** Resolves when all that has been given to the archive so far is there. Throws ArchiveError. */
+  /** Resolves when all uploads started so far have completed. Throws `ArchiveError`. */
   async settled(): Promise<void> {
     await this.#last;
     if (this.#failure !== null) throw this.#failure;
@@ -105,7 +104,7 @@ export class WalWriter {
     });
   }
 
-  /** `settle` says, once it has arrived after all before it, which parts are no longer needed. */
+  /** `onUploaded` runs once this upload and all earlier ones have completed, and returns the parts that are now obsolete. */
   #put(stretch: Omit<WalObject, 'name'>, content: Buffer, settle: (object: WalObject) => readonly WalObject[]): void {
     const arriving = this.#archive.putWal(stretch, content);
     const before = this.#last;
@@ -114,7 +113,7 @@ export class WalWriter {
         if (this.#failure !== null) return;
         const replaced = settle(object);
         if (stretch.endLsn > this.#archivedLsn) this.#archivedLsn = stretch.endLsn;
-        // One that stays is found by the next clean-up.
+        // A part that cannot be removed now is left to a later cleanup.
         await Promise.all(replaced.map(({ name }) => this.#archive.place.remove(name).catch(() => undefined)));
       },
       (error: unknown) => {

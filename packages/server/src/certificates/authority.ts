@@ -1,3 +1,5 @@
+// Creates a cluster's certificate authority, and issues certificates for its machines and its router.
+
 import { randomBytes, webcrypto } from 'node:crypto';
 import { isIP } from 'node:net';
 import 'reflect-metadata';
@@ -18,18 +20,18 @@ import {
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const DAY_MS = 86_400_000;
 const AUTHORITY_DAYS = 3650;
-/** It lies beside its authority and is lost together with it: a shorter life would only be an outage to come. */
+/** The router's certificate is stored beside the CA's key and would be compromised together with it, so a shorter validity would only cause an outage at expiry. */
 const ROUTER_DAYS = AUTHORITY_DAYS;
-/** Short enough that renewing is practised, long enough that a quarter's delay breaks nothing. */
+/** Short enough that renewal stays routine, and long enough that a renewal can be a few months late. */
 const MACHINE_DAYS = 397;
 
-/** A certificate with its private key, in PEM. */
+/** A certificate with its private key, in PEM format. */
 export interface CertifiedKey {
   readonly cert: string;
   readonly key: string;
 }
 
-/** A new authority of one cluster: whoever has a certificate of it belongs to that cluster, and to no other. */
+/** Creates a self-signed CA for one cluster. A certificate issued by it proves membership in that cluster. */
 export async function createAuthority(cluster: string, nowMs: number): Promise<CertifiedKey> {
   const keys = await newKeys();
   const certificate = await X509CertificateGenerator.createSelfSigned({
@@ -47,21 +49,18 @@ export async function createAuthority(cluster: string, nowMs: number): Promise<C
   return inPem(certificate, keys.privateKey);
 }
 
-/** A router's certificate for these host names and addresses. The first name is its common name. */
+/** Issues a router certificate for the given host names and addresses. The first name becomes the common name. */
 export async function issueCertificate(authority: CertifiedKey, names: readonly string[], nowMs: number): Promise<CertifiedKey> {
   return issue(authority, { subject: `CN=${names[0] ?? 'localhost'}`, names, days: ROUTER_DAYS }, nowMs);
 }
 
-/**
- * A certificate for one machine, as server and as client, valid for its address and for the machine itself. It has no common name: etcd's JSON
- * gateway refuses client certificates that have one.
- */
+/** Issues a server and client certificate for one machine, valid for its address and for localhost. It has no common name, because etcd's JSON gateway rejects client certificates that have one. */
 export async function issueMachineCertificate(authority: CertifiedKey, address: string, nowMs: number): Promise<CertifiedKey> {
   const names = [...new Set([address, 'localhost', '127.0.0.1', '::1'])];
   return issue(authority, { subject: `O=Understudy, OU=${address}`, names, days: MACHINE_DAYS }, nowMs);
 }
 
-/** Host names and addresses that a certificate is good for. */
+/** Returns the host names and addresses for which a certificate is valid. */
 export function namesOf(cert: string): ReadonlySet<string> {
   const extension = new X509Certificate(cert).getExtension(SubjectAlternativeNameExtension);
   return new Set(extension?.names.items.map(item => item.value) ?? []);
@@ -99,12 +98,12 @@ async function newKeys(): Promise<webcrypto.CryptoKeyPair> {
   return (await webcrypto.subtle.generateKey(ALGORITHM, true, ['sign', 'verify'])) as webcrypto.CryptoKeyPair;
 }
 
-/** A day back: clocks of machines differ. */
+/** The validity starts a day in the past to allow for clock skew. */
 function life(nowMs: number, days: number): { readonly notBefore: Date; readonly notAfter: Date } {
   return { notBefore: new Date(nowMs - DAY_MS), notAfter: new Date(nowMs + days * DAY_MS) };
 }
 
-/** Positive, and never two alike. */
+/** Returns a random, positive serial number. */
 function serialNumber(): string {
   return randomBytes(16).toString('hex').replace(/^./, '5');
 }

@@ -1,11 +1,10 @@
+// Computes the channel binding data for SCRAM-SHA-256-PLUS logins to the proxy.
+
 import { createHash } from 'node:crypto';
 import 'reflect-metadata';
 import { X509Certificate } from '@peculiar/x509';
 
-/**
- * Data of SCRAM's channel binding tls-server-end-point (RFC 5929 §4.1): the certificate under the hash of its own signature, SHA-256 in place of
- * MD5 and SHA-1. Null where the signature has no hash of its own (Ed25519): no binding can be offered then.
- */
+/** Returns the `tls-server-end-point` data (RFC 5929 §4.1): the certificate's hash by the algorithm of its signature, with SHA-256 in place of MD5 and SHA-1. Returns null if the signature has no separate hash algorithm (Ed25519), in which case channel binding cannot be offered. */
 export function endPointBinding(pem: string): Buffer | null {
   const certificate = new X509Certificate(pem);
   const { hash } = certificate.signatureAlgorithm;

@@ -1,3 +1,5 @@
+// The CLI's client for a cluster's HTTP API. Translates transport failures and error responses into UnderstudyError.
+
 import { ERRORS, type ClusterEvent, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import type { OperationResult } from '../api/facade.ts';
 import type {
@@ -15,21 +17,21 @@ import { type Fetch, type FetchInit, fetchTrusting } from './https-fetch.ts';
 
 export type UrlRole = 'router' | 'primary' | 'replica';
 
-/** Questions are answered from memory; whatever takes longer than this hangs. */
+/** The API serves queries from memory, so a query that takes longer than this has hung. */
 const QUESTION_TIMEOUT_MS = 5000;
-/** The servers are asked for this one. Nobody who wants to know who leads waits for a server that hangs. */
+/** GET /load queries the PostgreSQL servers. The timeout is short so that a hung server does not delay `status`. */
 const LOAD_TIMEOUT_MS = 1000;
-/** The answer to an operation comes this much after its own deadline at the latest. */
+/** How long after an operation's own timeout the client still waits for the response. */
 const OPERATION_GRACE_MS = 5000;
 
-/** One HTTP API, asked with or without its token. Every failure is an UnderstudyError. */
+/** Client of one HTTP API, with or without a token. Every failure is thrown as an UnderstudyError. */
 export class ApiClient {
   readonly url: string;
   readonly #token: string | null;
 
   readonly #fetch: Fetch;
 
-  /** `ca`: the authority, in PEM, whose certificate it must show; null: one that the system trusts. */
+  /** `ca` is the PEM certificate of the authority that must have signed the API's certificate; null uses the system's trust store. */
   constructor(url: string, token: string | null, ca: string | null = null) {
     this.url = url.replace(/\/+$/, '');
     this.#token = token;
@@ -48,13 +50,13 @@ export class ApiClient {
     return ((await this.#question(`/events?after=${afterId}&limit=${limit}`)) as EventsAnswer).events;
   }
 
-  /** Null when it cannot tell in time, as while a server hangs, or is of an earlier release. */
+  /** Returns null if the API does not respond in time (a server hangs) or runs a release without this endpoint. */
   async load(): Promise<LoadAnswer | null> {
     const answer = await this.#ask('/load', { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) }).catch(() => null);
     return answer === null ? null : ((await answer.json()) as LoadAnswer);
   }
 
-  /** What is undefined is not asked. */
+  /** Fetches the dry-run plan of an operation. Undefined parameters are omitted. */
   async plan(query: Readonly<Record<string, string | undefined>>): Promise<PlanAnswer> {
     const said = new URLSearchParams();
     for (const [name, value] of Object.entries(query)) if (value !== undefined) said.set(name, value);
@@ -65,7 +67,7 @@ export class ApiClient {
     return (await this.#question('/tour')) as TourDocument;
   }
 
-  /** Plays it to its end. */
+  /** Runs a chapter of the tour and waits until it has finished. */
   async playChapter(id: string, timeoutMs: number): Promise<TourChapter> {
     const path = `/tour/chapters/${encodeURIComponent(id)}`;
     const answer = await this.#ask(path, { method: 'POST', signal: AbortSignal.timeout(timeoutMs) });
@@ -87,7 +89,7 @@ export class ApiClient {
     }).then(answer => answer.json())) as OperationResult;
   }
 
-  /** The body of the event stream behind `afterId`; ends when the connection does. */
+  /** Opens the stream of events after `afterId`. The stream ends when the connection closes. */
   async eventStream(afterId: number, signal: AbortSignal): Promise<ReadableStream<Uint8Array>> {
     const answer = await this.#ask(`/events?after=${afterId}`, { headers: { accept: 'text/event-stream' }, signal });
     return answer.body!;
@@ -112,7 +114,7 @@ export class ApiClient {
   }
 }
 
-/** Why a certificate is refused: OpenSSL's reasons, as Node.js has them. */
+/** Node.js error codes for OpenSSL's certificate verification failures. */
 const DISTRUST = /^(DEPTH_ZERO_SELF_SIGNED_CERT|SELF_SIGNED_CERT_IN_CHAIN|UNABLE_TO_.*|CERT_.*|ERR_TLS_CERT_ALTNAME_INVALID)$/;
 
 function isDistrust(error: unknown): boolean {
@@ -120,7 +122,7 @@ function isDistrust(error: unknown): boolean {
   return DISTRUST.test((cause as NodeJS.ErrnoException).code ?? '');
 }
 
-/** fetch says only "fetch failed"; the reason is below it. */
+/** fetch only reports "fetch failed"; the real reason is in the error's `cause`. */
 function reasonOf(error: unknown): string {
   if (error instanceof Error && error.name === 'TimeoutError') return 'no answer in time';
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;

@@ -1,3 +1,5 @@
+// Options and defaults that the `backup` subcommands share.
+
 import type { TargetOptions } from './context.ts';
 
 export const BACKUPS_DIRECTORY = './understudy-backups';

@@ -1,21 +1,23 @@
+// The environment that every command receives, so that commands use no process globals and tests can supply their own.
+
 import type { Caller } from './hints.ts';
 import type { Terminal } from './terminal.ts';
 
-/** What a command is given besides its own flags. */
+/** The inputs of a command other than its flags. */
 export interface CommandContext {
   readonly terminal: Terminal;
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly cwd: string;
   readonly caller: Caller;
-  /** Asks the person at the terminal a question that is answered by yes or no; null: there is nobody to ask. */
+  /** Asks the user a yes/no question. Null if the session is not interactive. */
   readonly confirm: ((question: string) => Promise<boolean>) | null;
-  /** Reads a line from the person at the terminal; it resolves to null for Ctrl-C and the end of the input. Null: there is nobody to ask. */
+  /** Prompts the user for a line, and resolves to null on Ctrl-C or end of input. The field is null if the session is not interactive. */
   readonly ask: ((question: string) => Promise<string | null>) | null;
-  /** From now on SIGINT and SIGTERM abort this signal instead of ending the process. */
+  /** After this call, SIGINT and SIGTERM abort the returned signal instead of terminating the process. */
   takeInterrupts(): AbortSignal;
 }
 
-/** Flags that every command has. */
+/** Flags common to all commands: which cluster to address, and the output format. */
 export interface TargetOptions {
   readonly data?: string;
   readonly url?: string;

@@ -1,3 +1,5 @@
+// Resolves the directory of a local cluster from --data, the settings and the defaults.
+
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { chooseAccount } from '../postgres/account.ts';
@@ -5,16 +7,13 @@ import { PostgresError } from '../postgres/errors.ts';
 import { chooseClusterDirectory, type ClusterDirectory } from '../postgres/layout.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 
-/** Where the cluster that is there already lies: a directory that was named is taken at its word. */
+/** Returns the directory of an existing cluster. An explicitly configured directory is used without an access check. */
 export async function existingClusterDirectory(loaded: LoadedSettings, cwd: string): Promise<string> {
   if (loaded.sources.has('data')) return resolve(cwd, loaded.settings.data);
   return (await clusterDirectory(loaded, cwd)).path;
 }
 
-/**
- * Where `up` puts the cluster of these settings. A default that PostgreSQL's account cannot reach gives
- * way to /var/lib/understudy; a directory that was asked for and cannot be reached is the error `data-unreachable`.
- */
+/** Chooses the directory in which `up` creates the cluster. If PostgreSQL's account cannot reach the default, /var/lib/understudy is used instead. Throws `data-unreachable` if it cannot reach an explicitly configured directory. */
 export async function clusterDirectory({ settings, sources }: LoadedSettings, cwd: string): Promise<ClusterDirectory> {
   const path = resolve(cwd, settings.data);
   const account = await chooseAccount().catch((error: unknown) => {

@@ -1,3 +1,5 @@
+// Formats cluster events for the terminal and as JSON.
+
 import { type ClusterEvent, EVENT_KINDS, type EventDraft, type EventKind } from '@understudy/core/cluster';
 import type { Colors } from './terminal.ts';
 
@@ -23,7 +25,7 @@ const GOOD: ReadonlySet<EventKind> = new Set([
 
 const KIND_WIDTH = Math.max(...Object.keys(EVENT_KINDS).map(kind => kind.length));
 
-/** One event as one line without its line break. `zoneOffsetMinutes` as Date.getTimezoneOffset() has it: times are local. */
+/** Formats an event as one line, without a line break, in local time. `zoneOffsetMinutes` is the value of Date.getTimezoneOffset(). */
 export function eventLine(event: EventDraft, colors: Colors, zoneOffsetMinutes: number): string {
   const time = new Date(event.atMs - zoneOffsetMinutes * 60_000).toISOString().slice(11, 23);
   const paint = LOUD.has(event.kind) ? colors.red : GOOD.has(event.kind) ? colors.green : (text: string) => text;
@@ -31,7 +33,7 @@ export function eventLine(event: EventDraft, colors: Colors, zoneOffsetMinutes: 
   return `${colors.dim(time)}  ${place} ${paint(event.kind.padEnd(KIND_WIDTH))}  ${event.message}`;
 }
 
-/** One event as JSON on one line. */
+/** Formats an event as one line of JSON. */
 export function eventJson(event: ClusterEvent): string {
   return JSON.stringify(event);
 }

@@ -1,8 +1,10 @@
+// Prints the error that ended a command.
+
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { errorAnswer } from '../api/errors.ts';
 import type { Terminal } from './terminal.ts';
 
-/** Tells a failure: one JSON line or two sentences, both on stderr. Returns how the command exits. */
+/** Prints an error to stderr, as one JSON line or as a message with a suggested action. Returns the exit code. */
 export function reportFailure(error: unknown, terminal: Terminal, json: boolean): ExitCode {
   const known =
     error instanceof UnderstudyError ? error : new UnderstudyError('internal-error', { why: messageOf(error) }, { cause: error });

@@ -1,17 +1,16 @@
+// Rewrites the commands that messages suggest, so that the user can copy and run them: with the program name and the --data flag that the user typed.
+
 import { sep } from 'node:path';
 
-/** How the reader of a hint calls this program, so that a command in it can be copied and run. */
+/** How the user invoked this program. */
 export interface Caller {
-  /** `understudy`, or what stands for it here. */
+  /** `understudy`, or the npx command that runs it. */
   readonly program: string;
-  /** What was said with --data; null: nothing. */
+  /** The value of --data, or null if it was not given. */
   readonly data: string | null;
 }
 
-/**
- * By the path of the program that Node.js was started with, and where. A package that npx has fetched for one command is on no PATH, and `npx understudy` would fetch another package, which is
- * not ours. Pure.
- */
+/** Derives the program name from the script path and the working directory. A package that npx fetched for a single command is not on PATH, and `npx understudy` would fetch an unrelated package, so that case yields `npx pg-understudy`. */
 export function programOf(path: string, cwd: string): string {
   if (/[/\\]_npx[/\\]/.test(path)) return 'npx pg-understudy';
   const [project] = path.split(/[/\\](?:node_modules|packages[/\\]server)[/\\]/);
@@ -19,7 +18,7 @@ export function programOf(path: string, cwd: string): string {
   return isOfProject ? 'npx understudy' : 'understudy';
 }
 
-/** The value of --data on a command line. Pure. */
+/** Returns the value of --data in a command line, or null. */
 export function dataIn(argv: readonly string[]): string | null {
   const end = argv.indexOf('--');
   const own = end === -1 ? argv : argv.slice(0, end);
@@ -27,10 +26,10 @@ export function dataIn(argv: readonly string[]): string | null {
   return own.find(each => each.startsWith('--data='))?.slice('--data='.length) ?? (at === -1 ? null : (own[at + 1] ?? null));
 }
 
-/** These work on no cluster's directory. */
+/** Commands that do not operate on a cluster directory. */
 const WITHOUT_DATA = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
 
-/** A command as the caller would type it: `status --watch` gives `npx understudy status --data ./west --watch`. Pure. */
+/** Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`. */
 export function commandText({ program, data }: Caller, command: string): string {
   if (data === null || WITHOUT_DATA.test(command) || /--(data|url|help)\b/.test(command)) return `${program} ${command}`;
   const [, name = '', rest = ''] = /^((?:[a-z]+(?: |$))+)(.*)$/s.exec(command) ?? [];
@@ -38,7 +37,7 @@ export function commandText({ program, data }: Caller, command: string): string 
   return `${program} ${[name.trim(), `--data ${quoted}`, rest].filter(part => part !== '').join(' ')}`;
 }
 
-/** The same for each command that a text for people has in backticks. Pure. */
+/** Applies `formatCommand` to every `understudy …` command that appears in backticks in the text. */
 export function withCommands(caller: Caller, text: string): string {
   return text.replace(/`understudy ([a-z][^`]*)`/g, (_, command: string) => `\`${commandText(caller, command)}\``);
 }

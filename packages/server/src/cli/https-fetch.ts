@@ -1,8 +1,10 @@
+// A minimal `fetch` on top of node:http and node:https, with support for a custom certificate authority.
+
 import { request as plainRequest } from 'node:http';
 import { request as secureRequest } from 'node:https';
 import { Readable } from 'node:stream';
 
-/** The part of `fetch` that the API's client needs. */
+/** The subset of `fetch` that the API client needs. */
 export type Fetch = (url: string, init: FetchInit) => Promise<Response>;
 
 export interface FetchInit {
@@ -12,22 +14,19 @@ export interface FetchInit {
   readonly signal: AbortSignal;
 }
 
-/** Statuses whose answers have no body, not even an empty one. */
+/** Statuses for which a Response must not have a body, not even an empty one. */
 const NO_BODY: ReadonlySet<number> = new Set([204, 205, 304]);
 
-/**
- * `fetch` that trusts this authority (in PEM) and no other; null: those of the system. The one of Node.js takes no authority, and compiles its parser first, which takes a command longer
- * than its work.
- */
+/** Returns a `fetch` that trusts only the given authority (PEM), or the system's authorities if `ca` is null. The built-in fetch accepts no authority, and compiling its HTTP parser takes longer than most commands do. */
 export function fetchTrusting(ca: string | null): Fetch {
   return (url, { method = 'GET', headers, body, signal }) => {
     const request = url.startsWith('https:') ? secureRequest : plainRequest;
     return new Promise((resolve, reject) => {
-      // A body without its length is no body to a server where the method seldom has one (DELETE).
+      // Without Content-Length, servers ignore the body of methods that rarely have one, such as DELETE.
       const length = body === undefined ? {} : { 'content-length': String(Buffer.byteLength(body)) };
       const asking = request(url, { method, headers: { ...headers, ...length }, ...(ca !== null && { ca }), signal }, answer => {
         const status = answer.statusCode ?? 0;
-        // What a page may read of the body is no matter here: both are streams of bytes.
+        // Node's and the DOM's ReadableStream types differ, but both are byte streams.
         const stream = NO_BODY.has(status) ? null : (Readable.toWeb(answer) as unknown as ReadableStream<Uint8Array>);
         resolve(new Response(stream, { status, headers: { 'content-type': answer.headers['content-type'] ?? '' } }));
       });

@@ -1,3 +1,5 @@
+// Helpers that the `machine` subcommands share: loading the machine's files, confirmation, and running planned steps.
+
 import { resolve } from 'node:path';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Machine, readMachine } from '../machine/files.ts';
@@ -10,18 +12,18 @@ export interface MachineOptions extends TargetOptions {
   readonly yes?: boolean;
 }
 
-/** This machine, by its files. Throws `no-machine-files`, `bad-config`. */
+/** Reads this machine's description from the --files directory. Throws `no-machine-files` or `bad-config`. */
 export function machineOf(context: CommandContext, { files }: MachineOptions): Machine {
   return readMachine(resolve(context.cwd, files));
 }
 
-/** Asked on a terminal, unless it was said before. Throws `not-confirmed`. */
+/** Asks an interactive user to confirm, unless --yes, --dry-run or --json was given. Throws `not-confirmed`. */
 export async function requireYes(context: CommandContext, options: MachineOptions, what: string, question: string): Promise<void> {
   if (options.yes || options.dryRun || options.json || context.confirm === null) return;
   if (!(await context.confirm(question))) throw new UnderstudyError('not-confirmed', { what });
 }
 
-/** Does one step after the other and says each, or only says them (`--dry-run`). */
+/** Prints and runs the steps in order. With --dry-run it only prints them. */
 export async function perform(
   { terminal }: CommandContext,
   { dryRun = false, json = false }: MachineOptions,

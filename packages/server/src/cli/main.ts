@@ -1,3 +1,5 @@
+// Entry point of the `understudy` command: parses the command line, runs the command and maps errors to exit codes.
+
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, CommanderError } from 'commander';
 import type { CommandContext } from './context.ts';
@@ -8,7 +10,7 @@ import { createProgram } from './program.ts';
 import { tellingCommands } from './telling-commands.ts';
 import { processTerminal } from './terminal.ts';
 
-/** Runs one command line (without node and the program) and says how to exit. Throws nothing. */
+/** Runs one command line (without the node and script paths) and returns the exit code. Never throws. */
 export async function runCommandLine(
   argv: readonly string[],
   given: Omit<CommandContext, 'caller'>,
@@ -25,14 +27,14 @@ export async function runCommandLine(
     return code;
   } catch (error) {
     if (error instanceof CommanderError && error.exitCode === 0) return EXIT.ok;
-    // No command: the help has been shown, and there is no more to say.
+    // No command was given, and commander has already printed the help.
     if (error instanceof CommanderError && error.code === 'commander.help') return EXIT.usage;
     const failure = error instanceof CommanderError ? usageError(error, argv, program) : error;
     return reportFailure(failure, context.terminal, wantsJson(argv));
   }
 }
 
-/** Commander throws instead of exiting, and leaves the words about errors to us. */
+/** Makes commander throw instead of exit, write to the context's terminal, and leave error messages to `reportFailure`. */
 function quieten(command: Command, context: CommandContext): void {
   command.exitOverride().configureOutput({
     writeOut: text => context.terminal.out(text),
@@ -52,13 +54,13 @@ function usageError(error: CommanderError, argv: readonly string[], program: Com
   return new UnderstudyError('bad-usage', { why, help: `understudy ${command ? `${command.name()} ` : ''}--help` });
 }
 
-/** Arguments behind -- belong to another program. */
+/** Arguments after -- belong to another program. */
 function wantsJson(argv: readonly string[]): boolean {
   const end = argv.indexOf('--');
   return (end === -1 ? argv : argv.slice(0, end)).includes('--json');
 }
 
-/** The whole program: runs the command line of this process and exits. */
+/** Runs this process's command line and exits. */
 export async function main(): Promise<never> {
   // `understudy events | head` is not an error.
   process.stdout.on('error', error => process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT.ok : EXIT.error));
@@ -75,7 +77,7 @@ export async function main(): Promise<never> {
 }
 
 async function confirm(question: string): Promise<boolean> {
-  // Ctrl-C, which readline takes from the terminal, is a no.
+  // readline intercepts Ctrl-C, which counts as "no".
   return /^y(es)?$/i.test((await ask(`${question} [y/N] `)) ?? 'no');
 }
 
@@ -83,7 +85,7 @@ async function ask(question: string): Promise<string | null> {
   const { createInterface } = await import('node:readline/promises');
   const asking = createInterface({ input: process.stdin, output: process.stderr });
   const ended = new AbortController();
-  // Without this, the end of the input would end nothing.
+  // Without this, the prompt would keep waiting after the end of the input.
   asking.once('close', () => ended.abort());
   try {
     return (await asking.question(question, { signal: ended.signal })).trim();

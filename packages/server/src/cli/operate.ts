@@ -1,23 +1,25 @@
+// Runs an operation through a cluster's API, with the dry run, confirmation and output that all such commands share.
+
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { PlanAnswer } from '../api/types.ts';
 import type { CommandContext, TargetOptions } from './context.ts';
 import { connect } from './target.ts';
 
 export interface Operation {
-  /** The command, for messages. */
+  /** The command's name, for messages. */
   readonly command: string;
-  /** POST, where it says nothing else. */
+  /** The HTTP method. Defaults to POST. */
   readonly method?: 'DELETE';
-  /** That of the command's name, where it says nothing else. */
+  /** The API path. Defaults to the command's name. */
   readonly path?: string;
   readonly body?: Readonly<Record<string, unknown>>;
-  /** Said on stderr while it is waited for. */
+  /** Printed to stderr while the command waits for the result. */
   readonly doing: string;
-  /** {@link TIMEOUT_MS}, where it says nothing else. */
+  /** Defaults to {@link DEFAULT_TIMEOUT_MS}. */
   readonly timeoutMs?: number;
-  /** Asked on a terminal before it is done; null: it hurts nobody. */
+  /** The question that an interactive user must confirm first; null for a harmless operation. */
   readonly question: string | null;
-  /** What GET /plan is asked with --dry-run. */
+  /** The query parameters of GET /plan, for --dry-run. */
   readonly plan: Readonly<Record<string, string | undefined>>;
 }
 
@@ -28,14 +30,14 @@ export interface OperationOptions extends TargetOptions {
   readonly dryRun?: boolean;
 }
 
-/** Whoever asks for one of these is told first what another primary will not have. */
+/** Operations that may change the primary. The user is first shown what a new primary would not have. */
 const MAY_LOSE: ReadonlySet<string> = new Set(['switchover', 'restart', 'upgrade', 'move']);
 
-/** Asks the cluster to do something, waits for the outcome, and tells it; with --dry-run only what would happen. */
+/** Requests the operation, waits for its result and prints it. With --dry-run it only prints the plan. */
 export async function operate(context: CommandContext, options: OperationOptions, operation: Operation): Promise<ExitCode> {
   const { command, method = 'POST', path = `/${command}`, body = {}, timeoutMs = TIMEOUT_MS } = operation;
   const client = await connect(context, options, command);
-  // It throws the refusal, so that a dry run exits as the operation itself would.
+  // printPlan throws the refusal, so a dry run exits with the same code as the operation would.
   if (options.dryRun) return tellPlan(context, options, await client.plan(operation.plan));
   const { terminal } = context;
   const { losses = [] } = MAY_LOSE.has(operation.plan['kind'] ?? '') ? await client.plan(operation.plan) : {};
@@ -47,13 +49,13 @@ export async function operate(context: CommandContext, options: OperationOptions
   return EXIT.ok;
 }
 
-/** A person at a terminal is asked; a program that runs us has decided already. Throws `not-confirmed`. */
+/** Asks an interactive user to confirm. Scripts are not asked. Throws `not-confirmed`. */
 async function requireConsent(context: CommandContext, options: OperationOptions, { question, command }: Operation): Promise<void> {
   if (question === null || options.yes || options.json || context.confirm === null) return;
   if (!(await context.confirm(question))) throw new UnderstudyError('not-confirmed', { what: `\`understudy ${command}\`` });
 }
 
-/** Says what would be done. Throws the refusal. */
+/** Prints the steps of a dry run. If the plan is refused, throws the refusal, or with --json returns its exit code. */
 export function tellPlan(context: CommandContext, options: TargetOptions, plan: PlanAnswer): ExitCode {
   if (plan.refusal && !options.json) throw new UnderstudyError(plan.refusal.code, plan.refusal.details);
   if (options.json) {

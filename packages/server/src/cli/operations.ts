@@ -1,9 +1,10 @@
+// Maps the flags and arguments of each command that changes a running cluster to its API request and its messages.
+
 import { APPLY_DELAY_MS_MAX, formatDuration, parseDuration, UnderstudyError } from '@understudy/core/cluster';
 import type { Operation } from './operate.ts';
 
-/** What the commands that change a running cluster ask of its API, by their flags and arguments. */
 
-/** Servers that are copied, or restarted one after the other, take their time. */
+/** For operations that clone servers or restart them one at a time. */
 const LONG_MS = 3_600_000;
 
 export function switchover({ to }: { readonly to?: string }): Operation {
@@ -100,7 +101,7 @@ export function resume(): Operation {
   return { command: 'resume', doing: 'Resuming', timeoutMs: 30_000, question: null, plan: { kind: 'resume' } };
 }
 
-/** Throws `bad-option`. */
+/** Throws `bad-option` for an invalid --delay. */
 export function addReplica({ delay, follows }: { readonly delay?: string; readonly follows?: string }): Operation {
   const applyDelayMs = delay === undefined ? undefined : delayOf(delay);
   return {

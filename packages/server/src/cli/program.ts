@@ -1,3 +1,5 @@
+// Builds the commander program with all commands and flags.
+
 import type { ExitCode } from '@understudy/core/cluster';
 import { Command } from 'commander';
 import type { CommandContext, TargetOptions } from './context.ts';
@@ -8,10 +10,10 @@ import { addMachines } from './program/machines.ts';
 import { addOperations } from './program/operations.ts';
 import { addLifecycle, addMoments } from './program/this-machine.ts';
 
-/** Tells the caller how the command that was run wants to exit. */
+/** Receives the exit code of the command that ran. */
 export type OnExit = (code: ExitCode) => void;
 
-/** All commands of DESIGN.md's list, with their flags. Also the source of the reference and of shell completion. */
+/** Creates the command tree. The CLI reference and shell completion are generated from it too. */
 export function createProgram(context: CommandContext, onExit: OnExit, version: string): Command {
   const program = new Command('understudy')
     .description('Run PostgreSQL as a primary with replicas: one address for your application, reads on the replicas, automatic failover.')
@@ -33,7 +35,7 @@ export function createProgram(context: CommandContext, onExit: OnExit, version: 
   return program;
 }
 
-/** Arguments by their names, as if they were flags. */
+/** Returns the positional arguments by name, so that commands receive them like flags. */
 function operands(command: Command): Record<string, unknown> {
   return Object.fromEntries(command.registeredArguments.map((argument, i) => [argument.name(), command.processedArgs[i]]));
 }

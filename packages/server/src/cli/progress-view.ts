@@ -1,3 +1,5 @@
+// Renders progress events on stderr, for `up` and `restore`.
+
 import { formatBytes } from '@understudy/core/cluster';
 import type { ProgressEvent } from '../supervisor/progress.ts';
 import type { Terminal } from './terminal.ts';
@@ -5,26 +7,26 @@ import type { Terminal } from './terminal.ts';
 const FRAMES = ['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '⠏'];
 const FRAME_MS = 80;
 const BAR_WIDTH = 20;
-/** More would only fill a log. */
+/** Minimum interval between progress lines without a terminal, to keep logs short. */
 const PLAIN_EVERY_MS = 10_000;
 
-/** Shows the steps of `up` on stderr: with spinners and bars on a terminal, as plain lines elsewhere. */
+/** Shows progress with spinners and bars on a terminal, and as plain lines otherwise. */
 export interface ProgressView {
   show(event: ProgressEvent): void;
-  /** Takes spinners away; what is done stays. */
+  /** Removes the spinners. Lines of finished steps remain. */
   end(): void;
 }
 
 export function progressView(terminal: Terminal): ProgressView {
   const view = terminal.errIsTty ? new LiveProgress(terminal) : new PlainProgress(terminal);
   return {
-    // That all is ready is the answer of `up` itself.
+    // `up` prints its own message when the cluster is ready.
     show: event => (event.step === 'ready' && event.state === 'done' ? undefined : view.show(event)),
     end: () => view.end(),
   };
 }
 
-/** A line when a step begins and when it ends, and now and then one that says how far it is. */
+/** Prints a line when a step begins and when it ends, and an occasional progress line in between. */
 class PlainProgress implements ProgressView {
   readonly #terminal: Terminal;
   #toldAtMs = performance.now();
@@ -47,7 +49,7 @@ class PlainProgress implements ProgressView {
   end(): void {}
 }
 
-/** Steps under way are redrawn at the bottom; finished ones scroll away above them. */
+/** Redraws running steps at the bottom of the terminal. Finished steps scroll up above them. */
 class LiveProgress implements ProgressView {
   readonly #terminal: Terminal;
   readonly #running = new Map<string, ProgressEvent>();
@@ -94,7 +96,7 @@ class LiveProgress implements ProgressView {
     const width = this.#terminal.columns() - 1;
     const { cyan } = this.#terminal.errColors;
     for (const event of this.#running.values()) {
-      // A line that wraps could not be erased.
+      // Truncate, because a wrapped line would not be erased completely.
       const text = stepText(event).slice(0, width - 2);
       this.#terminal.err(`${cyan(FRAMES[this.#frame]!)} ${text}\n`);
       this.#drawn += 1;
@@ -106,7 +108,7 @@ function finishedLine(event: ProgressEvent, { errColors }: Terminal): string {
   return event.state === 'done' ? `${errColors.green('✓')} ${event.message}` : `${errColors.red('✗')} ${event.message}`;
 }
 
-/** What a step under way says, with a bar where its length is known. */
+/** Formats a running step, with a progress bar if its total size is known. */
 export function stepText({ message, bytesDone, bytesTotal }: ProgressEvent): string {
   if (bytesDone === undefined) return message;
   if (!bytesTotal) return `${message}  ${formatBytes(bytesDone)}`;

@@ -1,15 +1,17 @@
+// A fallback for `understudy psql -c …` on machines that have no psql: runs the statements through the `pg` driver.
+
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { QueryArrayResult } from 'pg';
 import { messageOf } from './failure.ts';
 import type { Terminal } from './terminal.ts';
 
-/** What is understood of psql's flags where there is no psql: statements, and rows without decoration. */
+/** The subset of psql's flags that the fallback supports: statements (-c) and tuples-only output (-t). */
 export interface PlainCommands {
   readonly statements: readonly string[];
   readonly tuplesOnly: boolean;
 }
 
-/** Null when the arguments need the real psql. */
+/** Parses psql's arguments. Returns null if they need the real psql. */
 export function parsePsqlArguments(args: readonly string[]): PlainCommands | null {
   const statements: string[] = [];
   let tuplesOnly = false;
@@ -26,7 +28,7 @@ export function parsePsqlArguments(args: readonly string[]): PlainCommands | nul
   return statements.length === 0 || statements.some(statement => statement.startsWith('\\')) ? null : { statements, tuplesOnly };
 }
 
-/** Runs the statements of `-c` through the driver, for machines that have no psql. Throws `missing-program` for anything else. */
+/** Runs the statements of `-c` and prints their results. Throws `missing-program` for unsupported arguments. */
 export async function runWithoutPsql(url: string, args: readonly string[], terminal: Terminal): Promise<ExitCode> {
   const commands = parsePsqlArguments(args);
   if (!commands) {
@@ -53,7 +55,7 @@ export async function runWithoutPsql(url: string, args: readonly string[], termi
   }
 }
 
-/** Rows separated by |, as psql -A prints them. */
+/** Formats rows with | between columns, like `psql -A`. */
 function resultText(result: QueryArrayResult<unknown[]>, tuplesOnly: boolean): string {
   if (result.fields.length === 0) return tuplesOnly ? '' : `${[result.command, result.rowCount].filter(part => part !== null).join(' ')}\n`;
   const rows = result.rows.map(row => row.map(value => (value === null ? '' : String(value))).join('|'));

@@ -1,15 +1,17 @@
+// Parses the postgres:// URL that `up --from` accepts for importing a running server.
+
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { Endpoint } from '../postgres/connection.ts';
 
 const TLS_MODES = ['disable', 'require', 'verify-ca', 'verify-full'] as const;
 
-/** `--from` names a running server, not an archive. */
+/** Returns true if the value of `--from` names a running server rather than an archive. */
 export function isServerUrl(text: string): boolean {
   return /^postgres(ql)?:\/\//.test(text);
 }
 
-/** Reads `postgres://user@host:port/database?sslmode=require`, the URL of one server. `password`: where the URL has none. Files of certificates are found from `cwd`. Throws `bad-option`. */
+/** Parses a single-host URL such as `postgres://user@host:port/database?sslmode=require`. `password` is used if the URL has none. Certificate paths are resolved against `cwd`. Throws `bad-option`. */
 export function endpointOf(url: string, password: string = '', cwd: string = process.cwd()): Endpoint {
   const refuse = (why: string): UnderstudyError => new UnderstudyError('bad-option', { option: '--from', why, command: 'up' });
   const parsed = URL.canParse(url) ? new URL(url) : null;

@@ -1,3 +1,5 @@
+// Parses the flags of `understudy proxy` for external servers (--servers, --patroni).
+
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { PATRONI_PORT, readAddresses } from '@understudy/core/routing';
@@ -8,7 +10,7 @@ import { type LoadedSettings, loadSettings } from '../settings/load.ts';
 import type { CommandContext } from './context.ts';
 import type { ServiceOptions } from './service-options.ts';
 
-/** Flags of `proxy`. All but --config are for servers that Understudy did not start. */
+/** Flags of `proxy`. All except --config apply only to external servers. */
 export interface ProxyCommandOptions extends ServiceOptions {
   readonly servers?: string;
   readonly patroni?: string;
@@ -25,14 +27,14 @@ export interface ProxyCommandOptions extends ServiceOptions {
   readonly setupSql?: boolean;
 }
 
-/** The servers that the command line or the environment names; null: none. Throws `bad-option`, `bad-usage`. */
+/** Returns the external servers named by the flags or the environment, or null if there are none. Throws `bad-option` or `bad-usage`. */
 export function serverSource({ env }: CommandContext, options: ProxyCommandOptions): ServerSource | null {
   const { servers, patroni, config } = options;
   if (servers !== undefined && patroni !== undefined)
     throw new UnderstudyError('bad-usage', { why: '--servers and --patroni cannot be used together', help: 'understudy proxy --help' });
   if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
   if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
-  // A configuration file may be that of a proxy of a cluster of Understudy's.
+  // With --config the proxy may belong to an Understudy cluster, so the variable is ignored.
   const named = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
   return named ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', named) } : null;
 }
@@ -45,7 +47,7 @@ function addresses(option: string, text: string, defaultPort?: number): ReturnTy
   }
 }
 
-/** The settings of a proxy in front of such servers. Throws `bad-option`, `bad-config`, `unknown-key`, `bad-usage`. */
+/** Loads the configuration of a proxy for external servers. Throws `bad-option`, `bad-config`, `unknown-key` or `bad-usage`. */
 export function serversProxySettings(
   context: CommandContext,
   options: ProxyCommandOptions,

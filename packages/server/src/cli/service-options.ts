@@ -1,3 +1,5 @@
+// Builds the settings and the context of the `member` and `proxy` services from the command line.
+
 import { UnderstudyError } from '@understudy/core/cluster';
 import { loadServiceSettings, type ServiceContext, type ServiceSettings } from '../service/index.ts';
 import type { CommandContext, TargetOptions } from './context.ts';
@@ -8,14 +10,14 @@ export interface ServiceOptions extends TargetOptions {
   readonly config?: string;
 }
 
-/** The file that --config or UNDERSTUDY_CONFIG names. Throws `bad-usage`, `bad-config`, `unknown-key`. */
+/** Loads the file named by --config or UNDERSTUDY_CONFIG. Throws `bad-usage`, `bad-config` or `unknown-key`. */
 export function serviceSettings(context: CommandContext, options: ServiceOptions, command: 'member' | 'proxy' | 'adopt'): ServiceSettings {
   const file = options.config ?? context.env['UNDERSTUDY_CONFIG'];
   if (!file) throw new UnderstudyError('bad-usage', { why: 'A configuration file is missing', help: `understudy ${command} --help` });
   return loadServiceSettings(context.cwd, file, context.env);
 }
 
-/** What a service says goes to stderr, a line each. */
+/** Creates the context of a service, which logs to stderr and stops on SIGINT or SIGTERM. */
 export function serviceContext(
   context: CommandContext,
   { settings, name }: Pick<ServiceSettings, 'settings' | 'name'>,

@@ -1,13 +1,15 @@
+// A minimal parser of server-sent events, for `understudy events --follow`.
+
 /** One message of a stream of server-sent events. */
 export interface SseMessage {
   readonly event: string;
   readonly data: string;
 }
 
-/** A message of ours is one line of JSON; one that grows past this is not ours. */
+/** The API's messages are single lines of JSON, so a longer message cannot come from it. */
 const MESSAGE_LIMIT_CHARACTERS = 1024 * 1024;
 
-/** Reads messages until the stream ends. Comments and the retry time are passed over. */
+/** Yields messages until the stream ends. Comments and `retry` fields are skipped. */
 export async function* readMessages(stream: ReadableStream<Uint8Array>): AsyncGenerator<SseMessage, void, undefined> {
   const decoder = new TextDecoder();
   let rest = '';

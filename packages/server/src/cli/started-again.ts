@@ -1,3 +1,5 @@
+// Waits for a cluster to restart after `understudy restore` has swapped its data.
+
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { isAlive } from '../supervisor/lock.ts';
 import { notHealthyYet, Patience, STALL_LIMIT_MS } from '../supervisor/patience.ts';
@@ -8,10 +10,7 @@ import { pause } from '../waiting.ts';
 
 const CHECK_EVERY_MS = 100;
 
-/**
- * Waits until a cluster that starts again by itself is healthy, and tells how it is reached. One that did not run before stays stopped: only its operator knows how it is started. An interrupt ends the
- * waiting. Throws `not-healthy-yet`, and `not-running` when its supervisor has ended.
- */
+/** Waits until the restarting cluster is healthy, then prints how to connect. A cluster that was not running stays stopped, because only its operator knows how it should be started. An interrupt ends the wait. Throws `not-healthy-yet`, or `not-running` if the supervisor has exited. */
 export async function whenStartedAgain(
   { paths, supervisorPid }: LocalCluster,
   context: CommandContext,

@@ -1,3 +1,5 @@
+// Renders the status document as text for `understudy status`.
+
 import type { ArchiveStatus } from '@understudy/core/archive';
 import { EXIT, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
 import type { MemberStatus, StatusDocument, Warning } from '../api/types.ts';
@@ -7,11 +9,11 @@ import type { Colors } from './terminal.ts';
 export interface ViewOptions {
   readonly columns: number;
   readonly colors: Colors;
-  /** What somebody should look after. */
+  /** Conditions that need an operator's attention. */
   readonly warnings?: readonly Warning[];
 }
 
-/** How `status` exits. */
+/** Returns the exit code of `status` for a verdict. */
 export function exitOfVerdict(verdict: StatusDocument['verdict']): ExitCode {
   switch (verdict) {
     case 'healthy':
@@ -25,7 +27,7 @@ export function exitOfVerdict(verdict: StatusDocument['verdict']): ExitCode {
   }
 }
 
-/** The status for a person: the verdict in one line, the tree of members, where to connect. Ends with a line break. */
+/** Renders the verdict, the replication tree and the connection details. The text ends with a line break. */
 export function renderStatus(status: StatusDocument, { columns, colors, warnings = [] }: ViewOptions): string {
   const members = tableLines(treeOf(status), memberColumns(status, colors), columns);
   const [titles = '', ...rows] = members;
@@ -55,7 +57,7 @@ function verdictLines(status: StatusDocument, { columns, colors }: ViewOptions):
   return [first.replace(word, colors.bold(paint(word))), ...more];
 }
 
-/** What waits for `understudy restart` or `understudy upgrade`. */
+/** Lists the pending changes that need `understudy restart` or `understudy upgrade`. */
 function restartLines({ members }: StatusDocument, columns: number): readonly string[] {
   const pending = members.flatMap(({ id, pendingRestart }) => (pendingRestart ? [`${id}: ${pendingRestart.join(', ')}`] : []));
   const outdated = members.flatMap(({ id, version, installedVersion }) =>
@@ -74,7 +76,7 @@ interface TreeRow {
   readonly branch: string;
 }
 
-/** The primary first, and what streams from it below it. Without a primary all stand side by side. */
+/** Orders the members as a replication tree with the primary at the root. Without a primary the list is flat. */
 function treeOf(status: StatusDocument): readonly TreeRow[] {
   const primary = status.members.find(member => member.id === status.primary || member.standbyLeader);
   const others = status.members.filter(member => member !== primary);
@@ -82,7 +84,7 @@ function treeOf(status: StatusDocument): readonly TreeRow[] {
   return [{ member: primary, branch: '' }, ...rowsBelow(primary.id, others, '')];
 }
 
-/** Who streams from that member, each with those that stream from it in turn. */
+/** Returns the rows of the members that stream from `parent`, each followed by its own downstream replicas. */
 function rowsBelow(parent: string, members: readonly MemberStatus[], indent: string): readonly TreeRow[] {
   const children = members.filter(member => parentOf(member, members) === parent || (indent === '' && parentOf(member, members) === null));
   return children.flatMap((member, i) => {
@@ -91,7 +93,7 @@ function rowsBelow(parent: string, members: readonly MemberStatus[], indent: str
   });
 }
 
-/** The replica that it streams from; null where that is the primary, or nobody, or a circle by reports that have met. */
+/** Returns the replica that the member streams from. Returns null if it streams from the primary or not at all, or if reports of different ages form a cycle. */
 function parentOf(member: MemberStatus, members: readonly MemberStatus[]): string | null {
   const fromOf = (id: string | null | undefined): string | null => members.find(each => each.id === id)?.cascade?.from ?? null;
   const passed = new Set<string>();
@@ -164,7 +166,7 @@ function paintState(member: MemberStatus, colors: Colors): (text: string) => str
   }
 }
 
-/** Breaks between facts only. */
+/** Formats the summary facts, wrapping lines only between facts. */
 function factLines({ router, durability, paused, term, standby }: StatusDocument, columns: number): readonly string[] {
   const reads = Object.values(router.reads).reduce((sum, count) => sum + count, 0);
   const parts = [

@@ -1,3 +1,5 @@
+// Stops a local cluster, for `down`, `destroy` and `restore`.
+
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { PlanAnswer } from '../api/types.ts';
 import { lockHolder } from '../supervisor/lock.ts';
@@ -5,7 +7,7 @@ import { forgetStartAgain, wishStartAgain } from '../supervisor/start-again.ts';
 import { clientOf, type LocalCluster } from './target.ts';
 import { poll } from '../waiting.ts';
 
-/** A clean shutdown of PostgreSQL writes out all that is in memory. */
+/** Generous, because PostgreSQL's shutdown checkpoint writes out all dirty buffers. */
 const CLEAN_STOP_MS = 60_000;
 const CHECK_EVERY_MS = 50;
 
@@ -14,17 +16,14 @@ export interface StopOutcome {
   readonly stopped: boolean;
 }
 
-/**
- * Stops everything of a cluster: its supervisor, asked over HTTP or by SIGTERM when it does not listen, and servers that a
- * killed supervisor has left behind. Throws `timed-out`.
- */
+/** Stops the supervisor (through its API, or with SIGTERM if it does not respond), or the servers that a killed supervisor left running. Throws `timed-out`. */
 export async function stopCluster(cluster: LocalCluster, tell: (text: string) => void): Promise<StopOutcome> {
-  // Of a restore that was killed before it had stopped anything.
+  // A restore that was killed before it stopped the cluster may have left a restart request.
   forgetStartAgain(cluster.paths);
   return await stop(cluster, tell);
 }
 
-/** The same, but a cluster that runs starts again by itself when its data is free (see start-again.ts). Throws `timed-out`. */
+/** Like `stopCluster`, but a running cluster restarts by itself once the restore releases its data. Throws `timed-out`. */
 export async function stopForRestore(cluster: LocalCluster, tell: (text: string) => void): Promise<void> {
   if (cluster.supervisorPid !== null) wishStartAgain(cluster.paths);
   await stop(cluster, tell);
@@ -35,14 +34,14 @@ async function stop(cluster: LocalCluster, tell: (text: string) => void): Promis
   if (supervisorPid === null) return await stopLeftovers(paths.root);
   tell(`Stopping the cluster in ${paths.root}…`);
   await askToStop(cluster, supervisorPid);
-  // The lock names the live supervisor; a process id alone could have been given to another.
+  // Check the lock rather than the process ID alone, which could have been reused.
   const gone = await poll(() => (lockHolder(paths.lock) === supervisorPid ? null : true), CLEAN_STOP_MS, CHECK_EVERY_MS);
   if (!gone)
     throw new UnderstudyError('timed-out', { what: `The end of the supervisor (process ${supervisorPid})`, limitMs: CLEAN_STOP_MS });
   return { message: `The cluster in ${paths.root} is stopped.`, stopped: true };
 }
 
-/** What stopping would do. A supervisor that does not answer is stopped by a signal. */
+/** Returns the dry-run plan for stopping the cluster. An unresponsive supervisor would be stopped by a signal. */
 export async function planOfStop(cluster: LocalCluster): Promise<PlanAnswer> {
   const told = (...steps: string[]): PlanAnswer => ({ allowed: true, member: null, steps, refusal: null });
   const { paths, supervisorPid } = cluster;
@@ -57,7 +56,7 @@ async function askToStop(cluster: LocalCluster, pid: number): Promise<void> {
   try {
     await clientOf(cluster).operate('POST', '/shutdown', {}, CLEAN_STOP_MS);
   } catch {
-    // The lock proves that this process is our supervisor; it takes the signal for the same wish.
+    // The lock proves that this process is the cluster's supervisor, which treats SIGTERM as a shutdown request.
     if (lockHolder(cluster.paths.lock) === pid) process.kill(pid, 'SIGTERM');
   }
 }

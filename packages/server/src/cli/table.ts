@@ -1,7 +1,9 @@
+// Lays out text tables and wraps text to the width of the terminal.
+
 export interface Column<Row> {
   readonly title: string;
   readonly align: 'left' | 'right';
-  /** Columns are left out from the highest number down until the table fits; 0 always stays. */
+  /** Columns are dropped, highest rank first, until the table fits. Rank 0 is never dropped. */
   readonly rank: number;
   readonly cell: (row: Row) => string;
   /** Colours a padded cell. */
@@ -10,7 +12,7 @@ export interface Column<Row> {
 
 const GAP = '  ';
 
-/** Lines of a table no wider than `width`, if leaving out columns can do it. The first line is the titles. */
+/** Returns the lines of a table, starting with the header. Drops columns as needed and allowed to fit `width`. */
 export function tableLines<Row>(rows: readonly Row[], columns: readonly Column<Row>[], width: number): readonly string[] {
   let shown = columns.map(column => ({ column, width: Math.max(column.title.length, ...rows.map(row => column.cell(row).length)) }));
   while (lineWidth(shown) > width) {
@@ -36,7 +38,7 @@ function lineWidth(shown: readonly { readonly width: number }[]): number {
   return shown.reduce((sum, { width }) => sum + width, 0) + GAP.length * (shown.length - 1);
 }
 
-/** Breaks text at spaces into lines of at most `width` characters; a longer word stands alone. */
+/** Wraps text at spaces into lines of at most `width` characters. A longer word gets a line of its own. */
 export function wrap(text: string, width: number): readonly string[] {
   const lines: string[] = [];
   let line = '';

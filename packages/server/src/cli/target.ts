@@ -1,3 +1,5 @@
+// Finds the cluster that a command addresses, through --data or --url, and creates a client for its API.
+
 import { existsSync, readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { type SourceTls, UnderstudyError } from '@understudy/core/cluster';
@@ -10,12 +12,12 @@ import { ApiClient } from './api-client.ts';
 import type { CommandContext, TargetOptions } from './context.ts';
 import { existingClusterDirectory } from './data-dir.ts';
 
-/** A cluster on this machine, by its directory. */
+/** A cluster in a directory of this machine. */
 export interface LocalCluster {
   readonly paths: ClusterPaths;
-  /** Null when no supervisor runs, or the one that runs has not said yet where it listens. */
+  /** Null if no supervisor is running, or it has not yet written its runtime file. */
   readonly runtime: RuntimeInfo | null;
-  /** The live supervisor, also before it has written its runtime file. */
+  /** The PID of the running supervisor, known even before it writes its runtime file. Null if none is running. */
   readonly supervisorPid: number | null;
 }
 
@@ -26,7 +28,7 @@ export function localCluster(directory: string): LocalCluster {
   return { paths, supervisorPid, runtime: runtime?.pid === supervisorPid ? runtime : null };
 }
 
-/** The directory that --data, the environment or the configuration name, or the default. */
+/** Inspects the directory named by --data, the environment or the configuration file, or else the default directory. */
 export async function findLocalCluster(context: CommandContext, options: TargetOptions, command: string): Promise<LocalCluster> {
   return localCluster(await existingClusterDirectory(targetSettings(context, options, command), context.cwd));
 }
@@ -35,10 +37,7 @@ function targetSettings(context: CommandContext, options: TargetOptions, command
   return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
 }
 
-/**
- * How its servers are reached from here: those of machines with certificates take nobody from elsewhere in the clear, and theirs are of the same authority as that of the API. Null: nothing
- * there is encrypted.
- */
+/** Returns the TLS options for connecting directly to the cluster's servers, or null if they do not use TLS. Servers with machine certificates refuse unencrypted remote connections, and their certificates have the same authority as the API's. */
 export async function tlsToServers(context: CommandContext, options: TargetOptions, command: string): Promise<SourceTls | null> {
   const isElsewhere = options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL']);
   const named = options.ca ?? context.env['UNDERSTUDY_CA'];
@@ -47,7 +46,7 @@ export async function tlsToServers(context: CommandContext, options: TargetOptio
   return rootCert === null ? null : { mode: 'verify-ca', rootCert, cert: null, key: null };
 }
 
-/** The API of the cluster that is meant. Throws `no-cluster` or `not-running` when there is nobody to ask. */
+/** Returns a client for the API of the target cluster. Throws `no-cluster` or `not-running` if a local cluster has no API to connect to. */
 export async function connect(context: CommandContext, options: TargetOptions, command: string): Promise<ApiClient> {
   const url = options.url ?? (options.data === undefined ? context.env['UNDERSTUDY_URL'] : undefined);
   if (url) {
@@ -59,7 +58,7 @@ export async function connect(context: CommandContext, options: TargetOptions, c
   return clientOf(cluster);
 }
 
-/** Throws `no-cluster` or `not-running`. */
+/** Returns a client for a local cluster's API. Throws `no-cluster` or `not-running`. */
 export function clientOf(cluster: LocalCluster): ApiClient {
   const { paths, runtime } = cluster;
   if (runtime) {
@@ -69,13 +68,13 @@ export function clientOf(cluster: LocalCluster): ApiClient {
   throw new UnderstudyError(existsSync(paths.marker) ? 'not-running' : 'no-cluster', { path: paths.root });
 }
 
-/** An API that listens everywhere is asked on this machine. */
+/** Returns the URL of a local cluster's API. A wildcard listen address is replaced by loopback. */
 export function apiUrl({ http }: RuntimeInfo): string {
   const host = http.host === '0.0.0.0' ? '127.0.0.1' : http.host === '::' ? '::1' : http.host;
   return `${http.ca === undefined ? 'http' : 'https'}://${host.includes(':') ? `[${host}]` : host}:${http.port}`;
 }
 
-/** The certificate of the authority that the API's own must be of. */
+/** Reads the certificate of the authority that must have signed the API's certificate. */
 function readAuthority(path: string, command: string): string {
   try {
     return readFileSync(path, 'utf8');

@@ -1,8 +1,10 @@
+// Wraps a terminal so that the commands suggested in messages match how the user invoked the program.
+
 import type { CommandContext } from './context.ts';
 import { type Caller, withCommands } from './hints.ts';
 import type { Terminal } from './terminal.ts';
 
-/** What is said to people names commands as they can type them. `out` may carry data, and is left alone. */
+/** Returns a terminal that rewrites the commands in messages on `err`. `out` may carry data, so it is not changed. */
 export function tellingCommands(terminal: Terminal, caller: Caller): Terminal {
   const { outIsTty, errIsTty, outColors, errColors } = terminal;
   return {
@@ -16,7 +18,7 @@ export function tellingCommands(terminal: Terminal, caller: Caller): Terminal {
   };
 }
 
-/** The context in which a command speaks of another cluster than that which it was called for: what it advises must not be done to the first. */
+/** Returns a context whose hints refer to the cluster in `directory`, so that the user does not apply them to the cluster that the command was invoked for. */
 export function aboutCluster(context: CommandContext, directory: string): CommandContext {
   const caller = { ...context.caller, data: directory };
   return { ...context, caller, terminal: tellingCommands(context.terminal, caller) };

@@ -1,8 +1,10 @@
+// The output streams of a command, behind an interface that tests can replace.
+
 import pc from 'picocolors';
 
 type Colors = ReturnType<typeof pc.createColors>;
 
-/** Where a command writes: data to `out`, progress and words to `err`. Everything a command knows of its surroundings, so that tests can give others. */
+/** A command writes data to `out`, and progress and messages to `err`. */
 export interface Terminal {
   out(text: string): void;
   err(text: string): void;
@@ -10,15 +12,15 @@ export interface Terminal {
   readonly errIsTty: boolean;
   /** Width of `out` in characters. */
   columns(): number;
-  /** Colours for `out`; they do nothing when it is not a TTY or NO_COLOR is set. */
+  /** Colours for `out`. They are disabled if it is not a TTY or NO_COLOR is set. */
   readonly outColors: Colors;
   readonly errColors: Colors;
 }
 
-/** Width where there is none to ask. */
+/** The width to use when the output is not a terminal. */
 const COLUMNS_DEFAULT = 100;
 
-/** The terminal, or the files and pipes, of this process. */
+/** Returns the Terminal for this process's stdout and stderr, which may be files or pipes. */
 export function processTerminal(): Terminal {
   const { stdout, stderr, env } = process;
   const colors = (stream: NodeJS.WriteStream): Colors => pc.createColors(stream.isTTY && !env['NO_COLOR'] && env['TERM'] !== 'dumb');
@@ -27,7 +29,7 @@ export function processTerminal(): Terminal {
     err: text => void stderr.write(text),
     outIsTty: stdout.isTTY,
     errIsTty: stderr.isTTY,
-    // A terminal that does not know its size says 0.
+    // A terminal of unknown size reports 0 columns.
     columns: () => stdout.columns || COLUMNS_DEFAULT,
     outColors: colors(stdout),
     errColors: colors(stderr),

@@ -1,3 +1,5 @@
+// `up --detach`: starts the supervisor as a background process, under a shell loop that restarts it if it is killed, and waits until the cluster is healthy.
+
 import { type ChildProcess, fork, spawn } from 'node:child_process';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -10,15 +12,12 @@ import { type ProgressView, progressView } from './progress-view.ts';
 import { clientOf, localCluster } from './target.ts';
 import { printReached, reachedBy } from './up-result.ts';
 
-/** For a supervisor that says nothing at all; one that lives tells what it waits for, and when it has waited long enough. */
+/** Applies only to a supervisor that sends no message at all. A live supervisor reports its progress and applies its own timeout. */
 const SILENCE_LIMIT_MS = 180_000;
-/** Lines of the log that are shown when the supervisor dies. */
+/** Number of log lines shown when the supervisor dies. */
 const LOG_TAIL_LINES = 15;
 
-/**
- * Starts a supervisor in a process of its own, and returns when the cluster is healthy. `args` is its command line; that of this process unless it is given.
- * Throws what the child tells, or `supervisor-failed`.
- */
+/** Starts a supervisor in a separate process and returns when the cluster is healthy. `args` is its command line, by default that of this process. Throws the error that the child reports, or `supervisor-failed`. */
 export async function startDetached(
   directory: string,
   context: CommandContext,
@@ -48,8 +47,9 @@ export async function startDetached(
 }
 
 /**
- * Runs the supervisor, and again when it was killed, as for memory; one that ends by itself, or is asked to, has its reasons. A new one is given some time for what the old one has left, as a port. A
- * shell costs next to nothing, and has no reason to die. Whoever started the first is not spoken to again.
+ * Runs the supervisor and restarts it after it was killed, for example by the OOM killer. A supervisor that exits by itself or on request is not restarted. After a kill, a few attempts are made, because resources of the old process, such as a port, may still be in use.
+ *
+ * A shell is used because it needs almost no memory and is unlikely to die. Restarted supervisors have no IPC channel to the original command.
  */
 const GUARD = `"$@"; code=$?; tries=0
 while :; do
@@ -62,7 +62,7 @@ while :; do
 done
 exit "$code"`;
 
-/** The same command line without --detach, in a session of its own, so that closing the terminal does not end it. */
+/** Spawns the same command line without --detach, in a new session, so that closing the terminal does not terminate it. */
 function spawnSupervisor(given: readonly string[], logFile: string): ChildProcess {
   const args = given.filter(argument => argument !== '--detach' && argument !== '--json');
   const program = [process.argv[1]!, ...args, '--background'];
@@ -105,7 +105,7 @@ function untilHealthy(child: ChildProcess, view: ProgressView, logFile: string):
     });
     child.once('exit', (code, signal) => {
       const died = (): void => settle(() => reject(diedError(code, signal, logFile)));
-      // What it said last may still be in the channel.
+      // The child's last message may still be in the IPC channel.
       if (child.connected) child.once('disconnect', died);
       else died();
     });
@@ -119,7 +119,7 @@ function diedError(code: number | null, signal: string | null, logFile: string):
   return new UnderstudyError('supervisor-failed', { why: tail === '' ? how : `${how}; its last messages were:\n${tail}\n`, log: logFile });
 }
 
-/** Nothing was begun, and why has been told: the folder that we made for the log goes again. */
+/** Removes the log directory that this command created if no cluster was created. The error has already been reported. */
 function forgetLog(paths: ClusterPaths): void {
   if (existsSync(paths.marker)) return;
   rmSync(paths.log, { recursive: true, force: true });

@@ -1,3 +1,5 @@
+// Runs the supervisor in the current process, for plain `up` and for the background process of `up --detach`.
+
 import type { Settings } from '@understudy/core/cluster';
 import type { LoadedSettings } from '../settings/load.ts';
 import { onReload } from '../settings/reloads.ts';
@@ -15,15 +17,15 @@ import { withoutPassword } from '../api/redact.ts';
 
 export interface ForegroundOptions {
   readonly json: boolean;
-  /** Started by `up --detach`: progress and outcome go over IPC, the rest into the log. */
+  /** True if started by `up --detach`. Progress and the result are then sent over IPC, and other output goes to the log. */
   readonly background: boolean;
-  /** What a new cluster begins with; null: nothing. */
+  /** The source of a new cluster's initial data; null for an empty cluster. */
   readonly origin: Origin | null;
   /** Reads the settings again. */
   readonly reload: () => LoadedSettings;
 }
 
-/** Runs the cluster in this process until it is stopped; after a restore, again. Throws what keeps it from starting. */
+/** Runs the cluster until it is stopped, and restarts it after a restore. Throws if it cannot start. */
 export async function runForeground(
   loaded: LoadedSettings,
   directory: string,
@@ -36,7 +38,7 @@ export async function runForeground(
     await runOnce({ loaded: reloaded(loaded, options), directory, context, options: { ...options, origin: null }, stop });
 }
 
-/** The settings as they are now. A file that has become unreadable since keeps no cluster from starting again. */
+/** Reloads the settings. If the file has become unreadable, the previous settings are used so that the cluster still restarts. */
 function reloaded(before: LoadedSettings, { reload }: ForegroundOptions): LoadedSettings {
   try {
     return reload();
@@ -85,7 +87,7 @@ async function runOnce({ loaded, directory, context, options, stop }: Run): Prom
   }
 }
 
-/** Traces, if OpenTelemetry's variables ask for them; else nothing is loaded. */
+/** Starts tracing if the OpenTelemetry environment variables enable it; otherwise the library is not loaded. Returns a function that stops tracing. */
 async function traced(
   { facade }: Supervisor,
   { logLevel, logFormat }: Settings,
@@ -98,7 +100,7 @@ async function traced(
   return startTraces(facade, { settings, version: packageVersion(), member: null, warn: message => log.warn(message) });
 }
 
-/** Waits for the cluster to be healthy, says so, and shows what happens from then on. */
+/** Waits until the cluster is healthy, reports that, and then logs the cluster's events. */
 async function announce(
   supervisor: Supervisor,
   settings: Settings,
@@ -122,7 +124,7 @@ async function announce(
     if (healthy) await tellParent({ kind: 'healthy', status });
   } else printReached({ status, url: facade.url('router'), token: facade.token, mode: 'foreground' }, context, options.json);
   if (options.json) return;
-  // In the foreground somebody looks, also through a pipe.
+  // In the foreground a person reads the log, even through a pipe.
   const { logLevel: level, logFormat } = settings;
   const log = terminalLog(terminal, {
     level,

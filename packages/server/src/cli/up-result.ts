@@ -1,3 +1,5 @@
+// Prints how to connect to a cluster once it is ready, at the end of `up`, `switch` and `restore`.
+
 import type { StatusDocument } from '../api/types.ts';
 import { withoutPassword } from '../api/redact.ts';
 import type { ApiClient } from './api-client.ts';
@@ -6,20 +8,20 @@ import { commandText } from './hints.ts';
 
 export interface Reached {
   readonly status: StatusDocument;
-  /** With the password. */
+  /** The router's connection string, including the password. */
   readonly url: string;
   readonly token: string;
-  /** Stopped by Ctrl-C in this terminal, or by a command. */
+  /** A foreground cluster is stopped with Ctrl-C, a detached one with `understudy down`. */
   readonly mode: 'foreground' | 'detached';
 }
 
-/** What `up` says when the cluster can be used: the status as JSON on stdout, or how to use it. */
+/** Prints usage hints to stdout, or the status document if `json` is set. */
 export function printReached(reached: Reached, context: CommandContext, json: boolean): void {
   const { terminal } = context;
   terminal.out(json ? `${JSON.stringify(reached.status, null, 2)}\n` : welcome(reached, context));
 }
 
-/** Secrets are shown on a terminal only: whatever is not one may be a log. */
+/** Includes secrets only on a terminal, because any other output may end up in a log. */
 function welcome({ status, url, token, mode }: Reached, { terminal, caller }: CommandContext): string {
   const command = (text: string): string => commandText(caller, text);
   const { bold, dim, green } = terminal.outColors;
@@ -37,7 +39,7 @@ function welcome({ status, url, token, mode }: Reached, { terminal, caller }: Co
   ].join('\n')}\n`;
 }
 
-/** Asks a running cluster for all that is printed. */
+/** Fetches the status and the connection string from a running cluster. */
 export async function reachedBy(client: ApiClient, token: string, mode: Reached['mode']): Promise<Reached> {
   const [status, url] = await Promise.all([client.status(), client.connectionUrl('router')]);
   return { status, url, token, mode };

@@ -1,3 +1,5 @@
+// Handles `up` for a cluster that is already running.
+
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { LoadedSettings } from '../settings/load.ts';
 import { archiveSpec } from '../supervisor/archive.ts';
@@ -14,12 +16,12 @@ import { printReached, reachedBy } from './up-result.ts';
 import type { UpOptions } from './up-settings.ts';
 import { pause, poll } from '../waiting.ts';
 
-/** A supervisor that has just been started by somebody else gets this long to listen. */
+/** How long to wait for a supervisor that another command has just started to listen. */
 const LISTEN_LIMIT_MS = 120_000;
 const CHECK_EVERY_MS = 100;
 const ADD_REPLICA_LIMIT_MS = 3_600_000;
 
-/** `up` on a cluster that runs: adds the replicas that are asked for and missing, and tells the status; with --detach when it is healthy. Throws `needs-restart`, `timed-out`. */
+/** Adds replicas if --replicas asks for more than exist, and prints the status. With --detach it first waits for the cluster to be healthy. Throws `needs-restart` or `timed-out`. */
 export async function joinRunning(
   directory: string,
   loaded: LoadedSettings,
@@ -39,7 +41,7 @@ export async function joinRunning(
   return options.detach ? exitOfVerdict(reached.status.verdict) : EXIT.ok;
 }
 
-/** Waits as long as the cluster gets closer to being healthy; the status is told in either case. */
+/** Waits until the cluster is healthy or stops making progress. The caller prints the status in either case. */
 async function whenHealthyOrStalled(client: ApiClient): Promise<void> {
   const patience = new Patience(performance.now());
   for (;;) {
@@ -49,7 +51,7 @@ async function whenHealthyOrStalled(client: ApiClient): Promise<void> {
   }
 }
 
-/** What was said on the command line and cannot be done now is not passed over in silence. Throws `needs-restart`. */
+/** Throws `needs-restart` if a flag changes a setting that a running cluster cannot apply, rather than ignoring the flag. */
 function requireSame({ settings, sources }: LoadedSettings, directory: string, { router }: RuntimeInfo): void {
   const { archive, durability } = readStateFile(clusterPaths(directory).state).state;
   const options = [

@@ -1,3 +1,5 @@
+// The flags of `understudy up`, and their mapping to settings.
+
 import { type LoadedSettings, loadSettings } from '../settings/load.ts';
 import type { CommandContext, TargetOptions } from './context.ts';
 
@@ -21,18 +23,18 @@ export interface UpOptions extends TargetOptions {
   readonly standbySecrets?: string;
   readonly standbyPasswordFile?: string;
   readonly config?: string;
-  /** Directory of a backup. */
+  /** The directory of a backup to create the cluster from. */
   readonly fromBackup?: string;
-  /** A running server, or an archive and the moment. */
+  /** The URL of a running server, or an archive. For an archive, `at` is the recovery target. */
   readonly from?: string;
   readonly at?: string;
   readonly follow?: boolean;
   readonly detach?: boolean;
-  /** This process was started by `up --detach`: it tells its progress over IPC. */
+  /** True if this process was started by `up --detach` and reports its progress over IPC. */
   readonly background?: boolean;
 }
 
-/** The settings of `up`. A directory of programs without a provider means the system's. */
+/** Loads the settings of `up`. --bin-dir without --provider implies the `system` provider. */
 export function upSettings(context: CommandContext, options: UpOptions): LoadedSettings {
   const { data, port, httpPort, host, httpHost, replicas, durability, consistency, binDir } = options;
   const provider = options.provider ?? (binDir === undefined ? undefined : 'system');

@@ -1,28 +1,27 @@
+// The logger of Understudy's processes. It writes plain lines or JSON, and redacts secrets.
+
 import { type EventDraft, levelOf, LOG_LEVELS, type LogLevel } from '@understudy/core/cluster';
 import { redacted } from './redact.ts';
 
-/** `pretty`: for eyes; `json`: one object a line, for programs; `auto`: pretty on a terminal, else json. */
+/** `pretty` is human-readable, `json` is one object per line, and `auto` is `pretty` on a terminal and `json` otherwise. */
 export type LogFormat = 'auto' | 'pretty' | 'json';
 
 export interface LogOptions {
   readonly level: LogLevel;
   readonly format: LogFormat;
-  /** Who speaks: `supervisor`, `member n1`, `proxy p1`. */
+  /** Name of the process, such as `supervisor`, `member n1` or `proxy p1`. */
   readonly name: string;
 }
 
-/** Where the lines go. */
+/** The destination of log lines. */
 export interface LogSink {
   readonly isTty: boolean;
   readonly write: (text: string) => void;
-  /** How a person is told of an event: the line of `understudy events`. */
+  /** Formats an event for the `pretty` format, in the same way as `understudy events`. */
   readonly eventLine: (event: EventDraft) => string;
 }
 
-/**
- * The log of a process of ours: what it says, and the cluster's events. Nothing is loaded for it and nothing is queued, so that it costs a start
- * nothing; a line is written before the call returns, as far as the stream takes it.
- */
+/** Logs a process's messages and the cluster's events. It loads no library, so it adds nothing to the startup time, and it has no queue: each line is passed to the sink before the call returns. */
 export class Log {
   readonly #options: LogOptions;
   readonly #sink: LogSink;
@@ -60,7 +59,7 @@ export class Log {
     return LOG_LEVELS.indexOf(level) >= LOG_LEVELS.indexOf(this.#options.level);
   }
 
-  /** Strings are cleaned one by one: the line as a whole must stay JSON. */
+  /** Redacts each string separately, so that the line stays valid JSON. */
   #line(atMs: number, level: LogLevel, fields: Readonly<Record<string, unknown>>): void {
     const record = { time: new Date(atMs).toISOString(), level, name: this.#options.name, ...fields };
     const clean = (_key: string, value: unknown): unknown => (typeof value === 'string' ? redacted(value) : value);

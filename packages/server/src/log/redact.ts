@@ -1,3 +1,5 @@
+// Removes secrets from text before it is logged.
+
 const SECRETS: readonly (readonly [RegExp, string])[] = [
   // postgres://user:password@host
   [/(:\/\/[^\s:/@]*:)[^\s@/]+@/g, '$1***@'],
@@ -6,7 +8,7 @@ const SECRETS: readonly (readonly [RegExp, string])[] = [
   [/\bSCRAM-SHA-256\$[^\s"']+/g, 'SCRAM-SHA-256$***'],
 ];
 
-/** The text without passwords, tokens and SCRAM secrets, whoever put them there. */
+/** Replaces passwords, tokens and SCRAM verifiers in the text with `***`. */
 export function redacted(text: string): string {
   return SECRETS.reduce((clean, [pattern, instead]) => clean.replaceAll(pattern, instead), text);
 }

@@ -1,3 +1,5 @@
+// Adds this machine's node to an etcd cluster and removes it, through etcd's membership API.
+
 import { readFileSync, writeFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
@@ -6,18 +8,18 @@ import { askEtcd, type EtcdMember, membersOf } from '../store/etcd/nodes.ts';
 import { type EtcdStep, etcdStep, initialCluster } from './etcd-step.ts';
 import type { EtcdNode, Machine } from './files.ts';
 
-/** A node that was just removed may have led the others: they refuse until they have another leader, and have heard of each other for a while (etcd's strict-reconfig-check). */
+/** A node that was just removed may have been the leader. The others refuse changes until they have elected a new one and have been connected for a while (etcd's strict-reconfig-check). */
 const CHANGE_LIMIT_MS = 30_000;
 const RETRY_MS = 500;
 
-/** What the machine's node has to do to belong to its etcd, as the others see it. */
+/** Queries the other nodes and decides what this machine's node must do to join them. */
 export async function planNode({ node, endpoints, tls }: Machine, mayReplace: boolean): Promise<EtcdStep> {
   if (node === null) return { kind: 'stay' };
   const others = endpoints.filter(endpoint => endpoint !== node.clientUrl);
   return etcdStep(node, node.hasData ? null : await membersOf(others, tls), mayReplace);
 }
 
-/** Tells the others, and has the node's file say who they are: it begins as one of them. Throws `store-unreachable`. */
+/** Registers the node with the other nodes, and writes the current membership into its configuration file so that it starts as part of the existing cluster. Throws `store-unreachable`. */
 export async function enterEtcd(
   { endpoints, tls }: Machine,
   node: EtcdNode,
@@ -35,7 +37,7 @@ export async function enterEtcd(
   writeFileSync(node.file, document.toString());
 }
 
-/** Throws `store-unreachable`. */
+/** Removes the node with this etcd member ID. Throws `store-unreachable`. */
 export async function removeNode(endpoints: readonly string[], tls: EtcdTls, id: string): Promise<void> {
   await change(endpoints, tls, {
     path: 'cluster/member/remove',
@@ -50,7 +52,7 @@ interface Change {
   readonly isDone: (members: readonly EtcdMember[]) => boolean;
 }
 
-/** Until it is done, for a while. An attempt whose answer was lost may have done it, and the next one is refused then for any reason. Throws `store-unreachable`. */
+/** Retries a membership change until it is applied or times out. An attempt whose response was lost may have succeeded and make the next one fail with any error, so the membership is checked after each failure. Throws `store-unreachable`. */
 async function change(endpoints: readonly string[], tls: EtcdTls, { path, body, isDone }: Change): Promise<void> {
   const end = performance.now() + CHANGE_LIMIT_MS;
   for (;;) {

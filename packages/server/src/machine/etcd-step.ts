@@ -1,6 +1,8 @@
+// Pure decisions about how a machine's etcd node joins its cluster.
+
 import type { EtcdMember } from '../store/etcd/nodes.ts';
 
-/** This machine's node, as its file says it. */
+/** This machine's etcd node, as described by its configuration file. */
 export interface OwnNode {
   readonly name: string;
   readonly peerUrl: string;
@@ -8,16 +10,18 @@ export interface OwnNode {
 }
 
 /**
- * How this machine's node comes to its etcd. `stay`: it belongs there, or all begin together as their files say. `enter`: the others are told first; `remove` is the node that it takes the place
- * of: its own former self, whose data is lost, or one of its name on another machine.
+ * What the node must do to join.
+ *
+ * - `stay`: nothing. The node is already a member, or all nodes bootstrap together from their files.
+ * - `enter`: the other nodes are updated first. `remove` is the node being replaced: this node's previous incarnation, whose data is lost, or a node with the same name on another machine.
  */
 export type EtcdStep =
   | { readonly kind: 'stay' }
   | { readonly kind: 'enter'; readonly remove: EtcdMember | null; readonly add: boolean }
-  /** A node of its name is elsewhere, and may come back. */
+  /** A node with the same name exists on another machine and may come back. */
   | { readonly kind: 'taken'; readonly by: EtcdMember };
 
-/** `members`: what the other nodes say; null: none of them answers. `mayReplace`: the machine of the same name is gone for good. Pure. */
+/** Plans the join. `members` is the membership that the other nodes report, or null if none responds. `mayReplace` is true if the machine with the same node name is permanently lost. */
 export function etcdStep(own: OwnNode, members: readonly EtcdMember[] | null, mayReplace: boolean): EtcdStep {
   if (own.hasData || members === null) return { kind: 'stay' };
   const same = members.find(({ peerURLs }) => peerURLs.includes(own.peerUrl));
@@ -30,7 +34,7 @@ export function etcdStep(own: OwnNode, members: readonly EtcdMember[] | null, ma
   return { kind: 'enter', remove: namesake ?? null, add: true };
 }
 
-/** `initial-cluster` for a node that enters: all nodes as they are then, itself under its own name. Pure. */
+/** Returns etcd's `initial-cluster` value for a joining node: all current nodes, with this node under its own name. */
 export function initialCluster(own: OwnNode, members: readonly EtcdMember[]): string {
   return members
     .flatMap(({ name, peerURLs }) => peerURLs.map(url => `${url === own.peerUrl || !name ? own.name : name}=${url}`))

@@ -1,3 +1,5 @@
+// Reads the files that `understudy init` generated for a machine, to find out which components run on it and how to reach etcd.
+
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -6,18 +8,18 @@ import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { OwnNode } from './etcd-step.ts';
 import { readNamedFile } from '../settings/file.ts';
 
-/** What may run on a machine: each has its file, written by `understudy init`, and its unit. */
+/** The components that can run on a machine. Each has a configuration file, written by `understudy init`, and a systemd unit. */
 export const PARTS = ['etcd', 'member', 'proxy'] as const;
 export type Part = (typeof PARTS)[number];
 
-/** A machine by the files in its directory. */
+/** A machine, as described by the files in its configuration directory. */
 export interface Machine {
   readonly directory: string;
   readonly parts: readonly Part[];
   readonly tls: EtcdTls;
-  /** Null: no etcd runs here. */
+  /** Null if etcd does not run on this machine. */
   readonly node: EtcdNode | null;
-  /** `https://host:2379` of all nodes of etcd that its files name. */
+  /** The client URLs (`https://host:2379`) of all etcd nodes named in the files. */
   readonly endpoints: readonly string[];
 }
 
@@ -39,7 +41,7 @@ interface ServiceFile {
   readonly etcd: { readonly endpoints: readonly string[] };
 }
 
-/** Throws `no-machine-files`, `bad-config`. */
+/** Reads the machine's configuration directory. Throws `no-machine-files` or `bad-config`. */
 export function readMachine(directory: string): Machine {
   const parts = PARTS.filter(part => existsSync(join(directory, `${part}.yaml`)));
   if (parts.length === 0) throw new UnderstudyError('no-machine-files', { path: directory });
@@ -63,7 +65,7 @@ function nodeOf(file: string): EtcdNode {
   };
 }
 
-/** A machine with nothing but etcd knows the others by how they speak among themselves; clients are served at the port that its own has. */
+/** A machine that runs only etcd knows just the peer URLs of the other nodes. Their client port is assumed to equal its own. */
 function clientUrlsOf({ file, clientUrl }: EtcdNode): readonly string[] {
   const { port } = new URL(clientUrl);
   const { 'initial-cluster': nodes } = parsed<EtcdFile>(file);

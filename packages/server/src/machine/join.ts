@@ -1,3 +1,5 @@
+// Plans the steps of `understudy machine join` and `machine replace`: file permissions, etcd membership and systemd units.
+
 import { chmodSync, existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -6,25 +8,22 @@ import type { EtcdStep } from './etcd-step.ts';
 import type { EtcdNode, Machine } from './files.ts';
 import { hasSystemd, idleServices, installUnits, servicesOf, startServices, unitFiles } from './systemd.ts';
 
-/** Something that is still to be done on a machine. */
+/** A pending change to the machine. */
 export interface Step {
   readonly what: string;
   do(): void | Promise<void>;
 }
 
 export interface JoinPlan {
-  /** In their order; none: the machine is as it is to be. */
+  /** The steps in execution order. Empty if the machine is already set up. */
   readonly steps: readonly Step[];
-  /** What is left to the operator. */
+  /** Notes about what the operator must do manually. */
   readonly remarks: readonly string[];
 }
 
 const PASSABLE = 0o711;
 
-/**
- * What is missing for this machine to be part of its cluster. Steps are done one after the other, and each is found done the next time. `mayReplace`: it takes the place of one that is gone
- * for good. Throws `node-taken`.
- */
+/** Returns the steps that remain for this machine to join its cluster. Joining is idempotent: a completed step is not planned again. `mayReplace` allows replacing a permanently lost machine. Throws `node-taken`. */
 export async function planJoin(machine: Machine, mayReplace: boolean): Promise<JoinPlan> {
   const { parts, node } = machine;
   const step = await planNode(machine, mayReplace);
@@ -44,7 +43,7 @@ export async function planJoin(machine: Machine, mayReplace: boolean): Promise<J
   };
 }
 
-/** Secrets are for root alone, however they were copied, and the directory above all data lets PostgreSQL's account pass. */
+/** Makes the secret files readable only by root, however they were copied, and creates the parent of the data directories so that PostgreSQL's account can traverse it. */
 function fileSteps({ directory, node }: Machine): readonly Step[] {
   const open = ['machine.key', 'secrets.json']
     .map(name => join(directory, name))

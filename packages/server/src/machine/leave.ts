@@ -1,3 +1,5 @@
+// Plans the steps of `understudy machine leave`.
+
 import { rmSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { membersOf } from '../store/etcd/nodes.ts';
@@ -6,13 +8,10 @@ import type { Machine } from './files.ts';
 import type { Step } from './join.ts';
 import { busyServices, hasSystemd, stopServices } from './systemd.ts';
 
-/** Takes this machine's member out of its cluster; it leads nobody then, and its data is gone. */
+/** Removes this machine's member from the cluster, after a switchover if it is the primary, and deletes its data. */
 export type RemoveMember = () => Promise<void>;
 
-/**
- * What is to be done for this machine to be no part of its cluster any more: its member first, then its node of etcd, which may not be the last one. The files in its directory stay. Throws
- * `last-node`, and `store-unreachable` when etcd cannot be told that a node of it goes.
- */
+/** Returns the steps that remove this machine from its cluster: first its member, then its etcd node. The configuration files are kept. Throws `last-node` for the only etcd node, and `store-unreachable` if etcd cannot be reached to remove the node. */
 export async function planLeave(machine: Machine, removeMember: RemoveMember | null): Promise<readonly Step[]> {
   const { node, endpoints, tls, parts } = machine;
   const members = node?.hasData ? await membersOf(endpoints, tls) : [];

@@ -1,3 +1,5 @@
+// Installs, starts and stops the systemd units of a machine's components.
+
 import { spawnSync } from 'node:child_process';
 import { copyFileSync, existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -7,20 +9,20 @@ import type { Part } from './files.ts';
 
 const SYSTEM_UNITS = '/etc/systemd/system';
 
-/** Files of each part; the first is the one that is started. */
+/** The unit files of each component. The first one is the unit to start. */
 const UNITS: Readonly<Record<Part, readonly string[]>> = {
   etcd: ['understudy-etcd.service'],
   member: ['understudy-member.service'],
   proxy: ['understudy-proxy.service', 'understudy-proxy.socket'],
 };
 
-/** As they come with this release: in the package, or in a checkout. */
+/** Returns the directory of this release's unit files, in a checkout or in the published package. */
 function shippedUnits(): string {
   const ofCheckout = fileURLToPath(new URL('../../../../packaging/systemd', import.meta.url));
   return existsSync(ofCheckout) ? ofCheckout : fileURLToPath(new URL('../systemd', import.meta.url));
 }
 
-/** sd_booted(3). */
+/** Detects systemd in the same way as sd_booted(3). */
 export function hasSystemd(): boolean {
   return existsSync('/run/systemd/system');
 }
@@ -31,7 +33,7 @@ export function servicesOf(parts: readonly Part[]): readonly string[] {
 
 export interface UnitFiles {
   readonly missing: readonly string[];
-  /** They are not what this release brings: somebody has written them anew, or they came with another release. */
+  /** Installed units that differ from this release's, because they were edited or came from another release. */
   readonly different: readonly string[];
 }
 
@@ -45,7 +47,7 @@ export function unitFiles(parts: readonly Part[]): UnitFiles {
   };
 }
 
-/** Throws what the file system says. */
+/** Copies the unit files into place and reloads systemd. File system errors propagate. */
 export function installUnits(names: readonly string[]): void {
   for (const name of names) copyFileSync(join(shippedUnits(), name), join(SYSTEM_UNITS, name));
   systemctl('daemon-reload');
@@ -54,12 +56,12 @@ export function installUnits(names: readonly string[]): void {
 const says = (question: 'is-active' | 'is-enabled', unit: string): boolean =>
   spawnSync('systemctl', ['--quiet', question, unit]).status === 0;
 
-/** Those that do not both run and start with the machine. */
+/** Returns the services that are not both running and enabled. */
 export function idleServices(services: readonly string[]): readonly string[] {
   return services.filter(service => !says('is-active', service) || !says('is-enabled', service));
 }
 
-/** Units that run, or would start with the machine. */
+/** Returns the units that are running or enabled. */
 export function busyServices(parts: readonly Part[]): readonly string[] {
   return parts.flatMap(part => UNITS[part]).filter(unit => says('is-active', unit) || says('is-enabled', unit));
 }
@@ -68,13 +70,13 @@ export function startServices(services: readonly string[]): void {
   systemctl('enable', '--now', ...services);
 }
 
-/** With the socket of a proxy, which would start it again. */
+/** Stops and disables the components' units, including the proxy's socket unit, which would otherwise restart the proxy. */
 export function stopServices(parts: readonly Part[]): void {
   const names = parts.flatMap(part => UNITS[part]).filter(name => existsSync(join(SYSTEM_UNITS, name)));
   if (names.length > 0) systemctl('disable', '--now', ...names);
 }
 
-/** Throws `systemd-refused`. */
+/** Runs systemctl. Throws `systemd-refused` if it fails. */
 function systemctl(...args: readonly string[]): void {
   const { status, stderr, error } = spawnSync('systemctl', args, { encoding: 'utf8' });
   if (status === 0) return;

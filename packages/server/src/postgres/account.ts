@@ -1,3 +1,5 @@
+// Chooses the operating-system account that runs PostgreSQL, and checks and sets file ownership for it. Throughout `postgres/`, an account of null means the user of the current process.
+
 import { chown, lstat, readFile, stat } from 'node:fs/promises';
 import { dirname, resolve } from 'node:path';
 import { errnoOf, PostgresError } from './errors.ts';
@@ -9,10 +11,10 @@ export interface Account {
   readonly gid: number;
 }
 
-/** PostgreSQL refuses to run as root; the first of these that exists is used instead. */
+/** PostgreSQL refuses to run as root, so root uses the first of these accounts that exists. */
 const UNPRIVILEGED_ACCOUNTS = ['postgres', 'nobody'];
 
-/** Finds an account in the text of /etc/passwd. */
+/** Finds an account in the text of /etc/passwd. Returns null if there is none of that name. */
 export function findAccount(passwd: string, name: string): Account | null {
   for (const line of passwd.split('\n')) {
     const [user, , uid, gid] = line.split(':');
@@ -21,10 +23,7 @@ export function findAccount(passwd: string, name: string): Account | null {
   return null;
 }
 
-/**
- * The account to run PostgreSQL as: null (ourselves) unless we are root; then `postgres`, else `nobody`.
- * Throws `no-unprivileged-account`.
- */
+/** Returns the account to run PostgreSQL as: null (the current user) unless this process is root, in which case `postgres`, or else `nobody`. Throws `no-unprivileged-account`. */
 export async function chooseAccount(): Promise<Account | null> {
   if (process.getuid?.() !== 0) return null;
   const passwd = await readFile('/etc/passwd', 'utf8');
@@ -42,11 +41,7 @@ export type Access = 'enter' | 'read' | 'write';
 
 const ACCESS_BITS: Record<Access, number> = { enter: 1, read: 5, write: 7 };
 
-/**
- * Whether the account may use `path` (a directory) by the permission bits: x on every parent, and `access` on the path itself.
- * A path that does not exist yet is judged by its nearest parent that does, since we create the rest ourselves.
- * Access control lists are not read: what this allows is tried for real when the binaries are first run.
- */
+/** Checks the permission bits to see whether the account may use the directory `path`: it needs x on every parent, and `access` on the path itself. Directories that do not exist yet are skipped, because Understudy creates them. Access control lists are not read; real access is tested when the binaries first run. */
 export async function canReach(account: Account | null, path: string, access: Access): Promise<boolean> {
   const target = resolve(path);
   const directories = [target];
@@ -75,7 +70,7 @@ function allows(info: { uid: number; gid: number; mode: number }, account: Accou
   return ((info.mode >> shift) & bits) === bits;
 }
 
-/** Gives a file or directory to the account; nothing to do when PostgreSQL runs as ourselves. Never follows a symbolic link. */
+/** Makes the account the owner of a file or directory. Does nothing if the account is null. Never follows a symbolic link. */
 export async function giveTo(account: Account | null, path: string): Promise<void> {
   if (!account) return;
   const info = await lstat(path);

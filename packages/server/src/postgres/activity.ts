@@ -1,4 +1,6 @@
-/** pg_stat_activity, without the tables that its view joins: it can be read while somebody holds those. */
+// SQL fragments that read the functions behind PostgreSQL's statistics views. The views join catalog tables, so a query on them blocks while another session locks those tables.
+
+/** FROM item with the columns of pg_stat_activity that need no catalog join. */
 export const ACTIVITY = 'pg_catalog.pg_stat_get_activity(NULL)';
-/** The same of pg_stat_replication: `w` has what the walsenders say, `a` who they are. */
+/** FROM item equivalent to pg_stat_replication: `w` has the state of each walsender, and `a` its session details. */
 export const SENDERS_NOW: string = `pg_catalog.pg_stat_get_wal_senders() AS w JOIN ${ACTIVITY} AS a ON a.pid = w.pid`;

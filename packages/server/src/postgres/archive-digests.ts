@@ -1,17 +1,19 @@
+// Hashes the files inside the tar archives of a base backup while they stream past, for comparison with the backup manifest.
+
 import { createHash } from 'node:crypto';
 import { type Extract, extract } from 'tar-stream';
 import type { FileDigest } from './backup-manifest.ts';
 import { SpentMemory } from './spent-memory.ts';
 import type { Tablespace } from './tablespaces.ts';
 
-/** Reads the archives of a base backup as they flow by, one after the other, and knows the digest of each file in them by the name that the manifest has for it. */
+/** Consumes the archives of a base backup in order, and computes the digest of each file under the path that the manifest uses. */
 export class ArchiveDigests {
   readonly #digests: Promise<ReadonlyMap<string, FileDigest>>[] = [];
   readonly #onDrain: () => void;
   #reader: Extract | null = null;
   #isFull = false;
 
-  /** `onDrain`: there is room again. */
+  /** `onDrain` is called when the buffer can take more data again. */
   constructor(onDrain: () => void) {
     this.#onDrain = onDrain;
   }
@@ -20,7 +22,7 @@ export class ArchiveDigests {
     return this.#isFull;
   }
 
-  /** The archive of a tablespace, or of the data directory (null). */
+  /** Starts the archive of a tablespace, or of the data directory (null). */
   begin(tablespace: Tablespace | null): void {
     this.#reader?.end(null);
     this.#isFull = false;
@@ -30,7 +32,7 @@ export class ArchiveDigests {
       this.#onDrain();
     });
     const digests = digestArchive(reader, tablespace === null ? '' : `${directoryOf(tablespace.oid)}/`);
-    // What goes wrong is told by end(); until then it may not end the process.
+    // end() reports the error. Until then it must not count as an unhandled rejection.
     digests.catch(() => undefined);
     this.#reader = reader;
     this.#digests.push(digests);
@@ -40,7 +42,7 @@ export class ArchiveDigests {
     this.#isFull = this.#reader?.write(data) === false;
   }
 
-  /** All has arrived. Rejects with what is wrong with an archive. */
+  /** Ends the last archive and returns all digests. Rejects if an archive is malformed. */
   async end(): Promise<ReadonlyMap<string, FileDigest>> {
     this.#reader?.end(null);
     return new Map((await Promise.all(this.#digests)).flatMap(digests => [...digests]));
@@ -51,12 +53,12 @@ export class ArchiveDigests {
   }
 }
 
-/** Where a data directory has a tablespace, by a link or in itself. */
+/** Returns a tablespace's path relative to the data directory. It is a symbolic link or, for an in-place tablespace, a directory. */
 export function directoryOf(oid: string): string {
   return `pg_tblspc/${oid}`;
 }
 
-/** The digest of each file of an archive that flows by; `prefix` goes before its name. */
+/** Returns the digest of each file in a tar stream, keyed by `prefix` plus the file's path. */
 export async function digestArchive(archive: Extract, prefix: string = ''): Promise<ReadonlyMap<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
   const spent = new SpentMemory();

@@ -1,3 +1,5 @@
+// Parses PostgreSQL's backup manifest, and verifies received files against it.
+
 import { createHash } from 'node:crypto';
 
 /** Size and SHA-256 (hexadecimal) of one file. */
@@ -9,10 +11,7 @@ export interface FileDigest {
 /** A manifest larger than this (some two million files) is refused. */
 export const MANIFEST_LIMIT_BYTES: number = 512 * 1024 * 1024;
 
-/**
- * Reads a backup manifest (backup-manifest-format in PostgreSQL's documentation) and checks its own checksum, which covers all that stands before
- * its last line. Gives the digest of each file by path. Throws RangeError when it is damaged, or not of the kind that we asked for.
- */
+/** Parses a backup manifest (backup-manifest-format in PostgreSQL's documentation) and returns the digest of each file by path. Also verifies the manifest's own checksum, which covers everything before its last line. Throws RangeError if the manifest is corrupt or does not use SHA-256. */
 export function parseManifest(bytes: Buffer): ReadonlyMap<string, FileDigest> {
   const lastLine = bytes.lastIndexOf('\n', bytes.length - 2) + 1;
   const manifest = parseJson(bytes);
@@ -48,7 +47,7 @@ function parseJson(bytes: Buffer): ManifestText {
   }
 }
 
-/** What differs between the files that were received and those that the manifest promises; empty when all is well. At most ten are named. */
+/** Compares the received files with the manifest. Returns up to ten differences as messages, or an empty list if they match. */
 export function findMismatches(expected: ReadonlyMap<string, FileDigest>, received: ReadonlyMap<string, FileDigest>): readonly string[] {
   const mismatches: string[] = [];
   for (const [path, digest] of expected) {
@@ -59,7 +58,7 @@ export function findMismatches(expected: ReadonlyMap<string, FileDigest>, receiv
     if (mismatches.length === 10) return mismatches;
   }
   for (const path of received.keys()) {
-    // The WAL is not in the manifest: each of its records has a checksum of its own, which recovery checks.
+    // The manifest does not list WAL files. Each WAL record has its own checksum, which recovery verifies.
     if (!expected.has(path) && !path.startsWith('pg_wal/')) mismatches.push(`${path}: not in the manifest`);
     if (mismatches.length === 10) return mismatches;
   }

@@ -1,23 +1,21 @@
+// The BASE_BACKUP command of the replication protocol and the decoding of its response, for PostgreSQL 14 and for 15 and later.
+
 import type { Tablespace } from './tablespaces.ts';
 
-/** A piece of a base backup. */
+/** One decoded message of a base backup. */
 export type BackupPiece =
-  /** The next bytes of the tar archive of the data directory. */
+  /** The next bytes of the current tar archive. */
   | { readonly kind: 'archive'; readonly data: Buffer }
   /** The next bytes of the backup manifest. */
   | { readonly kind: 'manifest'; readonly data: Buffer }
-  /** What comes next belongs to this tablespace; null: to the data directory, which comes last. */
+  /** The archive of this tablespace starts. Null stands for the data directory, which comes last. */
   | { readonly kind: 'begin'; readonly tablespace: Tablespace | null }
-  /** Nothing to keep: a progress report, or the start of something that is told apart by its data. */
+  /** A message without content, such as a progress report or the start of the manifest. */
   | { readonly kind: 'none' };
 
 const NONE: BackupPiece = { kind: 'none' };
 
-/**
- * Tells apart what BASE_BACKUP sends (protocol-replication in PostgreSQL's documentation). From 15 on it is one COPY whose messages
- * begin with a letter: n(ew archive), d(ata), m(anifest), p(rogress). 14 sends one COPY for each archive and a last one for the manifest,
- * without letters.
- */
+/** Decodes the response to BASE_BACKUP (protocol-replication in PostgreSQL's documentation). PostgreSQL 15 and later send one COPY whose messages start with a type byte: n(ew archive), d(ata), m(anifest) or p(rogress). PostgreSQL 14 sends one COPY per archive and a final one for the manifest, without type bytes. */
 export class BackupStreamReader {
   readonly #major: number;
   readonly #announced: (Tablespace | null)[] = [];
@@ -27,12 +25,12 @@ export class BackupStreamReader {
     this.#major = major;
   }
 
-  /** A row that announces an archive arrived: they come in this order. */
+  /** Records a result row that announces an archive. Archives arrive in the order of these rows. */
   announce(tablespace: Tablespace | null): void {
     this.#announced.push(tablespace);
   }
 
-  /** A CopyOutResponse arrived. */
+  /** Handles a CopyOutResponse. */
   beginCopy(): BackupPiece {
     if (this.#major >= 15) return NONE;
     const tablespace = this.#announced.shift();
@@ -40,7 +38,7 @@ export class BackupStreamReader {
     return tablespace === undefined ? NONE : { kind: 'begin', tablespace };
   }
 
-  /** A CopyData message arrived. Throws RangeError on a letter that the protocol does not have. */
+  /** Handles a CopyData message. Throws RangeError on an unknown type byte. */
   read(message: Buffer): BackupPiece {
     if (this.#major < 15) return this.#data(message);
     const letter = String.fromCharCode(message[0] ?? 0);
@@ -64,7 +62,7 @@ export class BackupStreamReader {
   }
 }
 
-/** `n`, file name (that of a tablespace is its OID), 0, tablespace location (empty for the data directory), 0. */
+/** The message is `n`, the file name (for a tablespace, its OID), a zero byte, the tablespace location (empty for the data directory), and a zero byte. */
 function readArchiveName(message: Buffer): BackupPiece {
   const nameEnd = message.indexOf(0, 1);
   const location = message.toString('utf8', nameEnd + 1, message.indexOf(0, nameEnd + 1));
@@ -74,7 +72,7 @@ function readArchiveName(message: Buffer): BackupPiece {
 
 export type BackupKind = 'full' | 'incremental';
 
-/** The command, in the words of each version. The label shows in backup_label and in the server's log. The backup brings its own WAL, so it does not wait for an archive_command, which may be failing. */
+/** Returns the BASE_BACKUP command in the syntax of this major version. The label appears in backup_label and in the server log. The backup includes its own WAL, so it does not wait for archive_command, which may be failing. */
 export function baseBackupCommand(major: number, kind: BackupKind = 'full'): string {
   return major >= 15
     ? `BASE_BACKUP (LABEL 'understudy', PROGRESS, CHECKPOINT 'fast', WAL, WAIT false, MANIFEST 'yes', MANIFEST_CHECKSUMS 'SHA256'${kind === 'incremental' ? ', INCREMENTAL' : ''})`

@@ -1,3 +1,5 @@
+// Takes a base backup into a local directory, and verifies such a backup against its manifest. `restore.ts` turns one into a data directory.
+
 import { createReadStream, createWriteStream, type WriteStream } from 'node:fs';
 import { readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
@@ -11,29 +13,25 @@ import { PostgresError } from './errors.ts';
 import type { Tablespace } from './tablespaces.ts';
 import { exists, makePrivateDirectory, syncDirectory, syncTree, writeFileAtomically } from './files.ts';
 
-/** The files of a backup's directory: PostgreSQL's own, as pg_basebackup --format=tar writes them, beside them `OID.tar` for each tablespace, and what we know of it. */
+/** File names in a backup directory. The archive and manifest are as pg_basebackup --format=tar writes them, with an additional `OID.tar` per tablespace. backup.json holds the {@link BackupInfo}. */
 export const BACKUP_FILES = { archive: 'base.tar', manifest: 'backup_manifest', about: 'backup.json' } as const;
 
-/** What is known of a backup without reading it. */
+/** Metadata of a backup, stored in backup.json. */
 export interface BackupAbout {
   readonly schema: 1;
   readonly cluster: string;
-  /** In decimal. */
+  /** The system identifier, in decimal. */
   readonly systemId: string;
   readonly serverVersion: string;
   readonly timeline: number;
-  /** Replay begins here; the archive holds all WAL from here to the end of the backup. */
+  /** Where replay starts. The archive contains all WAL from here to the end of the backup. */
   readonly startLsn: string;
   readonly takenAtMs: number;
   readonly bytes: number;
   readonly files: number;
 }
 
-/**
- * Takes a base backup of a running server into a new directory, with the WAL that it needs, and checks it against its manifest while it is
- * written: a directory of that name is complete and right. An error leaves nothing. Throws `data-directory-foreign` (it exists), `clone-unverified`,
- * and the errors of withConnection.
- */
+/** Takes a base backup of a running server, including the WAL that it needs, into a new directory. The backup is verified against its manifest as it is written and renamed into place at the end, so `directory` exists only if it is complete. Throws `data-directory-foreign` if it already exists, `clone-unverified`, and the errors of withConnection. */
 export async function takeBackup(endpoint: Endpoint, cluster: string, directory: string): Promise<BackupAbout> {
   if (await exists(directory)) throw new PostgresError('data-directory-foreign', `${directory} exists already`);
   const side = `${directory}.unfinished`;
@@ -82,13 +80,13 @@ async function receive(endpoint: Endpoint, cluster: string, side: string): Promi
   });
 }
 
-/** The first range of WAL that replay needs, as the manifest has it. */
+/** Returns the start of the first WAL range in the manifest. */
 function startOf(manifest: Buffer): string {
   const { 'WAL-Ranges': ranges } = JSON.parse(manifest.toString('utf8')) as { 'WAL-Ranges'?: readonly { 'Start-LSN': string }[] };
   return ranges?.[0]?.['Start-LSN'] ?? '';
 }
 
-/** Reads a backup again and compares every file with the manifest. Throws `clone-unverified` with what is wrong, or when files of it are missing. */
+/** Reads a stored backup and compares every file with the manifest. Throws `clone-unverified` if files differ or are missing. */
 export async function verifyBackup(directory: string): Promise<BackupAbout> {
   const about = await readAbout(directory);
   const manifest = await readFile(join(directory, BACKUP_FILES.manifest)).catch(() => {
@@ -117,29 +115,29 @@ async function digestBackup(directory: string): Promise<ReadonlyMap<string, File
   return all;
 }
 
-/** The tablespaces that a backup has an archive of, by their OIDs. */
+/** Returns the OIDs of the tablespaces that have an archive in the backup. */
 export async function tablespacesOf(directory: string): Promise<readonly string[]> {
   return (await readdir(directory)).flatMap(name => /^(\d+)\.tar$/.exec(name)?.[1] ?? []);
 }
 
-/** Throws `clone-unverified` when the directory holds no backup of ours. */
+/** Reads backup.json. Throws `clone-unverified` if the directory holds no backup made by Understudy. */
 export async function readAbout(directory: string): Promise<BackupAbout> {
   try {
     const about = JSON.parse(await readFile(join(directory, BACKUP_FILES.about), 'utf8')) as BackupAbout;
     if (about.schema === 1 && typeof about.serverVersion === 'string') return about;
   } catch {
-    // Told below.
+    // Reported by the throw below.
   }
   throw new PostgresError('clone-unverified', `${directory} holds no backup that Understudy has made`);
 }
 
-/** Throws `clone-unverified` with what differs, if anything does. */
+/** Throws `clone-unverified`, listing the mismatches, unless there are none. */
 export function requireMatch(mismatches: readonly string[]): void {
   if (mismatches.length === 0) return;
   throw new PostgresError('clone-unverified', 'the backup does not match its manifest', { detail: mismatches.join('\n') });
 }
 
-/** Writes what arrives as it is, and reads it at the same time as what it will be read as later. */
+/** Writes the archives and the manifest to files unchanged, and hashes the archives' contents at the same time. */
 class FileSink implements BackupSink {
   bytes = 0;
   readonly #directory: string;
@@ -183,7 +181,7 @@ class FileSink implements BackupSink {
     this.#resume = resume;
   }
 
-  /** Everything is in the files; gives the digest of each file in the archives. */
+  /** Flushes all files and returns the digest of each file in the archives. */
   async end(): Promise<ReadonlyMap<string, FileDigest>> {
     this.#archive?.end();
     this.#manifest.end();
@@ -208,7 +206,7 @@ class FileSink implements BackupSink {
   #open(name: string): WriteStream {
     const file = createWriteStream(join(this.#directory, name), { mode: 0o600 });
     const written = closed(file);
-    // What goes wrong is told by end(); until then it may not end the process.
+    // end() reports the error. Until then it must not count as an unhandled rejection.
     written.catch(() => undefined);
     this.#files.push(file);
     this.#written.push(written);

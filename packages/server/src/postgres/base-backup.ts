@@ -1,3 +1,5 @@
+// Runs BASE_BACKUP on a replication connection and streams the result into a sink, with backpressure. Clones, backups and the archiver all use it.
+
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import { Backend, FrameScanner, HEADER_BYTES } from '@understudy/wire';
@@ -8,35 +10,32 @@ import { PostgresError } from './errors.ts';
 import { giveBack } from './spent-memory.ts';
 import type { Tablespace } from './tablespaces.ts';
 
-/** Takes what arrives; while `write` is false the sender is held back until the next `onDrain`. */
+/** Receives a base backup. When `writeArchive` returns false, the stream pauses until the `onDrain` callback is called. */
 export interface BackupSink {
-  /** Estimated size of the data directory, told before the first byte. */
+  /** Reports the estimated size of the backup, before the first byte. */
   begin(bytesTotal: number): void;
-  /** The archive of a tablespace begins, or that of the data directory (null), which is the last. Throws where tablespaces cannot be kept. */
+  /** Starts the archive of a tablespace, or of the data directory (null), which comes last. Throws if the sink cannot store tablespaces. */
   beginArchive(tablespace: Tablespace | null): void;
-  /** The archive's next bytes, in memory that is the sink's alone: false asks for a pause. */
+  /** Receives the next bytes of the archive. The sink owns the buffer. Returns false to pause the stream. */
   writeArchive(data: Buffer): boolean;
   writeManifest(data: Buffer): void;
-  /** Registers what to call when there is room again. */
+  /** Registers the callback to call when the sink can take more data. */
   onDrain(resume: () => void): void;
 }
 
-/** PostgreSQL sends a backup in messages of 32 KiB and a letter. */
+/** A generous bound: PostgreSQL sends a backup in messages of 32 KiB plus a type byte. */
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 
-/** A sink gets them in blocks of this size: most of what it does costs the same for a large part as for a small one. */
+/** Data is passed to the sink in blocks of this size, because most of a sink's cost is per call rather than per byte. */
 const BLOCK_BYTES = 1024 * 1024;
 
-/** A manifest goes to the server in messages of this size. */
+/** A manifest is uploaded in messages of this size. */
 const UPLOAD_BYTES = 64 * 1024;
 
-/** A sender that says nothing for this long is taken for dead; a checkpoint on a slow disk may take its time first. */
+/** A server that sends nothing for this long is considered dead. The initial checkpoint can take a while on a slow disk. */
 const STALL_TIMEOUT_MS = 60_000;
 
-/**
- * Runs BASE_BACKUP on a walsender connection and streams it into the sink. The socket is paused while the sink is full, so memory stays bounded by a few
- * socket reads however slow the disk is. `since`: the manifest of an earlier backup, to get only what has changed (PostgreSQL 17 and later). Throws `clone-failed` and whatever the sink throws.
- */
+/** Runs BASE_BACKUP on a walsender connection and streams it into the sink. The socket is paused while the sink is full, so memory use stays at a few socket reads however slow the disk is. With `priorManifest`, the manifest of an earlier backup, the backup is incremental (PostgreSQL 17 and later). Throws `clone-failed` and any error of the sink. */
 export async function streamBaseBackup(connection: Connection, major: number, sink: BackupSink, since?: Buffer): Promise<void> {
   if (since) await uploadManifest(connection, since);
   const { client, stream } = connection;
@@ -67,7 +66,7 @@ export async function streamBaseBackup(connection: Connection, major: number, si
     const query = new pg.Query<Record<string, string | null>>(baseBackupCommand(major, since ? 'incremental' : 'full'));
     let bytesTotal = 0;
     query.on('row', row => {
-      // Of the second result: one for each archive, that of the data directory with an empty oid; sizes in KiB.
+      // The second result set has one row per archive. The data directory has a null OID, and sizes are in KiB.
       if (!('spcoid' in row)) return;
       const { spcoid: oid = null, spclocation: location = null } = row;
       reader.announce(oid === null ? null : { oid, location: location ?? '' });
@@ -83,7 +82,7 @@ export async function streamBaseBackup(connection: Connection, major: number, si
   });
 }
 
-/** What `pg` gives to a query that is asked for data, and does not declare. */
+/** The object that `pg` passes to a query on CopyInResponse. Its type declarations omit it. */
 interface CopyIn {
   sendCopyFromChunk(chunk: Buffer): void;
   endCopyFrom(): void;
@@ -101,17 +100,14 @@ async function uploadManifest({ client, stream }: Connection, manifest: Buffer):
   await once(client.query(query), 'end').finally(() => stream.setTimeout(0, giveUp));
 }
 
-/**
- * Takes the messages of a COPY off a driver's stream before its parser has them: that would copy each several times, which is most of what receiving a backup costs. Everything else
- * reaches the driver as it would. `take` must copy what it keeps. Returns what ends this, between two messages.
- */
+/** Takes CopyData messages off the socket before `pg` parses them. Its parser would copy each several times, which is most of the cost of receiving a backup. All other messages reach the driver unchanged. The callback must copy any data that it keeps. Returns a function that ends the interception; call it between messages. */
 function divertCopyData(stream: Socket, take: (data: Buffer) => void, fail: (error: unknown) => void): () => void {
   const drivers = stream.listeners('data') as ((chunk: Buffer) => void)[];
   const chunks: Buffer[] = [];
   const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
     if (type === Backend.copyData) take(chunk.subarray(start + HEADER_BYTES, end));
     else for (const driver of drivers) driver(Buffer.from(chunk.subarray(start, end)));
-    // A message has ended in the newest chunk: the scanner is done with those before it, and with what it has put together of them.
+    // A message ended in the newest chunk, so the scanner no longer needs the earlier chunks, or the buffer that it assembled from them.
     if (chunk.buffer !== chunks.at(-1)?.buffer) giveBack(chunk.buffer);
     for (const spent of chunks.splice(0, chunks.length - 1)) if (spent.length === spent.buffer.byteLength) giveBack(spent.buffer);
   };
@@ -133,7 +129,7 @@ function divertCopyData(stream: Socket, take: (data: Buffer) => void, fail: (err
   };
 }
 
-/** Passes pieces on to a sink, those of an archive gathered. Every archive is followed by another one or by the manifest, which brings out its last block. */
+/** Forwards backup events to a sink, batching archive data into blocks. Every archive is followed by another archive or by the manifest, which flushes its last block. */
 class Blocks {
   readonly #sink: BackupSink;
   #block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
@@ -143,7 +139,7 @@ class Blocks {
     this.#sink = sink;
   }
 
-  /** False asks for a pause. */
+  /** Returns false if the stream should pause. */
   take(piece: BackupPiece): boolean {
     if (piece.kind === 'archive') return this.#gather(piece.data);
     if (piece.kind === 'none') return true;

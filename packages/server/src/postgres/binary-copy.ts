@@ -1,3 +1,5 @@
+// Copies the embedded PostgreSQL binaries to another directory, for when they cannot be run from where npm installed them.
+
 import { createHash, randomBytes } from 'node:crypto';
 import { cp, lstat, mkdir, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { extname, join } from 'node:path';
@@ -10,11 +12,7 @@ function isNeeded(source: string): boolean {
   return extname(source) !== '.a' && !source.endsWith('/pkgconfig');
 }
 
-/**
- * Copies the native folder of an embedded package to `<copyDirectory>/<version>-<hash>` and returns that folder. The copy is made in
- * a side directory and renamed into place, so that a half copy is never used; the hash covers names and sizes, so that another
- * build never meets an old copy. Throws `binaries-unusable`.
- */
+/** Copies the `native` folder of an embedded package into `<copyDirectory>/<version>-<hash>`, and returns the copied folder. The copy is staged and then renamed into place, so a partial copy is never used. The hash covers file names and sizes, so a different build never reuses an old copy. Throws `binaries-unusable`. */
 export async function copyBinaries(packageDirectory: string, copyDirectory: string): Promise<string> {
   const manifest = JSON.parse(await readFile(join(packageDirectory, 'package.json'), 'utf8')) as { version: string };
   const fingerprint = await fingerprintTree(join(packageDirectory, 'native'));
@@ -36,7 +34,7 @@ export async function copyBinaries(packageDirectory: string, copyDirectory: stri
   return join(copy, 'native');
 }
 
-/** Another process may have made the same copy meanwhile: then that one is as good. A damaged one is moved away first. */
+/** Renames `staging` to `final`. If `final` exists, because it is damaged or another process has just created it, it is moved away first. */
 async function replaceDirectory(side: string, final: string): Promise<void> {
   try {
     await rename(side, final);
@@ -49,7 +47,7 @@ async function replaceDirectory(side: string, final: string): Promise<void> {
   }
 }
 
-/** Names and sizes of all regular files that a copy must hold; links are made anew from the package's list. */
+/** Hashes the names and sizes of all regular files that a copy must contain. Links are left out, because they are recreated from the package's list. */
 async function fingerprintTree(root: string): Promise<string> {
   const hash = createHash('sha256');
   const entries = await readdir(root, { recursive: true, withFileTypes: true });

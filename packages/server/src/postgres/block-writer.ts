@@ -1,34 +1,36 @@
+// Double-buffered file writing, used for the large files of a base backup.
+
 import type { FileHandle } from 'node:fs/promises';
 import { SpentMemory } from './spent-memory.ts';
 
-/** Each write is a way through the thread pool and back: what comes in small pieces goes on in blocks of this size. */
+/** Every write is a round trip through the thread pool, so small chunks are batched into blocks of this size. */
 const BLOCK_BYTES = 1024 * 1024;
 
-/** The disk is set to work after so many bytes. Else it would rest until the end, when everything is synced. */
+/** Start writeback after this many bytes. Otherwise the disk would sit idle until the final sync. */
 const WRITEBACK_BYTES = 64 * 1024 * 1024;
 
-/** Writes one file after the other in large blocks, one of which is on its way while the next one is filled. */
+/** Writes files one after another in large blocks. One block is being written while the next is being filled. */
 export class BlockWriter {
   #file: FileHandle | null = null;
   #filling: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #writing: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #filledBytes = 0;
   readonly #spent = new SpentMemory();
-  /** Settles when the block under way is written. */
+  /** Settles when the block in progress has been written. */
   #written: Promise<void> = Promise.resolve();
 
   #unsyncedBytes = 0;
-  /** Null: none is under way. One that failed stays: the system tells of a lost write only once. */
+  /** The fdatasync in progress, or null. A failed one is kept, because the kernel reports a lost write only once. */
   #syncing: Promise<void> | null = null;
 
-  /** What is written from here on is for this file. The one before it must have settled. */
+  /** Directs further writes to this file. The previous file must have settled. */
   begin(file: FileHandle): void {
     this.#file = file;
     this.#filledBytes = 0;
     this.#written = Promise.resolve();
   }
 
-  /** Takes what there is; nobody may change it any more. Rejects with what an earlier write failed with. */
+  /** Appends data, which the caller must not modify afterwards. Rejects if an earlier write failed. */
   async write(data: Buffer): Promise<void> {
     this.#spent.reach(data);
     if (data.length >= BLOCK_BYTES) {
@@ -43,14 +45,14 @@ export class BlockWriter {
     }
   }
 
-  /** Resolves when everything is written. */
+  /** Flushes the last block, and resolves when everything has been written. */
   async end(): Promise<void> {
     await this.#send();
     await this.#written;
     await this.#syncing;
   }
 
-  /** Resolves when nothing is under way any more, whatever became of it: only then may the file be closed. */
+  /** Resolves when no write or sync is in progress, whether or not it succeeded. Only then may the file be closed. */
   async settle(): Promise<void> {
     await Promise.allSettled([this.#written, this.#syncing]);
   }
@@ -63,12 +65,12 @@ export class BlockWriter {
     this.#filledBytes = 0;
   }
 
-  /** Resolves when it is on its way. */
+  /** Waits for the previous write, and resolves as soon as this one has started. */
   async #sendNext(block: Buffer): Promise<void> {
     await this.#written;
     this.#spent.giveBack();
     this.#written = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
-    // Whoever waits for it next is told; until then nobody listens.
+    // The next caller that awaits the write gets the error. Until then it must not count as an unhandled rejection.
     this.#written.catch(() => undefined);
     this.#unsyncedBytes += block.length;
     if (this.#file === null || this.#syncing !== null || this.#unsyncedBytes < WRITEBACK_BYTES) return;
@@ -78,7 +80,7 @@ export class BlockWriter {
   }
 }
 
-/** In one call, unless the disk takes less: `writeFile` would make many of it. */
+/** Writes the block in one call unless the write is short. `writeFile` would split it into many calls. */
 async function writeAll(file: FileHandle, block: Buffer): Promise<void> {
   for (let done = 0; done < block.length; ) done += (await file.write(block, done)).bytesWritten;
 }

@@ -1,3 +1,5 @@
+// Creates a replica from the backup repository of an external tool such as pgBackRest, Barman or WAL-G, so that the source does not have to send all of its data.
+
 import { randomBytes } from 'node:crypto';
 import { readdir, rename, rm } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
@@ -20,19 +22,19 @@ import { ensureSlot } from './slots.ts';
 import { settingsForRecovery } from './standby-needs.ts';
 import { monotonicMs, within } from './wait.ts';
 
-/** The repository of pgBackRest, Barman or WAL-G, by two shell commands. */
+/** A repository of pgBackRest, Barman or WAL-G, accessed through two shell commands. */
 export interface Repository {
-  /** Puts the newest backup into the empty directory $PGDATA. */
+  /** Restores the newest backup into the empty directory $PGDATA. */
   readonly fetchBackup: string;
-  /** As restore_command. */
+  /** Fetches one WAL file, in the syntax of restore_command. */
   readonly fetchWal: string;
 }
 
 interface Options {
   readonly repository: Repository;
-  /** The member that it is to follow. */
+  /** The member to stream from. */
   readonly source: SourceAddress;
-  /** Physical slot to make there, so that the WAL stays which the repository does not have yet. */
+  /** The physical slot to create on the source, which retains the WAL that is not in the repository yet. */
   readonly slotName: string;
   readonly signal: AbortSignal;
 }
@@ -42,20 +44,17 @@ type Ask = <T>(use: (connection: Connection) => Promise<T>) => Promise<T>;
 const FETCH_LIMIT_MS = 24 * 3_600_000;
 const ANSWER_DEADLINE_MS = 30_000;
 const POLL_MS = 500;
-/** A replay that gets no further for this long lacks WAL. */
+/** If replay makes no progress for this long, WAL is considered missing. */
 const STALL_MS = 60_000;
 const SEGMENT = /^[0-9A-F]{24}$/;
 
-/**
- * Makes this member's data directory from another tool's backup, so that the source need not send all its data. Members take no WAL from an archive (see renderConfig), so the copy catches up before it
- * is one: closed, and under a name that acknowledges nothing. An error leaves nothing. Throws `clone-failed`, `system-identifier-mismatch`, what the command says, and the errors of withConnection.
- */
+/** Creates this member's data directory from an external tool's backup. Members never fetch WAL from an archive (see renderConfig), so the copy catches up before it becomes a member. Meanwhile it accepts no connections, and streams under a name that cannot acknowledge commits. Nothing is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the command's error, and the errors of withConnection. */
 export async function cloneFromRepository(spec: ServerSpec, options: Options): Promise<void> {
   const { credentials, settings } = spec;
   const { source, slotName, signal } = options;
   const endpoint = { host: source.host, port: source.port, ...asSuperuser(credentials), tls: tlsOfMember(settings) };
   const ask: Ask = use => withConnection(endpoint, { deadlineMs: ANSWER_DEADLINE_MS, applicationName: 'understudy_clone', signal }, use);
-  // The tools put them where the source has them, and that may be this machine.
+  // The tools restore tablespaces to the same paths as on the source, which may be on this machine.
   const [tablespaces = []] = await ask(connection => connection.query("SELECT pg_catalog.pg_ls_dir('pg_tblspc')"));
   if (tablespaces.length > 0) throw new PostgresError('clone-failed', 'the cluster has tablespaces');
   const fill = async (side: string): Promise<void> => {
@@ -72,7 +71,7 @@ export async function cloneFromRepository(spec: ServerSpec, options: Options): P
   await makeDataDirectory(spec, fill, signal);
 }
 
-/** By a directory with a name of its own: a restore that runs on another machine may go on writing there after it was given up. */
+/** Restores into a uniquely named directory, because a restore driven from another machine may keep writing there after it has been abandoned. */
 async function fetchBackup({ account }: ServerSpec, { repository, signal }: Options, side: string): Promise<void> {
   for (const name of await readdir(dirname(side)))
     if (name.startsWith(`${basename(side)}-`)) await rm(join(dirname(side), name), { recursive: true, force: true });
@@ -97,7 +96,7 @@ async function identify(connection: Connection): Promise<{ systemId: string; tim
 }
 
 async function requireBackup(side: string, systemId: string): Promise<void> {
-  // Without it recovery would begin too late, and say nothing.
+  // Without backup_label, recovery would silently start too late.
   if (!(await exists(join(side, 'backup_label'))))
     throw new PostgresError('clone-failed', 'the command left no backup in $PGDATA: backup_label is missing');
   if ((await readControlFile(side)).systemId !== systemId)
@@ -105,7 +104,7 @@ async function requireBackup(side: string, systemId: string): Promise<void> {
   if ((await readdir(join(side, 'pg_tblspc'))).length > 0) throw new PostgresError('clone-failed', 'the backup has tablespaces');
 }
 
-/** Those of the backup may let in who has been locked out since, and the tools write into them: Barman turns archiving off. */
+/** Replaces the backup's configuration files with the source's current ones. The old files may admit users who have since been locked out, and the tools modify them (Barman turns archiving off). */
 async function renewSettingsFiles({ account, settings }: ServerSpec, connection: Connection, side: string): Promise<void> {
   for (const name of OPERATORS_FILES) {
     const [[row] = []] = await connection.query(
@@ -136,14 +135,14 @@ async function catchUp(
   await rm(join(side, 'recovery.signal'), { force: true });
   await writeFileAtomically(account, join(side, 'standby.signal'), '');
   const recovery = [
-    // An adopted server's own file may name its data directory.
+    // An adopted server's postgresql.conf may set data_directory.
     `data_directory=${side}`,
     `restore_command=${repository.fetchWal}`,
-    // The repository may know later ones: of a copy that somebody has restored and promoted.
+    // The repository may contain later timelines, from a copy that was restored and promoted elsewhere.
     `recovery_target_timeline=${timeline}`,
     'wal_retrieve_retry_interval=1s',
     'archive_mode=off',
-    // The newest file in pg_wal then tells how far it is.
+    // Without recycling, the newest file in pg_wal shows the progress of replay.
     'wal_recycle=off',
     ...(await settingsForRecovery(spec, side)),
   ].flatMap(setting => ['-c', setting]);
@@ -165,7 +164,7 @@ async function catchUp(
   }
 }
 
-/** Waits until it streams, and has replayed all that the source had by then. False: it ended, or got no further. */
+/** Waits until the copy streams and has replayed all the WAL that the source had at that point. Returns false if the postmaster exited or replay stalled. */
 async function hasCaughtUp(postmaster: Postmaster, side: string, name: string, ask: Ask, signal: AbortSignal): Promise<boolean> {
   const question = `SELECT replay_lsn FROM pg_catalog.pg_stat_replication WHERE application_name = '${name}' AND state IN ('catchup', 'streaming')`;
   let goal: Lsn | null = null;

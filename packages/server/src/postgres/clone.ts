@@ -1,3 +1,5 @@
+// Creates a replica's data directory from a base backup of a running server, as pg_basebackup does. The archives are unpacked as they arrive, and verified against the manifest.
+
 import { isAbsolute, join } from 'node:path';
 import type { SourceAddress, SourceSpec } from '@understudy/core/cluster';
 import { type Extract, extract } from 'tar-stream';
@@ -19,18 +21,18 @@ import { type Entries, unpackArchive } from './unpack.ts';
 
 export interface CloneProgress {
   readonly bytesDone: number;
-  /** The source's estimate, WAL not included: bytesDone may end above it. Null before it is known. */
+  /** The source's estimate, which excludes WAL, so `bytesDone` may end up higher. Null until it is known. */
   readonly bytesTotal: number | null;
 }
 
 interface CloneOptions {
-  /** The server to copy; connected to as the replication role. */
+  /** The server to copy. The connection uses the replication role. */
   readonly source: SourceAddress;
-  /** Where that is a server of another cluster, which this one becomes a standby of. */
+  /** Set if the source belongs to another cluster, of which this one becomes a standby. */
   readonly standbyOf?: SourceSpec;
-  /** The cluster that the source must belong to, in decimal. */
+  /** The system identifier that the source must have, in decimal. */
   readonly systemId: string;
-  /** Physical slot to make on the source before the copy begins, so that the WAL after it stays; null for none. */
+  /** The physical slot to create on the source before the copy starts, so that later WAL is retained. Null for none. */
   readonly slotName: string | null;
   readonly onProgress?: (progress: CloneProgress) => void;
   readonly signal?: AbortSignal;
@@ -42,10 +44,9 @@ export interface CloneResult {
 }
 
 /**
- * Copies a running server (primary or replica) into this member, whose data directory must not exist. Everything is written to a side
- * directory, checked against the manifest's SHA-256 sums, synced and only then renamed into place: a half copy is never
- * taken for a member. The result starts as a replica only. An abort or an error leaves nothing.
- * Throws `data-directory-foreign` (something is there), `system-identifier-mismatch`, `data-directory-version`,  * `clone-unverified`, `clone-aborted`, `clone-failed`, `disk-full`, and the errors of withConnection.
+ * Copies a running primary or replica into this member, whose data directory must not exist. The data is written to a staging directory, verified against the manifest's SHA-256 sums, synced, and only then renamed into place, so a partial copy is never mistaken for a member. The result can only start as a replica. Nothing is left behind on abort or error.
+ *
+ * @throws `data-directory-foreign` (the directory exists), `system-identifier-mismatch`, `data-directory-version`, `clone-unverified`, `clone-aborted`, `clone-failed`, `disk-full`, and the errors of withConnection.
  */
 export async function clone(spec: ServerSpec, options: CloneOptions): Promise<CloneResult> {
   const { account, paths, settings } = spec;
@@ -64,7 +65,7 @@ export async function clone(spec: ServerSpec, options: CloneOptions): Promise<Cl
   });
 }
 
-/** What went wrong with a copy, in the words of this adapter. */
+/** Converts any error of a copy into a PostgresError with a suitable code. */
 export function explain(error: unknown, signal: AbortSignal | undefined): unknown {
   if (signal?.aborted) return new PostgresError('clone-aborted', 'the clone was aborted', { cause: error });
   if (errnoOf(error) === 'ENOSPC' || errnoOf(error) === 'EDQUOT')
@@ -78,13 +79,13 @@ function endpointOf(spec: ServerSpec, { source, standbyOf }: CloneOptions): Endp
   return { ...source, user: REPLICATION_ROLE, password: spec.credentials.replication, tls: tlsOfMember(spec.settings) };
 }
 
-/** Whose copy it is; see {@link CloneOptions}. */
+/** The part of {@link CloneOptions} that is needed to receive the data. */
 type ReceiveOptions = Pick<CloneOptions, 'slotName' | 'onProgress' | 'signal'> & {
-  /** Null: whichever it is. */
+  /** Null accepts any cluster. */
   readonly systemId: string | null;
 };
 
-/** Writes a copy of a running server's data directory, checked against its manifest, into an empty directory. Throws as clone does. */
+/** Unpacks a base backup of a running server into an empty directory, and verifies it against its manifest. Throws the same errors as cloneServer. */
 export async function receiveCopy(spec: ServerSpec, endpoint: Endpoint, options: ReceiveOptions, directory: string): Promise<CloneResult> {
   const connectionOptions = {
     deadlineMs: null,
@@ -101,7 +102,7 @@ export async function receiveCopy(spec: ServerSpec, endpoint: Endpoint, options:
   });
 }
 
-/** Stream and files go on side by side; the first that fails ends the other, and nothing is left running when this settles. */
+/** Streams and unpacks concurrently. The first side to fail stops the other, and nothing is still running when this settles. */
 async function transfer(connection: Connection, receiver: Receiver, major: number): Promise<CloneResult> {
   const failures: unknown[] = [];
   const streamed = streamBaseBackup(connection, major, receiver).then(
@@ -150,21 +151,21 @@ async function checkSource(connection: Connection, spec: ServerSpec, systemId: s
   }
 }
 
-/** What may wait for the disk before the sender is held back. */
+/** The amount of data that may wait for the disk before the stream is paused. */
 const ARCHIVE_BUFFER_BYTES = 4 * 1024 * 1024;
-/** Progress is told at most this often, in bytes. */
+/** Progress is reported at most once per this many bytes. */
 const PROGRESS_STEP_BYTES = 1024 * 1024;
 
-/** Where a backup flows to: the archive into files, the manifest into memory. */
+/** Unpacks the archives of a base backup into files, and keeps the manifest in memory. */
 class Receiver implements BackupSink {
-  /** Settles when everything is written and agrees with the manifest. */
+  /** Resolves when everything has been written and matches the manifest. */
   readonly unpacked: Promise<CloneResult>;
   readonly #directory: string;
   readonly #spec: ServerSpec;
-  /** Name of the directory in which a tablespace has the files of this release. */
+  /** The name of the version-specific subdirectory of a tablespace, `PG_<major>_<catalog version>`. */
   readonly #version: string;
   #archive: Extract | null = null;
-  /** One archive after the other, each with what it held. */
+  /** The file digests of each archive, in order of arrival. */
   readonly #archives: Promise<ReadonlyMap<string, FileDigest>>[] = [];
   readonly #places = new Map<string, string>();
   #settle: { readonly resolve: (result: CloneResult) => void; readonly reject: (error: unknown) => void } | null = null;
@@ -195,7 +196,7 @@ class Receiver implements BackupSink {
     this.#archive?.end(null);
     const archive = extract({ highWaterMark: ARCHIVE_BUFFER_BYTES });
     archive.on('drain', () => this.#resume());
-    // Whoever reads from it is told, too.
+    // The error also reaches the consumer of the entries, which handles it.
     archive.on('error', () => undefined);
     this.#archive = archive;
     const entries = archive[Symbol.asyncIterator]();
@@ -239,7 +240,7 @@ class Receiver implements BackupSink {
     this.#settle?.reject(error);
   }
 
-  /** The links to the tablespaces are made with the rest of the data directory: by then it is known where they went. */
+  /** Waits for the tablespaces first, because the links in pg_tblspc need their final locations. */
   async #unpackData(entries: Entries, before: readonly Promise<unknown>[]): Promise<ReadonlyMap<string, FileDigest>> {
     await Promise.all(before);
     return await unpackArchive(entries, this.#directory, this.#spec.account, this.#places);

@@ -1,3 +1,5 @@
+// Observes and promotes a "closed" replica: a standby that has reached consistency but accepts no connections. Such a standby can only be inspected through its files.
+
 import { join } from 'node:path';
 import type { ReplicaServer, ServerReport } from '@understudy/core/cluster';
 import type { Account } from './account.ts';
@@ -9,15 +11,12 @@ import { loadReplicationSettings } from './settings-files.ts';
 import { readTimelineHistory, reserveTimeline } from './timeline-files.ts';
 import { readWalEnd } from './wal-files.ts';
 
-/**
- * One life of a standby, as its files tell of it while it takes no connections. One that is consistent and still takes none waits for the end of a transaction with more subtransactions
- * than PostgreSQL keeps in memory: until then it cannot tell who sees what (ProcArrayApplyRecoveryInfo in procarray.c). Nobody can ask it anything, but it has all of its data.
- */
+/** Tracks one postmaster run of a standby through its files while it accepts no connections. A consistent standby stays closed while it waits for the end of a transaction with more subtransactions than PostgreSQL tracks in memory, because it cannot build a snapshot until then (ProcArrayApplyRecoveryInfo in procarray.c). It cannot be queried, but it has all of its data. */
 export class ClosedReplica {
   readonly #paths: MemberPaths;
-  /** Where its log begins. */
+  /** The offset in the log file at which this run starts. */
   readonly #logOffset: number;
-  /** It was started with nobody to follow, and has been given nobody since. */
+  /** True if the standby was started without an upstream and has not been given one since. */
   #isIsolated: boolean;
   #isConsistent = false;
   #seen: ReplicaServer | null = null;
@@ -28,7 +27,7 @@ export class ClosedReplica {
     this.#isIsolated = isIsolated;
   }
 
-  /** From now on it may take WAL from somebody, or it is gone: what is read of its end is not certain any more. */
+  /** Call when the standby gets an upstream or exits. From then on, the WAL end read from its files is no longer reliable. */
   endIsolation(): void {
     this.#isIsolated = false;
   }
@@ -39,16 +38,16 @@ export class ClosedReplica {
     return this.#isConsistent;
   }
 
-  /** Only one that surely takes no WAL from anybody is told as a replica, with the end of its WAL. */
+  /** Reports the standby as a replica, with its WAL end, only if it is certain to receive no WAL. Otherwise reports it as starting. */
   async observe(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
     const { dataDirectory } = this.#paths;
     if (this.#isIsolated) {
       const seen = this.#seen ?? (await observeIsolated(dataDirectory));
       if (seen.walEnd !== null) this.#seen = seen;
-      // Meanwhile it may have been given somebody to follow.
+      // The standby may have been given an upstream during the read.
       if (this.#isIsolated) return seen;
     }
-    // It follows somebody, and its WAL may grow at any moment.
+    // The standby has an upstream, so its WAL may grow at any moment.
     const { upstream } = await loadReplicationSettings(dataDirectory);
     return { kind: 'starting', sinceMs: 0, closed: { followsAs: upstream?.applicationName ?? null } };
   }
@@ -78,7 +77,7 @@ async function observeIsolated(dataDirectory: string): Promise<ReplicaServer> {
   };
 }
 
-/** Has a replica promoted that cannot be asked to, as pg_ctl does it: the postmaster looks for the file when it gets the signal. */
+/** Promotes a replica that accepts no connections, as pg_ctl does: writes the `promote` file and signals the postmaster. */
 export async function requestPromotion(
   account: Account | null,
   dataDirectory: string,

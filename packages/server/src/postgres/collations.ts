@@ -1,9 +1,8 @@
+// Detects collation version mismatches, which silently corrupt indexes on text.
+
 import type { Connection } from './connection.ts';
 
-/**
- * Databases whose default collation has another version here than when their indexes were built, in words; null: none. The operating system sorts text, and another release of it may sort
- * otherwise: an index then misses rows that are there, without an error. PostgreSQL notes the version of a database since 15 (pg_database_collation_actual_version).
- */
+/** Returns a message naming the databases whose default collation has a different version on this machine than when their indexes were built, or null if there are none. Another operating system release may sort text differently, and an index then misses rows without any error. PostgreSQL records the version per database since 15 (pg_database_collation_actual_version). */
 export async function changedCollations(connection: Connection, major: number): Promise<string | null> {
   if (major < 15) return null;
   const [rows] = await connection.query(

@@ -1,3 +1,5 @@
+// Runs PostgreSQL's programs and other tools as child processes, under the right account and with a clean environment.
+
 import { spawn } from 'node:child_process';
 import type { Account } from './account.ts';
 
@@ -8,24 +10,21 @@ export interface CommandResult {
   readonly timedOut: boolean;
 }
 
-/** The most output that is kept of a tool: its last words matter. */
+/** Only this much of the end of a program's output is kept, since that is where errors appear. */
 const OUTPUT_LIMIT_CHARS = 64 * 1024;
 
-/** Environment for PostgreSQL's programs: nothing of ours leaks in (PGDATA, PGHOST, locale), messages are English. */
+/** Returns the environment for PostgreSQL's programs. PGDATA, PGHOST and the locale are not inherited, and messages are in English. */
 export function postgresEnvironment(): NodeJS.ProcessEnv {
   const { PATH, TZ, TMPDIR } = process.env;
   return { PATH: PATH ?? '/usr/bin:/bin', LC_ALL: 'C', ...(TZ === undefined ? {} : { TZ }), ...(TMPDIR === undefined ? {} : { TMPDIR }) };
 }
 
-/** The spawn options that make a child run as the account; empty when that is ourselves. */
+/** Returns the spawn options that run a child as the account. They are empty if the account is null. */
 export function asAccount(account: Account | null): { uid?: number; gid?: number } {
   return account ? { uid: account.uid, gid: account.gid } : {};
 }
 
-/**
- * Runs a program to its end as the account, with `input` on stdin. Output is bounded (the last 64 Ki characters of each stream);
- * after `timeoutMs` or an abort it is killed. Rejects only when it cannot be started.
- */
+/** Runs a program to completion as the account, with `input` on stdin. Keeps the last 64 Ki characters of each output stream, and kills the program after `timeoutMs` or on abort. Rejects only if the program cannot be started. */
 export function runCommand(
   account: Account | null,
   file: string,
@@ -72,7 +71,7 @@ export function runCommand(
       settle();
       resolve({ exitCode, stdout, stderr, timedOut });
     });
-    // A program that ends without reading its input is told by its exit code.
+    // Ignore EPIPE: if the program exits without reading its input, the exit code reports the failure.
     child.stdin.on('error', () => undefined);
     child.stdin.end(options.input ?? '');
   });

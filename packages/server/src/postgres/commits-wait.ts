@@ -1,3 +1,5 @@
+// Verifies that synchronous replication is really in effect after synchronous_standby_names was empty, by making a test commit and observing that it waits.
+
 import { ACTIVITY } from './activity.ts';
 import type { Connection } from './connection.ts';
 import { PostgresError } from './errors.ts';
@@ -6,14 +8,16 @@ import { pollUntil, within } from './wait.ts';
 
 const POLL_MS = 5;
 
-/** A commit waits only if its transaction wrote WAL. The log is spared the warning about a wait that was cancelled. */
+/** A commit waits only if its transaction wrote WAL. log_min_messages keeps the warning about the cancelled wait out of the log. */
 const TRIAL = `BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL log_min_messages = error;
   SELECT pg_logical_emit_message(true, 'understudy', ''); COMMIT`;
 
 /**
- * Returns when a commit has been seen to wait, on a server whose synchronous names nobody satisfies; on a replica, at once. After a time without names, commits go on waiting
- * for nobody until the checkpointer has read the new ones (SyncRepUpdateSyncStandbysDefined in syncrep.c), which it does not while it flushes a checkpoint; no view tells
- * whether it has. Throws `settings-not-in-force`, or as withConnection does.
+ * Resolves once a test commit has been seen to wait. The server must have synchronous names that no standby satisfies. On a replica it resolves at once.
+ *
+ * After synchronous_standby_names was empty, commits keep skipping the wait until the checkpointer has read the new value (SyncRepUpdateSyncStandbysDefined in syncrep.c). It does not do so while it flushes a checkpoint, and no view shows whether it has.
+ *
+ * @throws `settings-not-in-force`, and the errors of withConnection.
  */
 export async function whenCommitsWait(running: RunningServer, deadlineMs: number): Promise<void> {
   const seen = await running.ask(2 * deadlineMs, async trial => {
@@ -29,7 +33,7 @@ export async function whenCommitsWait(running: RunningServer, deadlineMs: number
     );
 }
 
-/** Commits on `trial`, and has `other` end its wait, if there is one. */
+/** Commits on `committer`, and cancels the wait from `observer` if there is one. Returns true if the commit waited, or else null. */
 async function hadToWait(trial: Connection, pid: number, other: Connection): Promise<true | null> {
   const committed = trial.query(TRIAL);
   while ((await within(committed, POLL_MS)) === null) {

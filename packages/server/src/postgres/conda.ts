@@ -1,3 +1,5 @@
+// Installs PostgreSQL from conda-forge with micromamba, mamba or conda.
+
 import { existsSync } from 'node:fs';
 import { mkdir, readlink, rename, rm, symlink } from 'node:fs/promises';
 import { homedir } from 'node:os';
@@ -6,26 +8,23 @@ import type { Account } from './account.ts';
 import { type CommandResult, runCommand } from './command.ts';
 import { PostgresError } from './errors.ts';
 
-/** They take the same arguments. */
+/** All three take the same arguments. */
 const INSTALLERS = ['micromamba', 'mamba', 'conda'];
 const INSTALL_LIMIT_MS = 600_000;
 
-/** Where PostgreSQL from conda-forge lies: the environment of this major version. PostgreSQL's account cannot enter root's own folders. */
+/** Returns the path of the conda environment for this major version. When running as root it is under /var/lib, because PostgreSQL's account cannot enter root's home directory. */
 export function condaEnvironment(major: number, account: Account | null): string {
   const parent = account === null ? join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'understudy') : '/var/lib/understudy';
   return join(parent, `conda-postgres-${major}`);
 }
 
-/** What installs conda-forge's packages: the first of the known ones that is on the PATH. */
+/** Returns the first known installer that is on the PATH, or null. */
 export function condaInstaller(): string | null {
   const directories = (process.env['PATH'] ?? '').split(delimiter).filter(directory => directory !== '');
   return INSTALLERS.find(name => directories.some(directory => existsSync(join(directory, name)))) ?? null;
 }
 
-/**
- * The directory with the programs of conda-forge's newest PostgreSQL of this major version. They are installed once; later starts find what is there, until somebody updates
- * it. Throws `binaries-not-found`.
- */
+/** Returns the bin directory of conda-forge's PostgreSQL for this major version, installing the newest release on first use. An existing installation is never updated automatically. Throws `binaries-not-found`. */
 export async function condaPrograms(major: number, account: Account | null): Promise<string> {
   const environment = condaEnvironment(major, account);
   const programs = join(environment, 'bin');
@@ -33,7 +32,7 @@ export async function condaPrograms(major: number, account: Account | null): Pro
   return programs;
 }
 
-/** An environment knows its own path, so it cannot be renamed into place when it is whole: a link to it can. */
+/** A conda environment embeds its own path, so it cannot be renamed into place when it is complete. A symbolic link to it is renamed instead. */
 async function installInto(environment: string, what: string): Promise<void> {
   const own = `${environment}.${process.pid}`;
   const link = `${own}.link`;
@@ -42,7 +41,7 @@ async function installInto(environment: string, what: string): Promise<void> {
     await rm(own, { recursive: true, force: true });
     await install(own, what);
     await symlink(basename(own), link);
-    // Of an installation that was removed.
+    // Remove a dangling link to an installation that was deleted.
     await rm(environment, { force: true });
     await rename(link, environment);
   } finally {
@@ -65,7 +64,7 @@ async function install(directory: string, what: string): Promise<void> {
   }
 }
 
-/** What the first error says, with the two lines that explain it. */
+/** Returns the first error line of the installer's output, plus the two lines that explain it. */
 function reasonOf({ stderr, timedOut }: CommandResult): string {
   if (timedOut) return `it took more than ${INSTALL_LIMIT_MS / 1000} s`;
   const lines = stderr.split('\n').map(line => line.replace(/^[\s│├└─]+/, '').trim());

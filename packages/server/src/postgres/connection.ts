@@ -1,3 +1,5 @@
+// Administrative connections to a PostgreSQL server, used by agents and commands. They have hard timeouts, try fallback logins and databases, ignore user-defined session defaults, and translate driver errors into PostgresError codes.
+
 import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
 import type { ConnectionOptions as ConnectionOptionsOfTls } from 'node:tls';
@@ -10,24 +12,24 @@ import { socketAs } from './socket-as.ts';
 import type { TlsSources } from './tls-files.ts';
 import { monotonicMs } from './wait.ts';
 
-/** How to reach a server as its superuser. */
+/** The address and login for an administrative connection to a server. */
 export interface Endpoint {
   readonly host: string;
   readonly port: number;
   readonly password: string;
-  /** `postgres` unless told otherwise. */
+  /** Defaults to `postgres`. */
   readonly user?: string;
-  /** Where to log in, and nowhere else; absent: to Understudy's own database, or another one that is there. */
+  /** The database to connect to. If absent, the agent database is tried first, then `postgres` and `template1`. */
   readonly database?: string;
-  /** Other ways, tried one after the other where the server refuses this one: as somebody else, or by another address. */
+  /** Other logins or addresses, tried in order if the server rejects this one. */
   readonly instead?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'as'>>)[];
-  /** See {@link Login}. */
+  /** True if the role is a superuser, so that the session can also override superuser-only settings. */
   readonly isSuperuser?: boolean;
-  /** Absent: both SQL and replication commands. For a connection that takes only one of them a server may have other rules. */
+  /** Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If absent, the connection takes both. */
   readonly takes?: 'sql' | 'replication';
-  /** For `peer` on a Unix socket (`host` is its directory then): connected as this account. */
+  /** The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket directory. */
   readonly as?: Account | null;
-  /** This machine's certificate, for a server on another one; null: in the clear. */
+  /** The TLS files for connecting to a server on another machine. Null means no encryption. */
   readonly tls?: TlsSources | SourceTls | null;
 }
 
@@ -39,23 +41,20 @@ export interface LoggedIn extends Login {
 
 export type Row = Readonly<Record<string, string | null>>;
 
-/**
- * A connection to one server. As a rule a walsender's, to Understudy's own database where there is one: that has slots of its own (max_wal_senders), so clients
- * cannot crowd it out, and it speaks SQL as well as the replication commands. All values arrive as text.
- */
+/** A connection to one server. By default it is a walsender connection to the agent database. Walsenders have their own limit (max_wal_senders), so clients cannot exhaust it, and they accept both SQL and replication commands. All values arrive as text. */
 export interface Connection {
-  /** As whom, and where. */
+  /** The role and database that the login succeeded with. */
   readonly login: LoggedIn;
-  /** Runs one or several statements in order (simple protocol) and gives the rows of each. */
+  /** Runs one or more statements with the simple query protocol, and returns the rows of each. */
   query(text: string): Promise<readonly (readonly Row[])[]>;
   readonly client: pg.Client;
   readonly socket: Socket;
-  /** What the answers come from: the socket, or TLS on it. */
+  /** The stream that carries the protocol: the socket itself, or the TLS layer on top of it. */
   readonly stream: Socket;
 }
 
 export interface ConnectionOptions {
-  /** The whole use, from the TCP connection to the last answer, ends by then; null: only `signal` ends it. */
+  /** Limits the whole use, from the TCP connect to the last response. With null, only `signal` can end it. */
   readonly deadlineMs: number | null;
   readonly applicationName?: string;
   readonly signal?: AbortSignal;
@@ -63,14 +62,10 @@ export interface ConnectionOptions {
 
 export const OBSERVER_NAME = 'understudy_observer';
 
-/** Text as it came: LSNs, 64-bit numbers and times are read by whoever asked. */
+/** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
 const AS_TEXT: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
 
-/**
- * Opens a fresh connection, uses it and closes it. Nothing outlives the deadline: the socket is destroyed then, whatever the server does.
- * Functions and operators are those of pg_catalog only, since anybody may have put others into `public`.
- * Throws `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed`, `query-failed`.
- */
+/** Opens a new connection, runs `use`, and closes it. At the timeout the socket is destroyed, whatever the server is doing. search_path is pg_catalog alone, because any user may have defined functions and operators in `public`. Throws `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed` or `query-failed`. */
 export async function withConnection<T>(
   endpoint: Endpoint,
   options: ConnectionOptions,
@@ -85,13 +80,10 @@ export async function withConnection<T>(
   }
 }
 
-/** Databases to log in to, in this order: what somebody does to one of them must not lock anybody out. */
+/** Databases to try, in order, so that dropping or closing one of them does not lock the agent out. */
 const DATABASES: readonly string[] = [OWN_DATABASE, 'postgres', 'template1'];
 
-/**
- * Logs in by the first way that the server does not refuse. Throws as withConnection does; of several refusals the first, which is about the way that should have
- * worked.
- */
+/** Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If all attempts fail, throws the first error, which concerns the login that should have worked. */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
   const end = options.deadlineMs === null ? null : monotonicMs() + options.deadlineMs;
   let refusal: unknown = null;
@@ -106,11 +98,11 @@ export async function openConnection(endpoint: Endpoint, options: ConnectionOpti
         return opened;
       } catch (error) {
         opened.close();
-        // There may be no such socket: the server was started by somebody else.
+        // The socket may not exist if the server was not started by Understudy.
         if (isAbsentSocket(way, error)) break;
         refusal ??= error;
         if (!(error instanceof PostgresError)) throw error;
-        // No other database helps who may not log in at all.
+        // Another database does not help if the role cannot authenticate at all.
         if (error.code === 'authentication-failed') break;
         if (error.code !== 'query-failed') throw error;
       }
@@ -124,7 +116,7 @@ function isAbsentSocket({ host }: Endpoint, error: unknown): boolean {
   return host.startsWith('/') && (errno === 'ENOENT' || errno === 'EACCES' || errno === 'ECONNREFUSED');
 }
 
-/** One connection to a server, for one or for several uses. It connects with `client.connect()`. */
+/** A connection to a server that can be used once or repeatedly. Call `client.connect()` to connect it. */
 class OpenedConnection implements Connection {
   readonly login: LoggedIn;
   readonly client: pg.Client;
@@ -138,18 +130,18 @@ class OpenedConnection implements Connection {
     this.login = { user: endpoint.user ?? SUPERUSER, password: endpoint.password, database };
     this.socket = socketAs(endpoint.as ?? null);
     this.client = newClient(endpoint, database, applicationName, this.socket);
-    // Every failure is also reported by the call that it interrupts, if there is one.
+    // The call in progress, if any, also rejects with this error.
     this.client.on('error', () => {
       this.#isBroken = true;
     });
   }
 
-  /** Whether it can be used no more: the server or we ourselves have ended it. */
+  /** True if either side has closed the connection. */
   get isClosed(): boolean {
     return this.#isBroken || this.socket.destroyed || this.socket.readableEnded || this.socket.writableEnded;
   }
 
-  /** One use within its own deadline; when that passes, or the signal comes, the connection is gone. Throws as withConnection does. */
+  /** Runs `use` with its own timeout. On timeout or abort the connection is destroyed. Throws the same errors as withConnection. */
   async during<T>({ deadlineMs, signal }: Omit<ConnectionOptions, 'applicationName'>, use: () => Promise<T>): Promise<T> {
     const stop = (reason: unknown): void => {
       this.#stopped ??= reason;
@@ -178,17 +170,14 @@ class OpenedConnection implements Connection {
     return (Array.isArray(result) ? result : [result]).map(({ rows }) => rows);
   }
 
-  /** Says goodbye where somebody listens, and closes the socket without waiting for an answer. */
+  /** Sends Terminate if the server is still connected, and closes the socket without waiting for a response. */
   close(): void {
     this.client.end().catch(() => undefined);
     this.socket.destroySoon();
   }
 }
 
-/**
- * What people have set for roles, databases or the whole server is not meant for who watches over it: an isolation level that a replica refuses, another role, a
- * timeout, a library that is not there. What a connection asks for itself goes before all of that (GucSource in guc.h).
- */
+/** Overrides role, database and server defaults that would break monitoring: an isolation level that a replica rejects, another role, a timeout, or a missing library. Settings in the startup packet take precedence over all of these (GucSource in guc.h). */
 const SESSION = [
   'search_path=pg_catalog',
   'client_encoding=UTF8',
@@ -202,7 +191,7 @@ const SESSION = [
   'idle_in_transaction_session_timeout=0',
   'local_preload_libraries=',
 ];
-/** Only a superuser may. */
+/** Settings that only a superuser may change. */
 const SUPERUSER_SESSION = ['session_preload_libraries=', 'log_statement=none', 'log_min_duration_statement=-1'];
 
 function newClient(endpoint: Endpoint, database: string, applicationName: string, socket: Socket): pg.Client {
@@ -222,7 +211,7 @@ function newClient(endpoint: Endpoint, database: string, applicationName: string
   return new pg.Client(config);
 }
 
-/** As a stream is secured (see settings.ts): whoever has a certificate of the cluster's authority is a machine of the cluster. */
+/** Mirrors the TLS settings of replication (see memberTlsConninfo): any certificate signed by the cluster's CA identifies a machine of the cluster, so the host name is not checked. */
 function tlsOf({ ca, cert, key }: TlsSources): ConnectionOptionsOfTls {
   return {
     ca: readFileSync(ca, 'utf8'),
@@ -233,7 +222,7 @@ function tlsOf({ ca, cert, key }: TlsSources): ConnectionOptionsOfTls {
   };
 }
 
-/** As libpq does it for the same sslmode. */
+/** Behaves as libpq does for the same sslmode. */
 function tlsToSource({ mode, rootCert, cert, key }: SourceTls): ConnectionOptionsOfTls | false {
   if (mode === 'disable') return false;
   return {
@@ -265,17 +254,17 @@ function translate({ host, port }: Endpoint, error: unknown): unknown {
   const at = `${host}:${port}`;
   const message = error instanceof Error ? error.message : String(error);
   if (error instanceof pg.DatabaseError) {
-    // cannot_connect_now, admin_shutdown, crash_shutdown: starting up, stopping, or not yet consistent.
+    // cannot_connect_now, admin_shutdown and crash_shutdown: the server is starting, stopping or not yet consistent.
     if (error.code === '57P03' || error.code === '57P01' || error.code === '57P02')
       return new PostgresError('server-not-accepting', `${at}: ${message}`, { cause: error });
     if (error.code?.startsWith('28')) return new PostgresError('authentication-failed', `${at}: ${message}`, { cause: error });
     return new PostgresError('query-failed', `${at}: ${message}`, { cause: error, ...(error.detail ? { detail: error.detail } : {}) });
   }
-  // pg's own words for a password that is empty.
+  // The message that `pg` uses for an empty password.
   if (message.startsWith('SASL') && message.includes('client password must be'))
     return new PostgresError('authentication-failed', `${at}: the server asks for a password, and none was given`, { cause: error });
   if (NETWORK_ERRORS.has(errnoOf(error) ?? '')) return new PostgresError('connection-refused', `${at}: ${message}`, { cause: error });
-  // pg's own words for a connection that ended during a query, or before it.
+  // The messages that `pg` uses for a connection that closed during or before a query.
   if (message.startsWith('Connection terminated') || message.includes('is not queryable'))
     return new PostgresError('server-not-accepting', `${at}: ${message}`, { cause: error });
   return error;

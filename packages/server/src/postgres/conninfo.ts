@@ -1,4 +1,6 @@
-/** Options of a libpq connection string (`key='value' …`), as primary_conninfo and pg_stat_wal_receiver.conninfo hold them. */
+// Formats and parses libpq connection strings.
+
+/** The options of a libpq connection string (`key='value' …`), as found in primary_conninfo and pg_stat_wal_receiver.conninfo. */
 export type Conninfo = Readonly<Record<string, string>>;
 
 /** Writes a libpq connection string with every value quoted. */
@@ -8,7 +10,7 @@ export function formatConninfo(options: Conninfo): string {
     .join(' ');
 }
 
-/** Reads a libpq connection string, quoted or not (fe-connect.c, conninfo_parse). Text that is no option is skipped. */
+/** Parses a libpq connection string with quoted or unquoted values (conninfo_parse in fe-connect.c). Text that is not an option is skipped. */
 export function parseConninfo(text: string): Conninfo {
   const options: Record<string, string> = {};
   for (const match of text.matchAll(/(\w+)\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|[^\s\\])*))/gs)) {

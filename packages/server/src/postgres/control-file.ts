@@ -1,10 +1,12 @@
+// Reads and patches global/pg_control directly, because the embedded binaries do not include pg_controldata.
+
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
 import { crc32c } from './crc32c.ts';
 import { errnoOf, PostgresError } from './errors.ts';
 
-/** DBState of pg_control.h, in its order. */
+/** The values of DBState in pg_control.h, in order. */
 const STATES = [
   'starting',
   'shut-down',
@@ -17,9 +19,9 @@ const STATES = [
 
 type ControlState = (typeof STATES)[number];
 
-/** What pg_control says of a server, running or not. */
+/** The contents of pg_control, which can be read whether or not the server is running. */
 export interface ControlFile {
-  /** In decimal, as PostgreSQL shows it. */
+  /** The system identifier in decimal, as PostgreSQL shows it. */
   readonly systemId: string;
   readonly state: ControlState;
   /** Where the latest checkpoint record begins. */
@@ -27,26 +29,24 @@ export interface ControlFile {
   /** Where recovery from that checkpoint begins. */
   readonly redoLsn: Lsn;
   readonly timeline: number;
-  /**
-   * What the server that wrote the last WAL had of the settings of which a standby must not have less. Null where this release of PostgreSQL keeps them elsewhere.
-   */
+  /** The values that the server which wrote the latest WAL had for the settings that must be at least as high on a standby. Null if the layout of this PostgreSQL version is unknown. */
   readonly needs: Readonly<Record<string, number>> | null;
-  /** Null as `needs` is. */
+  /** Null if the layout of this PostgreSQL version is unknown. */
   readonly recovery: {
-    /** A standby's files hold no change that lies behind this position; 0 on a primary. */
+    /** minRecoveryPoint: a standby's data files contain no change beyond this position. 0 on a primary. */
     readonly minimumLsn: Lsn;
     readonly minimumTimeline: number;
-    /** It began as a copy of a running server, and has not replayed to the end of that yet. */
+    /** True if the data came from a base backup and replay has not reached the end of that backup yet. */
     readonly isWithinBackup: boolean;
-    /** wal_log_hints of the server that wrote the last WAL. */
+    /** wal_log_hints on the server that wrote the latest WAL. */
     readonly logsHints: boolean;
     readonly hasChecksums: boolean;
-    /** Where the data of a checkpoint record (struct CheckPoint) of this release has nextXid. */
+    /** The offset of nextXid within a checkpoint record (struct CheckPoint) in this version. */
     readonly nextXidOffset: number;
   } | null;
 }
 
-/** Offsets in ControlFileData of what lies behind the first fields of its checkpoint. */
+/** The offsets in ControlFileData that differ between versions. */
 interface Layout {
   readonly nextXid: number;
   readonly minRecoveryPoint: number;
@@ -54,14 +54,14 @@ interface Layout {
 }
 
 const CHECKPOINT_OFFSET = 40;
-/** By pg_control_version: PostgreSQL 14 to 16, 17, 18 and 19. */
+/** Keyed by pg_control_version, for PostgreSQL 14 to 16, 17, 18 and 19. */
 const LAYOUTS: Readonly<Record<number, Layout>> = {
   1300: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1700: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1800: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
 };
-/** How far behind minRecoveryPoint these lie, in all of them. */
+/** Offsets relative to minRecoveryPoint, which are the same in all these versions. */
 const BEHIND = { timeline: 8, backupStart: 16, logsHints: 40, needs: 44 };
 /** PG_CONTROL_MAX_SAFE_SIZE: the rest of the file is padding. */
 const USED_BYTES = 512;
@@ -75,7 +75,7 @@ const NEEDS = [
   'max_prepared_transactions',
   'max_locks_per_transaction',
 ] as const;
-/** Of max_connections and the like (MAX_BACKENDS in postmaster.h): more, or no connection at all, is something else that was read. */
+/** The upper bound of max_connections and similar settings (MAX_BACKENDS in postmaster.h). A higher value, or zero connections, means that the wrong bytes were read. */
 const MOST = 262_143;
 
 function needsOf(bytes: Buffer): ControlFile['needs'] {
@@ -100,13 +100,10 @@ function recoveryOf(bytes: Buffer): ControlFile['recovery'] {
   };
 }
 
-/** pg_control_version of PostgreSQL 13–16 is 1300, of 17 1700, of 18 1800; the head of the file is the same in all of them. */
+/** pg_control_version is 1300 for PostgreSQL 13 to 16, 1700 for 17, and 1800 for 18. The first fields are the same in all of them. */
 const OLDEST_CONTROL_VERSION = 1300;
 
-/**
- * Reads the head of global/pg_control (struct ControlFileData): it is the machine's own byte order, little-endian on every platform that
- * has binaries. Throws `data-directory-corrupt`.
- */
+/** Parses global/pg_control (struct ControlFileData). The file uses native byte order, which is little-endian on every platform that has binaries. Throws `data-directory-corrupt`. */
 export function parseControlFile(bytes: Buffer): ControlFile {
   const version = bytes.length >= 56 ? bytes.readUInt32LE(8) : 0;
   const state = bytes.length >= 56 ? STATES[bytes.readInt32LE(16)] : undefined;
@@ -124,7 +121,7 @@ export function parseControlFile(bytes: Buffer): ControlFile {
   };
 }
 
-/** Throws `data-directory-corrupt` when it is missing or unreadable. */
+/** Reads a data directory's pg_control. Throws `data-directory-corrupt` if it is missing or invalid. */
 export async function readControlFile(dataDirectory: string): Promise<ControlFile> {
   const path = join(dataDirectory, 'global', 'pg_control');
   try {
@@ -135,10 +132,10 @@ export async function readControlFile(dataDirectory: string): Promise<ControlFil
   }
 }
 
-/** This pg_control, changed to that of a standby which is consistent once it has replayed up to `end`. Throws `data-directory-corrupt`: its checksum is wrong. */
+/** Returns a copy of pg_control, changed to that of a standby which becomes consistent once it has replayed up to `end`. Throws `data-directory-corrupt` if the input's checksum is wrong. */
 export function withRecoveryUpTo(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
   const at = layoutOf(bytes)?.minRecoveryPoint ?? USED_BYTES;
-  // The checksum is the last field, wherever that is in this release.
+  // The checksum is the last field, and its offset depends on the version, so search for it.
   for (let crcAt = at; crcAt < USED_BYTES; crcAt += 4) {
     if (crc32c(bytes.subarray(0, crcAt)) !== bytes.readUInt32LE(crcAt)) continue;
     const changed = Buffer.from(bytes);

@@ -1,3 +1,5 @@
+// Physical import: fills a new cluster from a base backup of an external server, and can keep streaming from that server until the cutover. The external server keeps running independently.
+
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -18,37 +20,37 @@ import { runSingleUser } from './single-user.ts';
 
 const LOOK_DEADLINE_MS = 10_000;
 
-/** A server that Understudy did not make, as far as its copy depends on it. */
+/** The properties of an external server that matter for importing it. */
 export interface ForeignServer {
   readonly major: number;
-  /** Of all its databases. */
+  /** The total size of its databases. */
   readonly bytes: number;
-  /** max_prepared_transactions: what is replayed needs as many. */
+  /** Its max_prepared_transactions. Replaying its WAL needs at least the same value. */
   readonly preparedTransactions: number;
-  /** Its synchronous_standby_names has a `*`: whoever follows it may acknowledge its commits. */
+  /** True if its synchronous_standby_names contains `*`, so that any standby, including the copy, could acknowledge its commits. */
   readonly countsAnyStandby: boolean;
-  /** Names of locales without which its databases cannot be opened. */
+  /** The locales that must be installed to open its databases. */
   readonly locales: readonly string[];
-  /** By whose rules its indexes on text are sorted, `2.36` of glibc; null: by PostgreSQL's own, or nobody can say. */
+  /** The glibc version that its text indexes are sorted by, such as `2.36`. Null if PostgreSQL's own rules are used or the version is unknown. */
   readonly libcVersion: string | null;
-  /** Its indexes on text are sorted by the rules of its operating system. */
+  /** True if its text indexes are sorted by the operating system's rules. */
   readonly sortsByLibc: boolean;
 }
 
-/** Not of the operating system: it has them everywhere, and they never change. */
+/** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
 const IS_PLAIN = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
-/** Whether the role may have its files. `isFollowed`: it must let the copy stream, too. Throws `clone-failed`, and what the connection throws. */
+/** Checks that the role may take a base backup and, if `isFollowed`, open a physical replication connection. Throws `clone-failed` and connection errors. */
 export async function requireFiles(endpoint: Endpoint, isFollowed: boolean): Promise<void> {
   const options = { deadlineMs: LOOK_DEADLINE_MS };
   if (isFollowed) await withConnection({ ...endpoint, takes: 'replication' }, options, connection => connection.query('IDENTIFY_SYSTEM'));
-  // Hosted servers let other roles in, for logical replication alone.
+  // Managed services accept other roles too, but only for logical replication.
   const question = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
   const [rows = []] = await withConnection(endpoint, options, connection => connection.query(question));
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
 }
 
-/** Throws what the connection throws. */
+/** Reads the version, size and locale requirements of the server to import. Throws connection errors. */
 export async function lookAtServer(endpoint: Endpoint): Promise<ForeignServer> {
   return await withConnection({ ...endpoint, takes: 'sql' }, { deadlineMs: LOOK_DEADLINE_MS }, async (connection: Connection) => {
     const [server] = await connection.query(
@@ -79,17 +81,18 @@ export async function lookAtServer(endpoint: Endpoint): Promise<ForeignServer> {
 
 export interface CopyOptions {
   readonly onProgress: (progress: CloneProgress) => void;
-  /** Null: the copy is of the moment at which it ends. */
+  /** How to keep following the source after the base backup. If null, the copy reflects the moment at which the backup ends. */
   readonly following: Following | null;
-  /** See ForeignServer. */
+  /** The source's max_prepared_transactions. */
   readonly preparedTransactions: number;
   readonly signal?: AbortSignal;
 }
 
 /**
- * Makes a member's data directory of a copy of a server that goes on by itself: all its databases and roles as they are when the copy ends, or when it has followed the server for long enough. Its
- * settings were made for another machine and are left behind. The role `postgres` gets this cluster's password, or is made. An error leaves nothing. Gives how many sessions the server still has, if
- * it was followed. Throws as clone does, and `initdb-failed`.
+ * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as of the end of the backup or, when following, as of the cutover. The source's configuration is discarded, because it was written for another machine. The role `postgres` is created or given this cluster's password. Nothing is left behind on error.
+ *
+ * @returns The number of client sessions still open on the source, or null if it was not followed.
+ * @throws The errors of cloneServer, and `initdb-failed`.
  */
 export async function copyServer(spec: ServerSpec, source: Endpoint, options: CopyOptions): Promise<number | null> {
   const { account, credentials, paths, provider, settings } = spec;
@@ -99,24 +102,24 @@ export async function copyServer(spec: ServerSpec, source: Endpoint, options: Co
   const fill = async (side: string): Promise<number | null> => {
     await makePrivateDirectory(account, side);
     await receiveCopy(spec, source, { ...options, systemId: null, slotName: null }, side);
-    // Of a copy of a replica.
+    // The file is present if the source is a replica.
     await rm(join(side, 'standby.signal'), { force: true });
     for (const name of ['postgresql.conf', 'pg_ident.conf']) await writeFileAtomically(account, join(side, name), '');
-    // As after an ALTER SYSTEM, unless the operator has said something else: it goes before every other file.
+    // Unless the operator has set a value, write it as ALTER SYSTEM would, so that it overrides every other file.
     const isWanted = preparedTransactions > 0 && settings.operator['max_prepared_transactions'] === undefined;
     const prepared = isWanted ? `max_prepared_transactions = ${preparedTransactions}\n` : '';
     await writeFileAtomically(account, join(side, 'postgresql.auto.conf'), prepared);
     await installSettingsFiles(account, side, settings.tlsDirectory === null ? 'password' : 'certificate');
     const sessionsLeft = following === null ? null : await followSource(spec, source, side, following, () => wal?.close());
     await writeIsolatedSettings(spec, side);
-    // It goes on on a timeline of its own: the server that it comes from goes on with the old one.
+    // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
     await writeFileAtomically(account, join(side, 'recovery.signal'), '');
     await runSingleUser({
       account,
       provider,
       directory: side,
       statements: [...copyStatements(credentials), superuserStatement(verifierOf(credentials.superuser))],
-      // All of it is synced afterwards.
+      // fsync can be off, because the whole directory is synced afterwards.
       settings: ['restore_command=false', 'hot_standby=off', 'fsync=off'],
       ...(signal && { signal }),
     });
@@ -131,7 +134,7 @@ export async function copyServer(spec: ServerSpec, source: Endpoint, options: Co
   }
 }
 
-/** Has the server keep its WAL from now on until the connection is closed, or lost: such a slot is never forgotten. */
+/** Makes the source retain WAL until the connection is closed or lost. The slot is temporary, so it cannot be left behind. */
 async function holdWal(source: Endpoint): Promise<{ close(): void }> {
   const connection = await openConnection(source, { deadlineMs: LOOK_DEADLINE_MS });
   try {
@@ -150,7 +153,7 @@ function superuserStatement(verifier: string): string {
     ELSE CREATE ROLE ${SUPERUSER} ${rights}; END IF; END $$`;
 }
 
-/** A copy that still follows its server although the process that wanted it was killed. */
+/** Stops a copy that is still following its source although the process that started it was killed. */
 async function endLeftover(directory: string): Promise<void> {
   const postmaster = await findPostmaster(directory);
   if (postmaster === null) return;

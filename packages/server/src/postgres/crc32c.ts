@@ -1,7 +1,9 @@
-/** The polynomial of Castagnoli, its bits reversed. */
+// A table-driven CRC-32C, the checksum of WAL records and pg_control.
+
+/** The Castagnoli polynomial, with its bits reversed. */
 const POLYNOMIAL = 0x82f63b78;
 
-/** Eight tables of 256: what a byte adds that has 0 to 7 others behind it ("slicing by 8"). */
+/** Eight tables of 256 entries for "slicing by 8": the contribution of a byte that is followed by 0 to 7 more bytes. */
 const TABLES = Int32Array.from({ length: 8 * 256 }, (_, index) => {
   let value = index % 256;
   for (let bit = 0; bit < 8 * (1 + (index >> 8)); bit++) value = value & 1 ? (value >>> 1) ^ POLYNOMIAL : value >>> 1;
@@ -10,7 +12,7 @@ const TABLES = Int32Array.from({ length: 8 * 256 }, (_, index) => {
 
 const added = (byte: number, behind: number): number => TABLES[behind * 256 + (byte & 0xff)]!;
 
-/** CRC-32C, as PostgreSQL protects its WAL with it; `before` is that of the bytes before these. */
+/** Computes CRC-32C. To continue a checksum, pass the result for the preceding bytes as `previous`. */
 export function crc32c(bytes: Uint8Array, before = 0): number {
   let crc = ~before;
   let i = 0;

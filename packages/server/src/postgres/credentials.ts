@@ -1,43 +1,42 @@
+// The roles that Understudy uses inside PostgreSQL, and their passwords.
+
 import { createHmac } from 'node:crypto';
 import { AGENT_ROLE } from '@understudy/core/cluster';
 
-/** The generated passwords of a cluster. The same on all members, since they lie in the database that they share. */
+/** The generated passwords of a cluster. They are the same on all members, because roles are replicated. */
 export interface Credentials {
-  /** Of the superuser that was made for people, as it was generated: they may have changed it. */
+  /** The generated password of the superuser that is meant for people, who may since have changed it. */
   readonly superuser: string;
-  /** Its name: `postgres`, or another one in a cluster that Understudy has adopted. */
+  /** The name of that superuser: `postgres`, or possibly another name in an adopted cluster. */
   readonly superuserRole: string;
-  /** Of `understudy_replication`. */
+  /** The password of `understudy_replication`. */
   readonly replication: string;
-  /** Of `understudy_router`. */
+  /** The password of `understudy_router`. */
   readonly router: string;
-  /** Of the role that streams from the source of a standby cluster; absent: that of `understudy_replication`. */
+  /** The password of the role that a standby cluster uses to stream from its source. Defaults to that of `understudy_replication`. */
   readonly source?: string;
-  /** Of the agents' role in other generations of the secrets: a server may not have replayed a rotation yet. */
+  /** The agent role's passwords from other generations of the secrets, because a server may not have replayed a rotation yet. */
   readonly otherAgentPasswords?: readonly string[];
-  /** Those of them from before the superuser's password was rotated: a server that still has one has yet to get `superuser`. */
+  /** The agent passwords that predate the rotation of the superuser's password. A server that still has one of them has not been given `superuser` yet. */
   readonly agentPasswordsBeforeSuperuser?: readonly string[];
 }
 
-/** The superuser of a cluster that Understudy made: it belongs to people, and nothing of Understudy's rests on it. */
+/** The superuser of a cluster that Understudy created. It is meant for people, and Understudy does not depend on it. */
 export const SUPERUSER = 'postgres';
 export const ROUTER_ROLE = 'understudy_router';
 export { AGENT_ROLE };
-/** The small database that agents log in to. What people do to databases of their own does not concern it. */
+/** The small database that agents connect to, so that changes to user databases cannot affect them. */
 export const OWN_DATABASE = 'understudy_agent';
 
-/** Somebody who may log in. */
+/** A role and its password. */
 export interface Login {
   readonly user: string;
   readonly password: string;
-  /** It is a superuser: what roles and databases have set to be loaded into a session is kept out of its own. */
+  /** True for a superuser, whose session can also override the preloaded libraries that are set for roles and databases. */
   readonly isSuperuser?: boolean;
 }
 
-/**
- * The agents' own login. Its password follows from all the others, so that every machine of a cluster, also of one that was made before there was this role, has it
- * without being told; and whoever knows only that of a person's role does not.
- */
+/** Returns the agents' login. Its password is derived from the three other passwords, so every machine can compute it, even in a cluster created before the role existed. Knowing only the human superuser's password does not reveal it. */
 export function agentLogin({ superuser, replication, router }: Credentials): Login {
   const password = createHmac('sha256', JSON.stringify([superuser, replication, router]))
     .update(AGENT_ROLE)
@@ -45,9 +44,7 @@ export function agentLogin({ superuser, replication, router }: Credentials): Log
   return { user: AGENT_ROLE, password };
 }
 
-/**
- * How a member's server is asked as superuser: by the agents' own login, which sees enough even when somebody has taken its rights away, and by that of people where there is none yet.
- */
+/** Returns the logins for superuser access to a member's server. The agent role comes first, and is retried as a normal role, which is enough for monitoring if it has lost SUPERUSER. The human superuser is the fallback where the agent role does not exist yet. */
 export function asSuperuser(credentials: Credentials): Login & { readonly instead: readonly Login[] } {
   const agent = agentLogin(credentials);
   const people = { user: credentials.superuserRole, password: credentials.superuser, isSuperuser: true };

@@ -1,3 +1,5 @@
+// Detects corrupt pages and missing relation files by reading a server's data directory directly. The agent runs the scan in small steps in the background.
+
 import { stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { type Connection, type Endpoint, withConnection } from './connection.ts';
@@ -6,26 +8,23 @@ import { readLog } from './log-file.ts';
 import { PAGE_BYTES } from './page-checksum.ts';
 
 const DEADLINE_MS = 5000;
-/** Files that were complained of and are looked at in one step. */
+/** The maximum number of files from log messages that are checked in one step. */
 const MOST_PATHS = 20;
 
 export interface SearchPorts {
   readonly dataDirectory: string;
   readonly logFile: string;
-  /** Of a superuser. */
+  /** Returns an endpoint with superuser access. */
   readonly endpoint: () => Endpoint;
 }
 
-/**
- * Looks for damage in a server's files: first what PostgreSQL itself complains of in its log, then, little by little, all of them. What it finds it looks at again until it is gone, as after a
- * new copy.
- */
+/** Scans a server's files for corruption. It first checks the files that PostgreSQL has logged errors about, and then works through all files incrementally. Once found, corruption is rechecked at every step until it disappears, for example after a new clone. */
 export class DamageSearch {
   readonly #ports: SearchPorts;
   #logOffset: number | null = null;
   #files: string[] = [];
   #page = 0;
-  /** Null: nobody could be asked yet. */
+  /** Null until the server could be queried. */
   #hasChecksums: boolean | null = null;
   #found: { readonly damage: Damage; readonly words: string } | null = null;
 
@@ -33,23 +32,23 @@ export class DamageSearch {
     this.#ports = ports;
   }
 
-  /** Nothing is left of a pass over all files. */
+  /** True if the current pass has no files left. */
   get isThrough(): boolean {
     return this.#files.length === 0;
   }
 
-  /** Where pages have no checksums there is nothing to compare. */
+  /** Starts a pass over all relation files. The pass is empty if data checksums are off. */
   async beginPass(): Promise<void> {
     this.#files = (await this.#canCheckPages()) ? [...(await relationFiles(this.#ports.dataDirectory))] : [];
     this.#page = 0;
   }
 
-  /** One step: at most so many pages of the pass. Returns in words what is damaged; null: nothing that is known of. */
+  /** Checks about `pages` more pages. Returns a message describing the corruption, or null if none is known. */
   async step(pages: number): Promise<string | null> {
     const { dataDirectory } = this.#ports;
     if (this.#found !== null) {
       const { damage, words } = this.#found;
-      // In the middle of a new copy there is nothing to look at.
+      // The data directory is missing while a new clone is in progress.
       if (!(await stat(join(dataDirectory, 'PG_VERSION')).catch(() => null))) return words;
       const still = await checkRelation(dataDirectory, damage.path);
       if (still !== null && (still.block !== null || (await this.#isMissed(still)))) return words;
@@ -82,7 +81,7 @@ export class DamageSearch {
     return this.#hasChecksums === true;
   }
 
-  /** Most files are small: a step goes through several of them. */
+  /** Most files are small, so one step covers several of them. */
   async #goOn(pages: number): Promise<Damage | null> {
     for (let left = pages; left > 0 && this.#files.length > 0; ) {
       const from = this.#page;
@@ -95,7 +94,7 @@ export class DamageSearch {
     return null;
   }
 
-  /** A file may be missing because its table was dropped: then PostgreSQL does not know it any more. */
+  /** A missing file is harmless if its relation was dropped, in which case PostgreSQL no longer knows the file node. */
   async #isMissed({ path }: Damage): Promise<boolean> {
     return path.endsWith('.map') ? true : (await this.#relationOf(path)) !== null;
   }
@@ -105,7 +104,7 @@ export class DamageSearch {
     return block === null ? `The file of ${name} (${path}) is missing` : `Block ${block} of ${name} (${path}) is damaged`;
   }
 
-  /** The name of a relation, with its database; null where PostgreSQL knows none, or cannot be asked. */
+  /** Returns the name of a file's relation with its database, or null if PostgreSQL does not know it or cannot be queried. */
   async #relationOf(path: string): Promise<string | null> {
     const [, space, database, node] = /^(?:pg_tblspc\/(\d+)\/[^/]+|base|global)\/(?:(\d+)\/)?(\d+)/.exec(path) ?? [];
     if (node === undefined) return null;

@@ -3,30 +3,30 @@ import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { isWholePage, PAGE_BYTES } from './page-checksum.ts';
 
-/** Something in a data directory that cannot be what PostgreSQL wrote there. */
+/** A corrupt page or a missing file in a data directory. */
 export interface Damage {
-  /** Of the file, from the data directory on, without the number of its segment. */
+  /** The path relative to the data directory, without the segment number. */
   readonly path: string;
-  /** Null: the file is missing. */
+  /** Null if the file is missing. */
   readonly block: number | null;
 }
 
-/** Files of relations: `base/DATABASE/NUMBER`, with the name of a fork, and the number of a segment of 1 GiB. */
+/** Matches the paths of relation files, such as `base/DATABASE/NUMBER`, with an optional fork name and without the number of the 1 GiB segment. */
 const RELATION = /(?:global|base\/\d+|pg_tblspc\/\d+\/PG_\w+\/\d+)\/\d+(?:_(?:fsm|vm|init))?(?=[.\s",]|$)/g;
 const MAP = /(?:global|base\/\d+|pg_tblspc\/\d+\/PG_\w+\/\d+)\/pg_filenode\.map/g;
 const SEGMENT_PAGES = 131_072;
 const CHUNK_PAGES = 32;
-/** A page that is being written may be read half old and half new; one that is damaged stays so. */
+/** A read that races with a write may see a torn page, so a page counts as corrupt only if repeated reads fail. */
 const LOOKS = 4;
 const LOOKS_APART_MS = 100;
 
-/** Files that lines of a server's log complain of: anybody can have a line written, so each must be looked at. */
+/** Returns the relation files that are mentioned in error lines of a server log. Any client can cause such a line, so each file must be verified. */
 export function pathsIn(log: string): readonly string[] {
   const lines = log.split('\n').filter(line => /\b(?:ERROR|FATAL|PANIC|WARNING|CONTEXT|DETAIL):/.test(line));
   return [...new Set(lines.flatMap(line => [...line.matchAll(RELATION), ...line.matchAll(MAP)].map(match => match[0])))];
 }
 
-/** All files of relations below a data directory, temporary ones left out. */
+/** Lists all relation files in a data directory, except those of temporary relations. */
 export async function relationFiles(dataDirectory: string): Promise<readonly string[]> {
   const children = async (path: string): Promise<readonly string[]> =>
     (await readdir(join(dataDirectory, path)).catch(() => [])).map(name => `${path}/${name}`);
@@ -38,13 +38,12 @@ export async function relationFiles(dataDirectory: string): Promise<readonly str
 
 interface Look {
   readonly damage: Damage | null;
-  /** Where to go on; null at the end of the file. */
+  /** The page to continue from, or null at the end of the file. */
   readonly next: number | null;
-  /** How many pages were looked at. */
   readonly looked: number;
 }
 
-/** Looks through pages of one file, from `from` on, about as many as `limit` says. A file that is gone has no damage. */
+/** Verifies the checksums of about `limit` pages of one file, starting at page `from`. A missing file is not reported as corrupt. */
 export async function checkPages(dataDirectory: string, path: string, from: number, limit: number): Promise<Look> {
   const file = await open(join(dataDirectory, path), 'r').catch(() => null);
   if (file === null) return { damage: null, next: null, looked: 0 };
@@ -67,7 +66,7 @@ export async function checkPages(dataDirectory: string, path: string, from: numb
   }
 }
 
-/** The relation that a file belongs to, segment by segment; also whether the file is there at all. */
+/** Checks that a relation's file exists, and verifies all its segments. Returns the first corruption found, or null. */
 export async function checkRelation(dataDirectory: string, path: string): Promise<Damage | null> {
   if (!(await isThere(dataDirectory, path))) return { path, block: null };
   if (path.endsWith('.map')) return null;

@@ -1,3 +1,5 @@
+// Checks that the disk under a data directory has free space and completes writes, without ever blocking the agent.
+
 import { closeSync, constants, fstatSync, ftruncateSync, openSync, rmSync } from 'node:fs';
 import { open, statfs } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -6,32 +8,29 @@ import { errnoOf } from './errors.ts';
 import { giveTo } from './account.ts';
 import { monotonicMs, within } from './wait.ts';
 
-/** Whether the disk of a data directory takes a write and an fsync. */
+/** The result of a test write and fsync on the disk of a data directory. */
 export type DiskReport =
   | { readonly kind: 'well'; readonly freeBytes: number; readonly fsyncMs: number }
   | { readonly kind: 'full'; readonly freeBytes: number }
-  /** The write or the fsync failed: `errno` says how. */
+  /** The write or the fsync failed with `errno`. */
   | { readonly kind: 'failed'; readonly errno: string }
-  /** The last probe has not come back for this long. */
+  /** The current probe has been running for this long. */
   | { readonly kind: 'hanging'; readonly forMs: number };
 
-/** Also a reserve: see yieldReserve. */
+/** The file also reserves some disk space; see releaseReserve. */
 const PROBE_FILE = 'understudy.probe';
-/** We may be root, and the directory is another account's: no link of its making leads us to what is not its own, and no pipe keeps us waiting. */
+/** This process may be root while another account owns the directory. The flags keep that account from redirecting the write with a symbolic link, or blocking it with a FIFO. */
 const PROBE_FLAGS = constants.O_WRONLY | constants.O_CREAT | constants.O_TRUNC | constants.O_NOFOLLOW | constants.O_NONBLOCK;
 const PROBE_BYTES = 8192;
-/** What one of our small files takes. */
+/** The disk space that one of Understudy's small files takes. */
 const BLOCK_BYTES = 4096;
-/** A disk with less room than a WAL segment is full to PostgreSQL, however well it takes a small file: the next segment ends it. */
+/** With less free space than one WAL segment, the disk is full for PostgreSQL even if a small write succeeds: creating the next segment would crash it. */
 const LEAST_FREE_BYTES = 16 * 1024 ** 2;
 
-/**
- * Probes the disk under a data directory. At most one probe is under way: on a disk that does not answer each would hold one of Node's
- * few file threads for ever, so the next calls report the one that hangs.
- */
+/** Probes the disk under a data directory. At most one probe runs at a time, because on a hung disk each would occupy one of Node's few file system threads forever. Later calls report the pending probe. */
 export class DiskProbe {
   readonly #directory: string;
-  /** May be on a disk of its own. */
+  /** pg_wal may be on a separate disk. */
   readonly #walDirectory: string;
   readonly #account: Account | null;
   #pending: { readonly sinceMs: number; readonly report: Promise<DiskReport> } | null = null;
@@ -42,14 +41,14 @@ export class DiskProbe {
     this.#account = account;
   }
 
-  /** Answers within `deadlineMs`, whatever the disk does. */
+  /** Returns within `timeoutMs`, even if the disk hangs. */
   async probe(deadlineMs: number): Promise<DiskReport> {
     this.#pending ??= this.#begin();
     const { report, sinceMs } = this.#pending;
     return (await within(report, deadlineMs)) ?? { kind: 'hanging', forMs: Math.round(monotonicMs() - sinceMs) };
   }
 
-  /** On a full disk a promise, or whom commits wait for, must still be written: the file of the probe gives way by a block. The next probe that finds room makes it whole. */
+  /** Frees one block of the probe file, so that a promise or the synchronous names can still be written on a full disk. The next successful probe restores the file. */
   yieldReserve(): void {
     const path = join(this.#directory, PROBE_FILE);
     if (!shorten(path)) rmSync(path, { force: true });
@@ -63,11 +62,11 @@ export class DiskProbe {
   }
 }
 
-/** Takes a block off a file. False: there is no file, it is no larger than that, or it is none of ours. */
+/** Shortens a file by one block. Returns false if it is missing, is not larger than one block, or cannot be opened safely. */
 function shorten(path: string): boolean {
   let file: number;
   try {
-    // By its descriptor: whoever owns the directory could put a link in its place at any moment.
+    // Use a descriptor, because the directory's owner could replace the file with a link at any moment.
     file = openSync(path, constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
   } catch {
     return false;
@@ -81,19 +80,19 @@ function shorten(path: string): boolean {
   }
 }
 
-/** The size of the file system of `path`. */
+/** Returns the total size of the file system that contains `path`. */
 export async function diskBytes(path: string): Promise<number> {
   const { blocks, bsize } = await statfs(path);
   return blocks * bsize;
 }
 
-/** A file of ours could not be written since the disk is full. */
+/** True if the error means that the disk or the quota is full. */
 export function isFullError(error: unknown): boolean {
   const errno = errnoOf(error);
   return errno === 'ENOSPC' || errno === 'EDQUOT';
 }
 
-/** Bytes that an unprivileged account may still write on the file system of `path`. */
+/** Returns the bytes available to an unprivileged account on the file system that contains `path`. */
 async function freeBytesAt(path: string): Promise<number> {
   const { bavail, bsize } = await statfs(path);
   return bavail * bsize;
@@ -103,7 +102,7 @@ async function writeAndSync(directory: string, walDirectory: string, account: Ac
   const began = monotonicMs();
   try {
     const freeBytes = Math.min(await freeBytesAt(directory), await freeBytesAt(walDirectory).catch(() => Number.POSITIVE_INFINITY));
-    // Also as root, who could write into what the file system keeps back from PostgreSQL.
+    // Check explicitly, because root could still write into the reserved blocks that PostgreSQL cannot use.
     if (freeBytes < LEAST_FREE_BYTES) return { kind: 'full', freeBytes };
     const path = join(directory, PROBE_FILE);
     const file = await open(path, PROBE_FLAGS, 0o600);

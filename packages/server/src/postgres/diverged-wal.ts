@@ -1,3 +1,5 @@
+// Saves the WAL that a former primary wrote past the fork point, so that an operator can still examine the lost transactions after a rewind or a new clone.
+
 import { copyFile, mkdir, open, readdir, rename, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { segmentName } from '@understudy/core/archive';
@@ -8,34 +10,31 @@ import { syncDirectory, syncTree } from './files.ts';
 import type { ServerSpec } from './replication.ts';
 import { timelineOfData } from './timeline-files.ts';
 
-/** Older archives beyond these are removed. */
+/** Only this many of the newest archives are kept. */
 const ARCHIVES_KEPT = 10;
 
 interface DivergedWal {
-  /** Where the segments were copied. */
+  /** The directory that the segments were copied to. */
   readonly directory: string;
   readonly timeline: number;
-  /** First byte that the cluster does not have. */
+  /** The first byte that the cluster does not have. */
   readonly fromLsn: Lsn;
-  /** The latest checkpoint that this server knew: what lies after it is in the segments too, when it crashed. */
+  /** This server's latest checkpoint. If the server crashed, the segments also contain WAL after it. */
   readonly toLsn: Lsn;
   readonly segments: readonly string[];
   readonly bytes: number;
 }
 
 interface ArchiveOptions {
-  /** Where this server's history leaves the cluster's. */
+  /** Where this server's history diverges from the cluster's. */
   readonly forkLsn: Lsn;
-  /** Name of the archive, unique for each rejoin: e.g. `term-7`. An archive of this name is made anew. */
+  /** The name of the archive, unique per rejoin, such as `term-7`. An existing archive of that name is replaced. */
   readonly name: string;
-  /** More than this is refused with `archive-too-large`. */
+  /** Larger archives are rejected with `archive-too-large`. */
   readonly maxBytes: number;
 }
 
-/**
- * Copies the WAL of a stopped server from the fork on to `<member>/diverged/<name>`, with its LSN range in `range.json`, before a rewind or a new clone destroys it.
- * The ten newest archives are kept. Throws `archive-too-large`, `data-directory-corrupt`.
- */
+/** Copies a stopped server's WAL from the fork point on to `<member>/diverged/<name>`, with its LSN range in `range.json`. Call it before a rewind or a new clone destroys that WAL. Keeps the ten newest archives. Throws `archive-too-large` or `data-directory-corrupt`. */
 export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptions): Promise<DivergedWal> {
   const { dataDirectory, divergedDirectory } = spec.paths;
   const control = await readControlFile(dataDirectory);
@@ -66,16 +65,16 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
 }
 
 const SEGMENT = /^([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(?:\.partial)?$/;
-/** Of a data directory without WAL, where it does not matter: what initdb makes by itself. */
+/** initdb's default. Used only for a data directory without WAL files, where the size does not matter. */
 const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
 
-/** Each data directory has its own size of segments, chosen by initdb: every one of them is that long. */
+/** Returns the WAL segment size of a data directory, which initdb chose, by measuring one of the segments in `names`. */
 export async function segmentBytesOf(walDirectory: string, names: readonly string[]): Promise<number> {
   const any = names.find(name => SEGMENT.test(name));
   return any === undefined ? DEFAULT_SEGMENT_BYTES : (await stat(join(walDirectory, any))).size;
 }
 
-/** The WAL files (TTTTTTTTXXXXXXXXYYYYYYYY) up to this timeline that hold something from `fromLsn` on, and the histories, sorted. */
+/** Returns the sorted names of the history files, and of the WAL segments (TTTTTTTTXXXXXXXXYYYYYYYY) up to this timeline that cover `fromLsn` or later. */
 export function selectSegments(names: readonly string[], timeline: number, fromLsn: Lsn, segmentBytes: number): readonly string[] {
   const first = fromLsn / BigInt(segmentBytes);
   const segmentsPerFile = 0x1_0000_0000n / BigInt(segmentBytes);
@@ -89,7 +88,7 @@ export function selectSegments(names: readonly string[], timeline: number, fromL
     .sort();
 }
 
-/** A segment that PostgreSQL has made ready for later, up to max_wal_size of them: its first page has another address than its name says. */
+/** True for a segment that PostgreSQL has preallocated or recycled for later use, of which there can be up to max_wal_size. The address in its first page does not match its name. */
 async function isUnused(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
   if (!SEGMENT.test(name)) return false;
   const file = await open(join(walDirectory, name));

@@ -1,20 +1,22 @@
-/** What can go wrong with one PostgreSQL server, as stable kebab-case codes that the catalogue of user-facing errors maps. */
+// The error type and error codes of everything in `postgres/`.
+
+/** Stable codes for failures of one PostgreSQL server. The catalog of user-facing errors maps them to explanations. */
 export type PostgresErrorCode =
-  /** No binaries for this platform, or the named directory holds none. */
+  /** There are no binaries for this platform, or none in the given directory. */
   | 'binaries-not-found'
-  /** The binaries are there but do not run, or their version is outside 14–19. */
+  /** The binaries exist but do not run, or their version is outside 14 to 19. */
   | 'binaries-unusable'
   | 'version-unsupported'
   /** Running as root and neither `postgres` nor `nobody` exists. */
   | 'no-unprivileged-account'
-  /** The account that runs PostgreSQL cannot enter the directory that was asked for. */
+  /** The account that runs PostgreSQL cannot enter the requested directory. */
   | 'data-directory-unreachable'
-  /** The directory holds something that is not a data directory of ours. */
+  /** The directory exists, but is not a data directory that Understudy manages. */
   | 'data-directory-foreign'
   /** The data directory was made by another major version. */
   | 'data-directory-version'
   | 'data-directory-corrupt'
-  /** A data directory that has only ever been a standby (or an unopened backup) must not be started as a primary: it would write on a timeline that is not its own. */
+  /** A data directory that was last a standby, or is a base backup that has not been recovered, must not start as a primary: it would write on another server's timeline. */
   | 'standby-data-directory'
   | 'initdb-failed'
   | 'port-in-use'
@@ -22,11 +24,11 @@ export type PostgresErrorCode =
   | 'not-running'
   | 'start-failed'
   | 'start-timeout'
-  /** Some process of the server did not die of SIGKILL before the deadline (a disk that does not answer). */
+  /** A process of the server survived SIGKILL until the timeout, typically because it is blocked on a hung disk. */
   | 'fence-incomplete'
-  /** No answer on a fresh connection before the deadline. */
+  /** The server did not respond before the timeout. */
   | 'server-unresponsive'
-  /** The server answered that it does not take connections yet, or no more. */
+  /** The server is starting or shutting down, and rejects connections. */
   | 'server-not-accepting'
   | 'connection-refused'
   | 'authentication-failed'
@@ -42,11 +44,11 @@ export type PostgresErrorCode =
   | 'disk-full'
   | 'rewind-impossible'
   | 'rewind-failed'
-  /** The server runs on as a member: its files could not be turned into those of a plain one. */
+  /** The server's configuration could not be turned into a plain one, so it remains a member. */
   | 'release-failed'
   | 'archive-too-large';
 
-/** An error of the adapter: `code` is stable, `message` says what happened, `detail` carries the server's own words (a log tail, a tool's stderr). */
+/** An error from operating a PostgreSQL server. `code` is stable, `message` describes what happened, and `detail` carries output such as a log tail or a tool's stderr. */
 export class PostgresError extends Error {
   override readonly name = 'PostgresError';
   readonly code: PostgresErrorCode;
@@ -64,7 +66,7 @@ export function errnoOf(error: unknown): string | null {
   return error instanceof Error && 'code' in error && typeof error.code === 'string' ? error.code : null;
 }
 
-/** With what PostgreSQL said of it, in a line: of a log its errors, which hints and the end of the server follow; else the beginning. */
+/** Formats an error on one line, followed by up to three lines of its detail. If the detail is a server log, only its error lines are used, because hints and shutdown messages follow them. Otherwise its first lines are used. */
 export function inWords({ message, detail }: { readonly message: string; readonly detail?: string | null }): string {
   if (!detail) return message;
   const lines = detail.trim().split('\n');

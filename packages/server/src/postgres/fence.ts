@@ -1,3 +1,5 @@
+// Fencing: kills all processes of a server, so that it certainly cannot write or acknowledge anything more. Also used before a member's files are removed.
+
 import { PostgresError } from './errors.ts';
 import { type ProcessInfo, serverProcesses } from './processes.ts';
 import { readPostmasterFile } from './postmaster-file.ts';
@@ -6,10 +8,11 @@ import { pollUntil } from './wait.ts';
 const POLL_MS = 5;
 
 /**
- * Kills every process of the server in this data directory, for certain, and returns how many there were. SIGKILL of the process group
- * would not be enough: PostgreSQL's children each have a session of their own (setsid in fork_process.c). The postmaster is stopped first, so
- * that it starts nobody while its children are killed. Works on stopped processes, and on the orphans of a dead postmaster.
- * Throws `fence-incomplete` when something still lives after `deadlineMs`: a process that waits for a disk dies only when that answers.
+ * Kills every process of the server in this data directory, waits until they are gone, and returns their number. This also works on stopped processes and on the orphans of a dead postmaster.
+ *
+ * Killing the process group is not enough, because each PostgreSQL child has its own session (setsid in fork_process.c). The postmaster gets SIGSTOP first, so that it cannot fork while its children are being killed.
+ *
+ * @throws `fence-incomplete` if a process is still alive after `timeoutMs`. A process that is blocked on a disk dies only when the disk responds.
  */
 export async function fenceServer(dataDirectory: string, deadlineMs: number): Promise<number> {
   const killed = new Set<string>();
@@ -42,6 +45,6 @@ function signal(pid: number, name: 'SIGSTOP' | 'SIGKILL'): void {
   try {
     process.kill(pid, name);
   } catch {
-    // It is gone already; the next look tells.
+    // The process has already exited, which the next poll confirms.
   }
 }

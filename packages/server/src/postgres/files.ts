@@ -1,3 +1,5 @@
+// File system helpers: atomic writes, fsync, and permissions for PostgreSQL's account.
+
 import { execFile } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
 import { lchownSync, renameSync, rmSync, writeFileSync } from 'node:fs';
@@ -7,7 +9,7 @@ import { promisify } from 'node:util';
 import { type Account, giveTo } from './account.ts';
 import { errnoOf } from './errors.ts';
 
-/** Writes a file so that a reader, or a crash, sees the old content or the new, never a part. Mode 0600, owned by the account. */
+/** Writes a file atomically and durably: a reader sees either the old or the new content, even after a crash. The file has mode 0600 and is owned by the account. */
 export async function writeFileAtomically(account: Account | null, path: string, content: string | Buffer): Promise<void> {
   const side = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
@@ -27,11 +29,7 @@ export async function writeFileAtomically(account: Account | null, path: string,
   await syncDirectory(dirname(path));
 }
 
-/**
- * Replaces a file so that a reader sees the old content or the new, never a part; a crash of the machine may bring the old one back. For what is
- * written anew whenever a server starts, in the middle of a failover: each wait for the disk, and each change of threads, would prolong it.
- * Mode 0600, owned by the account.
- */
+/** Replaces a file atomically but without fsync, so a machine crash may bring the old content back. Use it for files that are rewritten at every server start and change during a failover, which every fsync and thread pool round trip would prolong. The file has mode 0600 and is owned by the account. */
 export function replaceFile(account: Account | null, path: string, content: string): void {
   const side = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
@@ -50,7 +48,7 @@ export async function syncDirectory(path: string): Promise<void> {
   try {
     directory = await open(path, 'r');
   } catch (error) {
-    // Windows opens no directories, and needs none of this.
+    // Windows cannot open directories, and does not need this sync.
     if (errnoOf(error) === 'EISDIR' || errnoOf(error) === 'EPERM') return;
     throw error;
   }
@@ -68,10 +66,7 @@ export async function makePrivateDirectory(account: Account | null, path: string
   await giveTo(account, path);
 }
 
-/**
- * Takes away what a mode allows beyond `most`, where there is something. Kubernetes opens every file of a volume to a group at each mount (`fsGroup`), and PostgreSQL then
- * starts with neither its data directory (checkDataDir in miscinit.c: 0750 at most) nor its key (check_ssl_key_file_permissions in be-secure-common.c: 0600).
- */
+/** Clears the permission bits that are not in `maxMode`, if the path exists. Kubernetes grants a group access to every file of a volume at each mount (`fsGroup`). PostgreSQL then rejects its data directory (checkDataDir in miscinit.c allows at most 0750) and its TLS key (check_ssl_key_file_permissions in be-secure-common.c requires 0600). */
 export async function restrictMode(path: string, most: number): Promise<void> {
   if (!(await exists(path))) return;
   const { mode } = await stat(path);
@@ -88,10 +83,7 @@ export async function exists(path: string): Promise<boolean> {
   }
 }
 
-/**
- * Makes everything below a directory durable. Where there is syncfs(2) (through sync(1)) it is one call instead of one for each of a thousand files;
- * elsewhere each file is synced by itself.
- */
+/** Makes everything below a directory durable. On Linux this is one syncfs(2) call, through sync(1), instead of an fsync for each of a thousand files. Elsewhere every file is synced individually. */
 export async function syncTree(directory: string): Promise<void> {
   if (process.platform === 'linux' && (await syncFileSystem(directory))) return;
   const entries = await readdir(directory, { recursive: true, withFileTypes: true });
@@ -108,7 +100,7 @@ async function syncFileSystem(directory: string): Promise<boolean> {
   );
 }
 
-/** Node has four threads for files by default. */
+/** Node's thread pool has four threads by default. */
 const SYNCS_AT_ONCE = 4;
 
 async function eachOf(paths: readonly string[], work: (path: string) => Promise<void>): Promise<void> {

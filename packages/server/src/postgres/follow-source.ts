@@ -1,3 +1,5 @@
+// Keeps a physical import up to date by running the copy as a standby of its source, until the operator requests the cutover (`understudy switch`) and the copy has caught up.
+
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -17,18 +19,18 @@ import { isLastRecord } from './source.ts';
 import { monotonicMs, pollUntil } from './wait.ts';
 import { readWalEnd } from './wal-files.ts';
 
-/** What is to become of a copy that follows: `switch-as-it-is` does not wait for a server that is lost. */
+/** The operator's instruction to a copy that is following its source. `switch` requests the cutover, and `force-switch` also accepts that the source is lost. */
 export type FollowWish = 'follow' | 'switch' | 'switch-as-it-is';
 
-/** How a copy follows its server, and until when. */
+/** Callbacks that report on and control a copy while it follows its source. */
 export interface Following {
-  /** The copy runs. */
+  /** Called when the copy starts following. */
   readonly onBegin: () => void;
-  /** Told about once a second. `lagBytes`: the WAL that the copy lacks; null: it does not stream yet, or not now. */
+  /** Called about once a second with the WAL bytes that the copy lacks, or null while it is not streaming. */
   readonly onLag: (lagBytes: number | null) => void;
-  /** Asked often. */
+  /** Polled frequently for the operator's current instruction. */
   readonly wish: () => FollowWish;
-  /** The switch was asked for, and something might be lost by it: the copy goes on following. `why`: goes on after the server's name. */
+  /** Called when a requested cutover could lose data. The copy keeps following. `reason` continues a sentence that starts with the server's name. */
   readonly onRefused: (why: string) => void;
   readonly signal?: AbortSignal;
 }
@@ -36,16 +38,19 @@ export interface Following {
 const POLL_MS = 100;
 const TELL_EVERY_MS = 1000;
 const LOOK_DEADLINE_MS = 5000;
-/** A stream that cannot begin has this time. */
+/** How long streaming may keep failing to start. */
 const REFUSED_LIMIT_MS = 15_000;
-/** And a server that does not answer when the switch was asked for. */
+/** How long the source may be unresponsive after the cutover was requested. */
 const SILENT_LIMIT_MS = 5_000;
 const SHUTDOWN_LIMIT_MS = 300_000;
 
 /**
- * Runs the copy in this directory as a standby of its server, which nobody can log in to, until it is told that this is over and has everything that was written there by then; then it is
- * shut down. Gives how many sessions the server still has: what they write now is in no copy. `onStreaming`: the server keeps its WAL for the copy from now on only as it does for everybody
- * (`wal_keep_size`), since a slot would fill its disk if this process died. Throws `clone-failed`, `start-failed`, and the signal's reason.
+ * Runs the copy in `directory` as a standby of its source, without accepting connections. Shuts it down once the cutover has been requested and it has all WAL written until then.
+ *
+ * `onStreaming` is called when streaming has started. From then on only `wal_keep_size` retains WAL for the copy, because a slot would fill the source's disk if this process died.
+ *
+ * @returns The number of client sessions still open on the source. Their later writes are not in the copy.
+ * @throws `clone-failed`, `start-failed`, and the signal's reason.
  */
 export async function followSource(
   spec: ServerSpec,
@@ -55,7 +60,7 @@ export async function followSource(
   onStreaming: () => void,
 ): Promise<number> {
   const { account, paths, provider, settings } = spec;
-  // Others may copy the same server.
+  // The name is random, because other imports may be copying the same server.
   const name = `understudy_copy_${randomBytes(4).toString('hex')}`;
   const upstream: Upstream = {
     host: source.host,
@@ -100,13 +105,13 @@ export async function followSource(
   return ending.kind === 'has-everything' ? ending.sessions : 0;
 }
 
-/** Without connections it needs no limits as large as the server's. All of it is synced before it becomes a member's data. */
+/** Postmaster arguments for a copy that accepts no connections. Without hot standby, its limits need not be as high as the source's. fsync is off, because the directory is synced before it becomes a member's data. */
 export const CLOSED: readonly string[] = ['-c', 'hot_standby=off', '-c', 'listen_addresses=', '-c', 'fsync=off'];
 
-/** `lastLsn`: where the server was when it last answered. Silent: it does not any more. */
+/** How following ended. `lastLsn` is the source's position at its last response. */
 type Ending = { readonly lastLsn: Lsn } & ({ readonly kind: 'has-everything'; readonly sessions: number } | { readonly kind: 'silent' });
 
-/** A server that was shut down in good order has sent everything, and a checkpoint as its very last record (see source.ts): there is nothing to wait for. */
+/** True if the cutover may proceed. An unresponsive source that was shut down cleanly has sent all its WAL, ending with a shutdown checkpoint (see endsWithShutdown), so nothing is missing. */
 async function isComplete(ending: Ending, directory: string, { wish, onRefused }: Following): Promise<boolean> {
   if (ending.kind === 'has-everything' || wish() === 'switch-as-it-is') return true;
   const { checkpointLsn, redoLsn } = await readControlFile(directory);
@@ -118,12 +123,12 @@ async function isComplete(ending: Ending, directory: string, { wish, onRefused }
 
 interface Stream {
   readonly source: Endpoint;
-  /** Its application_name. */
+  /** The copy's application_name. */
   readonly name: string;
   readonly postmaster: Postmaster;
-  /** Where the server was when it last answered, before this. */
+  /** The source's last known position from an earlier run of the copy. */
   readonly lastLsn: Lsn;
-  /** What the copy has said. */
+  /** Returns the tail of the copy's log. */
   readonly log: () => Promise<string>;
   readonly onStreaming: () => void;
 }
@@ -133,7 +138,7 @@ async function untilOver({ source, name, postmaster, log, onStreaming, ...before
   const kept = new KeptConnections();
   let exited = false;
   void postmaster.exited.then(() => (exited = true));
-  /** What the copy must have before it may go on alone. */
+  /** The source's position when the cutover was requested. The copy must reach it. */
   let asked: Lsn | null = null;
   let { lastLsn } = before;
   let silentSinceMs: number | null = null;
@@ -154,7 +159,7 @@ async function untilOver({ source, name, postmaster, log, onStreaming, ...before
     silentSinceMs = null;
     lastLsn = seen.lsn;
     if (seen.heldLsn === null) {
-      // Before it streams it replays what came with the copy, which may take long.
+      // The copy first replays the WAL from the base backup, which may take a long time.
       const said = await log();
       if (said.includes('has already been removed')) throw new PostgresError('clone-failed', WAL_REMOVED, { detail: said });
       refusedSinceMs = said.includes('FATAL') ? (refusedSinceMs ?? now) : null;
@@ -166,7 +171,7 @@ async function untilOver({ source, name, postmaster, log, onStreaming, ...before
     refusedSinceMs = null;
     onStreaming();
     if (isAsked) asked ??= seen.lsn;
-    // Where nobody else is connected, whoever was may have written until a moment ago.
+    // If no client is connected any more, one may have written until just now, so wait for the current position.
     const needed = seen.sessions === 0 ? seen.lsn : asked;
     if (isAsked && needed !== null && seen.heldLsn >= needed) return { kind: 'has-everything', sessions: seen.sessions, lastLsn };
     onLag(Number(seen.lsn > seen.heldLsn ? seen.lsn - seen.heldLsn : 0n));
@@ -183,11 +188,11 @@ const WAL_REMOVED =
   'the connection was interrupted for so long that the server has removed WAL that the copy needs: set wal_keep_size there (a reload is enough) and copy it again';
 
 interface SeenStream {
-  /** Where the last record ends that was written there. */
+  /** The end of the last record written on the source. */
   readonly lsn: Lsn;
-  /** Up to where the copy has it on its disk; null: it does not stream. */
+  /** The position that the copy has flushed, or null if it is not streaming. */
   readonly heldLsn: Lsn | null;
-  /** Of clients. */
+  /** The number of client sessions on the source. */
   readonly sessions: number;
 }
 
@@ -205,13 +210,13 @@ async function lookAtStream(connection: Connection, name: string): Promise<SeenS
   };
 }
 
-/** In good order, unless that takes too long. */
+/** Requests a fast shutdown and waits for it. Falls back to an immediate shutdown if it takes too long. */
 export async function shutDown(postmaster: Postmaster): Promise<void> {
   const signalTo = (signal: NodeJS.Signals): void => {
     try {
       process.kill(postmaster.pid, signal);
     } catch {
-      // It has ended by itself.
+      // The postmaster has already exited.
     }
   };
   signalTo('SIGINT');

@@ -1,3 +1,5 @@
+// Determines from a stopped server's files whether its WAL has diverged from the primary's.
+
 import { commonLsn, type Lsn, type WalPosition } from '@understudy/core/cluster';
 import { readControlFile } from './control-file.ts';
 import { readTimelineHistory, timelineOfData } from './timeline-files.ts';
@@ -5,13 +7,13 @@ import { readWalEnd } from './wal-files.ts';
 
 const NO_END = 2n ** 64n;
 
-/** Where a stopped server's WAL leaves the cluster's, and where it ends; null: that is not certain. */
+/** Where a stopped server's WAL diverges from the cluster's, and where it ends. `endLsn` is null if the end is uncertain. */
 export interface Fork {
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn | null;
 }
 
-/** By its files alone, for a server that cannot be asked. Null: it has nothing that the primary lacks. Throws where the files cannot be read. */
+/** Finds the fork point of a server that cannot be queried. Returns null if it has no WAL that the primary lacks. Throws if its files cannot be read. */
 export async function readFork(dataDirectory: string, primary: Omit<WalPosition, 'lsn'>): Promise<Fork | null> {
   const timeline = await timelineOfData(dataDirectory, await readControlFile(dataDirectory));
   if (timeline === primary.timeline) return null;

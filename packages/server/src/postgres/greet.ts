@@ -1,12 +1,11 @@
+// A liveness check for the postmaster that needs no login, similar to libpq's PQping.
+
 import { connect } from 'node:net';
 
-/** SSLRequest of the protocol: its length, and 1234 5679. */
+/** The protocol's SSLRequest message: its length, then the code 1234 5679. */
 const SSL_REQUEST = Buffer.from([0, 0, 0, 8, 4, 210, 22, 47]);
 
-/**
- * Whether a server takes new connections: asked whether it speaks TLS, a new process of it answers before it looks at anything that somebody might hold (ProcessStartupPacket in
- * backend_startup.c), and says nothing of it in its log. A postmaster that hangs takes the connection, since its kernel does, and never answers.
- */
+/** Returns true if the server responds to an SSLRequest within `timeoutMs`. A new backend responds before it takes any lock (ProcessStartupPacket in backend_startup.c), and logs nothing. With a hung postmaster, the kernel accepts the connection but no response comes. */
 export function greets({ host, port }: { readonly host: string; readonly port: number }, limitMs: number): Promise<boolean> {
   return new Promise(resolve => {
     const socket = connect({ host, port });

@@ -1,33 +1,34 @@
+// Reconstructs a full data directory from an incremental base backup (PostgreSQL 17 and later) and the full backup that it is based on.
+
 import { type FileHandle, open, readFile, rename, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PostgresError } from './errors.ts';
 
-/** Of the builds from which incremental backups are taken. */
+/** The block size and the blocks per relation segment of the builds that incremental backups are taken from. */
 export const BLOCK_BYTES = 8192;
 export const BLOCKS_IN_FILE = 131_072;
 
 /** INCREMENTAL_MAGIC in basebackup_incremental.h. */
 const MAGIC = 0xd3ae1f0d;
 const FIXED_HEADER_BYTES = 12;
-/** Neighbouring blocks are copied together, up to so many. */
+/** Up to this many adjacent blocks are copied in one operation. */
 const RUN_BLOCKS = 128;
-/** What comes before the name of a relation's file: in a database's directory, or among the shared catalogues. */
+/** Matches the prefix of an incremental relation file, in a database directory or among the shared catalogs. */
 const MARK = /(?<=^(?:global|base\/\d+|pg_tblspc\/\d+\/[^/]+\/\d+)\/)INCREMENTAL\./;
 
-/** The head of a file that holds only changed blocks (sendFile in basebackup.c). */
+/** The header of a file that contains only changed blocks (sendFile in basebackup.c). */
 interface Changes {
-  /** So many blocks of the earlier file still count. */
+  /** The truncation length: this many blocks of the earlier file are still valid. */
   readonly keptBlocks: number;
-  /** The numbers of the blocks that follow, ascending. */
+  /** The numbers of the blocks that follow, in ascending order. */
   readonly blocks: readonly number[];
   readonly startBytes: number;
 }
 
 /**
- * Makes a full backup of an unpacked incremental one, in place, as pg_combinebackup does. `paths`: its files. Those of `earlier`, the unpacked full backup that it refers to, are moved
- * and not copied. Throws `clone-unverified`.
+ * Turns an unpacked incremental backup into a full one, in place, as pg_combinebackup does. `paths` lists its files. Files of `earlier`, the unpacked full backup that it is based on, are moved rather than copied. Throws `clone-unverified`.
  *
- * A table that has changed gets no visibility map of the earlier backup. Several releases of 17 and 18 miss changes of it, and index-only scans would then return deleted rows. VACUUM makes a new one.
+ * A changed table does not inherit the earlier backup's visibility map. Several releases of 17 and 18 miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds it.
  */
 export async function combineBackups(directory: string, paths: Iterable<string>, earlier: string, signal?: AbortSignal): Promise<void> {
   const changed = new Set<string>();
@@ -44,7 +45,7 @@ export async function combineBackups(directory: string, paths: Iterable<string>,
   await writeFile(label, (await readFile(label, 'utf8')).replaceAll(/^INCREMENTAL FROM .*\n/gm, ''));
 }
 
-/** Removes the file of changes. False: there were none. */
+/** Applies an incremental file to the full file `to`, and deletes it. Returns false if it contained no changes. */
 async function applyChanges(from: string, to: string): Promise<boolean> {
   const source = await open(from);
   try {
@@ -77,7 +78,7 @@ async function readChanges(file: FileHandle, path: string): Promise<Changes> {
     throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
   const numbers = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
   const blocks = Array.from({ length: count }, (_, i) => numbers.readUInt32LE(4 * i));
-  // Early releases give the length of a whole truncated table here, for each of its files.
+  // For a truncated table, early releases store the length of the whole table in each of its segment files.
   return { keptBlocks: Math.min(head.readUInt32LE(8), BLOCKS_IN_FILE), blocks, startBytes };
 }
 

@@ -1,7 +1,5 @@
-/**
- * One PostgreSQL server as a child process: binaries, accounts, initdb, start, stop, fence, observe, promote, follow, clone, rewind. Mechanisms only;
- * what is to be done is decided elsewhere.
- */
+// Everything that operates on one PostgreSQL server: binaries, initdb, start, stop, fencing, observation, promotion, replication, clone and rewind. This folder provides mechanisms only; core and the agent decide what to do.
+
 export { type Account, chooseAccount, giveTo } from './account.ts';
 export { type BackupAbout, readAbout, takeBackup, verifyBackup } from './backup.ts';
 export { clone } from './clone.ts';

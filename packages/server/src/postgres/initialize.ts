@@ -1,3 +1,5 @@
+// Creates the data directory of a new cluster: runs initdb, and adds Understudy's roles, database and configuration.
+
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -25,11 +27,7 @@ export interface InitializeOptions {
   readonly signal?: AbortSignal;
 }
 
-/**
- * Makes a new database cluster: checksums, UTF-8, SCRAM for every connection, our roles and settings. All of it happens in a side
- * directory that is renamed into place at the end, and the roles are made without a server that anybody could connect to.
- * Throws `data-directory-foreign` when something is there already, `initdb-failed`, `disk-full`.
- */
+/** Creates a new database cluster with checksums, UTF-8, SCRAM for every connection, and Understudy's roles and settings. The work is done in a staging directory that is renamed into place at the end. The roles are created in single-user mode, so no client can connect meanwhile. Throws `data-directory-foreign` if the directory exists, `initdb-failed` or `disk-full`. */
 export async function initialize(options: InitializeOptions): Promise<void> {
   const { account, settings } = options;
   await makeDataDirectory(options, async side => {
@@ -40,10 +38,7 @@ export async function initialize(options: InitializeOptions): Promise<void> {
   });
 }
 
-/**
- * A promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica then makes one (XLogFileInit), 16 MB by default, before the first
- * commit of a new term can be acknowledged; a clone carries one or two.
- */
+/** Smaller than the default of 16 MB to speed up failover. Before the first commit of a new term can be acknowledged, the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). A clone also carries one or two. */
 const WAL_SEGMENT_MB = 4;
 
 async function runInitdb(options: InitializeOptions, directory: string): Promise<void> {
@@ -65,7 +60,7 @@ async function runInitdb(options: InitializeOptions, directory: string): Promise
         `--wal-segsize=${WAL_SEGMENT_MB}`,
         '--encoding=UTF8',
         '--no-instructions',
-        // Synced once, when our own files are there too.
+        // The directory is synced once, after Understudy's files have been added.
         '--no-sync',
         ...localeOptions(provider.version.major),
       ],
@@ -82,7 +77,7 @@ async function runInitdb(options: InitializeOptions, directory: string): Promise
   }
 }
 
-/** The same order of text on every machine, so that an index of one member is right on another: no locale of the operating system. */
+/** Avoids operating system locales, so that text sorts the same on every machine and one member's indexes are valid on another. */
 function localeOptions(major: number): readonly string[] {
   return major >= 17 ? ['--locale=C', '--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : ['--locale=C'];
 }
@@ -105,11 +100,11 @@ function roleStatements(credentials: Credentials): readonly string[] {
     `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
     `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quoteLiteral(replication)}`,
     `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quoteLiteral(router)}`,
-    // Made here, and copied: a second start for the other database would take longer than all of this.
+    // Create the objects here and copy the database, because a second single-user run in the new database would take longer than all of this.
     ...ownObjects(agentVerifier),
     `CREATE DATABASE ${OWN_DATABASE} TEMPLATE postgres`,
     'DROP SCHEMA understudy CASCADE',
-    // What it may do here would keep the role from being dropped one day.
+    // The role's privileges in this database would prevent it from being dropped later.
     `DROP OWNED BY ${ROUTER_ROLE}`,
     ...OWN_DATABASE_RIGHTS,
   ];

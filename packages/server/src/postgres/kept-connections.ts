@@ -1,31 +1,24 @@
+// A small cache of administrative connections to one server, so that frequent polling does not start a new backend every time.
+
 import { type Connection, type Endpoint, openConnection, type OpenedConnection } from './connection.ts';
 import { monotonicMs } from './wait.ts';
 
-/**
- * Whether an answer must show that the server takes new connections, or only what it is now. A new one costs the server a process (30 ms where
- * memory is mapped slowly), a kept one a round trip.
- */
+/** `fresh` opens a new connection, which also proves that the server accepts connections. It costs the server a process (30 ms where mapping memory is slow). `kept` reuses a cached connection, and costs one round trip. */
 export type Freshness = 'fresh' | 'kept';
 
-/** Questions that come round at their own times overlap by two now and then; more is rare enough to pay for. */
+/** Periodic queries occasionally overlap in pairs. More overlap is rare enough to pay for a new connection. */
 const MAX_IDLE = 2;
-/**
- * A use that finds none idle waits so long for one that is about to be given back. That is quicker than a new one mostly; and a new one may get in only after somebody has given up a lock on a catalogue,
- * which after the loss of a primary takes a promotion.
- */
+/** How long a caller that finds no idle connection waits for a busy one. Waiting is usually faster than connecting. A new login can also block on a catalog lock, and after the loss of a primary only a promotion releases that lock. */
 const RETURN_MS = 100;
 
-/** Connections to one server that are kept between uses; uses that overlap have one each. */
+/** Keeps connections to one server open between uses. Concurrent uses get one connection each. */
 export class KeptConnections {
-  /** The one that was used last is the last. */
+  /** The most recently used connection is last. */
   readonly #idle: OpenedConnection[] = [];
   #inUse = 0;
   readonly #waiting = new Set<() => void>();
 
-  /**
-   * Uses a connection within the deadline and keeps it for the next time. One that failed is not kept. Throws as withConnection does.
-   * A kept connection that has died unnoticed shows at its use: to be asked again then is the caller's part.
-   */
+  /** Runs `use` on a connection within the timeout, and caches the connection unless the use failed. Throws the same errors as withConnection. A cached connection may have died unnoticed, in which case the use fails and the caller must retry. */
   async use<T>(endpoint: Endpoint, freshness: Freshness, deadlineMs: number, use: (connection: Connection) => Promise<T>): Promise<T> {
     const end = monotonicMs() + deadlineMs;
     const kept = freshness === 'kept' ? (this.#take() ?? (await this.#awaitReturn())) : null;
@@ -37,7 +30,7 @@ export class KeptConnections {
       return answer;
     } catch (error) {
       connection.close();
-      // What has ended this one has ended the others too, and each would fail whoever asks next.
+      // Whatever broke this connection has broken the idle ones too, and each would fail one later caller.
       this.drop();
       throw error;
     } finally {
@@ -60,12 +53,12 @@ export class KeptConnections {
     return this.#take();
   }
 
-  /** Whether there is one that looks well. */
+  /** True if an idle connection appears to be open. */
   get isOpen(): boolean {
     return this.#idle.some(connection => !connection.isClosed);
   }
 
-  /** The server is gone, or another life of it begins. */
+  /** Closes the idle connections. Call it when the server exits or restarts. */
   drop(): void {
     for (const connection of this.#idle.splice(0)) connection.close();
   }

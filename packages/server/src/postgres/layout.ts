@@ -1,3 +1,5 @@
+// The layout of a member's directory, and the choice of where a cluster's data is stored.
+
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { type Account, canReach } from './account.ts';
@@ -5,24 +7,25 @@ import { PostgresError } from './errors.ts';
 import { exists } from './files.ts';
 import type { Provider } from './provider.ts';
 
-/** Where one member keeps its things. All of it lies in one directory, so that renames within it are atomic. */
+/** The paths of one member's files. They are all in one directory, so that renames between them are atomic. */
 export interface MemberPaths {
   readonly memberDirectory: string;
   readonly dataDirectory: string;
   readonly logFile: string;
-  /** Passwords for walreceivers, one file for each upstream name; see passfile.ts. */
+  /** Holds the walreceiver's password, in one file per application_name; see passfilePath. */
   readonly passfileDirectory: string;
-  /** WAL that an old primary had and nobody else, kept for people. */
+  /** Holds WAL that only a former primary had, saved for the operator. */
   readonly divergedDirectory: string;
-  /** postgresql.conf, where that of an adopted server does not lie in its data directory (Debian's do not); null: it does. */
+  /** The path of postgresql.conf if it is outside the data directory, as with an adopted Debian server. Otherwise null. */
   readonly configFile: string | null;
-  /** pg_hba.conf, wherever it lies. */
+  /** The path of pg_hba.conf, which may be outside the data directory. */
   readonly hbaFile: string;
 }
 
-/** Where an adopted server has its data and its configuration; null: Understudy has made them. */
+/** The location of an adopted server's data and configuration. */
 export type ServerPlace = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
 
+/** Returns the paths of a member. `location` is given for an adopted server, and null for one that Understudy created. */
 export function memberPaths(memberDirectory: string, place: ServerPlace | null = null): MemberPaths {
   const dataDirectory = place?.dataDirectory ?? join(memberDirectory, 'data');
   return {
@@ -36,28 +39,26 @@ export function memberPaths(memberDirectory: string, place: ServerPlace | null =
   };
 }
 
-/** How PostgreSQL's program is told where its data and its configuration are. */
+/** Returns the arguments that point `postgres` to its data directory and configuration file. */
 export function dataArguments({ dataDirectory, configFile }: Omit<ServerPlace, 'hbaFile'>): readonly string[] {
   return ['-D', dataDirectory, ...(configFile === null ? [] : ['-c', `config_file=${configFile}`])];
 }
 
-/** Side directories of unfinished work carry this in their name; whatever is left of them is removed by the next attempt. */
+/** The suffix of a data directory that is still being built. The next attempt removes any leftover. */
 const UNFINISHED_SUFFIX = '.unfinished';
 
+/** Returns the directory in which a data directory is built before it is renamed into place. */
 export function unfinishedDirectory(paths: MemberPaths): string {
   return `${paths.dataDirectory}${UNFINISHED_SUFFIX}`;
 }
 
 export interface ClusterDirectory {
   readonly path: string;
-  /** Why it is not the default; null when it is, or was asked for. */
+  /** The reason why the default directory could not be used. Null if it is used, or if the path was given explicitly. */
   readonly movedBecause: string | null;
 }
 
-/**
- * Where a cluster's data goes. An explicit directory is taken as it is, or refused with `data-directory-unreachable` when the account that
- * runs PostgreSQL cannot enter it; an unreachable default gives way to /var/lib/understudy/<cluster>, and says why.
- */
+/** Chooses the directory for a cluster's data. An explicit directory is used as given, or rejected with `data-directory-unreachable` if PostgreSQL's account cannot enter it. An inaccessible default is replaced by /var/lib/understudy/<cluster>. */
 export async function chooseClusterDirectory(options: {
   readonly explicit: string | null;
   readonly defaultDirectory: string;
@@ -79,10 +80,7 @@ export async function chooseClusterDirectory(options: {
   };
 }
 
-/**
- * Whether a data directory is there, made by this major version. Half-made ones have another name and do not count.
- * Throws `data-directory-foreign` or `data-directory-version`.
- */
+/** True if the member has a data directory. Unfinished ones have another name and do not count. Throws `data-directory-foreign` if Understudy does not manage it, or `data-directory-version` if it belongs to another major version. */
 export async function hasDataDirectory(paths: MemberPaths, provider: Provider): Promise<boolean> {
   const [isThere, version, isOurs] = await Promise.all([
     exists(paths.dataDirectory),

@@ -1,15 +1,17 @@
+// Queries this machine's locales and C library version, to check that imported databases can be opened and will sort text the same way.
+
 import { runCommand } from './command.ts';
 
 const TIMEOUT_MS = 5000;
 
-/** `en_US.UTF-8` and `en_US.utf8` are one (_nl_normalize_codeset of glibc). Pure. */
+/** Normalizes a locale name as glibc does (_nl_normalize_codeset), so that `en_US.UTF-8` equals `en_US.utf8`. Pure. */
 export function normalLocale(name: string): string {
   const [, language = name, codeset = '', modifier = ''] = /^([^.@]*)(?:[.]([^@]*))?(@.*)?$/.exec(name) ?? [];
   const plain = codeset.toLowerCase().replace(/[^a-z0-9]/g, '');
   return `${language}${plain === '' ? '' : `.${plain}`}${modifier}`;
 }
 
-/** Those of these locales that this machine does not have; none where it cannot be asked. */
+/** Returns the locales in `names` that are not installed. Returns an empty list if `locale -a` fails. */
 export async function missingLocales(names: readonly string[]): Promise<readonly string[]> {
   const answer = await outputOf('locale', ['-a']);
   if (answer === null) return [];
@@ -17,7 +19,7 @@ export async function missingLocales(names: readonly string[]): Promise<readonly
   return names.filter(name => !there.has(normalLocale(name)));
 }
 
-/** `2.36`; null where the C library is not that of GNU. */
+/** Returns the glibc version, such as `2.36`, or null with another C library. */
 export async function libcVersion(): Promise<string | null> {
   return /^glibc (\S+)/.exec((await outputOf('getconf', ['GNU_LIBC_VERSION'])) ?? '')?.[1] ?? null;
 }

@@ -1,13 +1,12 @@
+// Opens, rotates and reads a server's log file.
+
 import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from 'node:fs/promises';
 import { type Account, giveTo } from './account.ts';
 
-/** A server's log is kept in two files of at most about this size each. */
+/** The log is kept in two files of about this size at most. */
 const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
 
-/**
- * Opens the log for a postmaster. A file and no pipe: PostgreSQL must go on when its agent is dead, and must not wait in write(2) when
- * its agent is stopped. Opened for appending, so that limitLog can cut it under a running server.
- */
+/** Opens the log for a postmaster. It is a file rather than a pipe, because PostgreSQL must keep running when its agent is dead, and must not block in write(2) when its agent is stopped. Append mode lets rotateLog truncate it while the server runs. */
 export async function openLog(account: Account | null, path: string): Promise<FileHandle> {
   if ((await lstat(path).catch(() => null))?.isSymbolicLink()) await rm(path);
   const file = await open(path, 'a', 0o600);
@@ -15,17 +14,14 @@ export async function openLog(account: Account | null, path: string): Promise<Fi
   return file;
 }
 
-/**
- * Somebody has removed or renamed the log, and the server goes on writing to what has no name any more, or another one: gives that the name of the log again, where the system can (Linux), so that it is
- * read, and does not fill the disk unseen.
- */
+/** If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this links the log's path to that file, so that it is still read and rotated, and cannot fill the disk unnoticed. */
 export async function keepLogInSight(path: string, postmasterPid: number): Promise<void> {
   if ((await lstat(path).catch(() => null)) !== null) return;
   const output = `/proc/${postmasterPid}/fd/2`;
   if ((await stat(output).catch(() => null)) !== null) await symlink(output, path);
 }
 
-/** Keeps the log within its limit: the full one becomes `.1`, and the running server goes on in an empty one. Call it now and then. */
+/** If the log exceeds the limit, copies it to `.1` and truncates it. Call this periodically. */
 export async function limitLog(path: string, limitBytes: number = LOG_LIMIT_BYTES): Promise<void> {
   if ((await logSize(path)) <= limitBytes) return;
   await copyFile(path, `${path}.1`);
@@ -39,7 +35,7 @@ export async function logSize(path: string): Promise<number> {
   );
 }
 
-/** What was logged from `offset` on, at most the last 4 KiB of it. */
+/** Returns at most the last 4 KiB of what was logged from `offset` on. */
 export async function logTail(path: string, offset: number): Promise<string> {
   const size = await logSize(path);
   const from = Math.max(size - 4096, offset > size ? 0 : offset);
@@ -53,14 +49,14 @@ export async function logTail(path: string, offset: number): Promise<string> {
   }
 }
 
-/** The most of a log that is read at once; what is older is not read at all. */
+/** The maximum that is read from a log at once. Older text is skipped. */
 const READ_LIMIT_BYTES = 256 * 1024;
 
-/** What was logged from `offset` on (null: nothing yet), and where to go on. */
+/** Returns the text logged from `offset` on, and the offset for the next call. With a null offset, returns no text and the current end. */
 export async function readLog(path: string, offset: number | null): Promise<{ readonly text: string; readonly end: number }> {
   const size = await logSize(path);
   if (offset === null || size === offset) return { text: '', end: size };
-  // It was cut meanwhile.
+  // An offset beyond the end means that the log has been rotated.
   const from = Math.max(offset > size ? 0 : offset, size - READ_LIMIT_BYTES);
   const file = await open(path, 'r').catch(() => null);
   if (!file) return { text: '', end: size };

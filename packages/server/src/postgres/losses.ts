@@ -5,10 +5,7 @@ const DEADLINE_MS = 3000;
 const TEMPORARY = `SELECT count(DISTINCT relnamespace) AS sessions FROM pg_catalog.pg_class WHERE relpersistence = 't' AND relkind = 'r'`;
 const PREPARED = 'SELECT gid AS name FROM pg_catalog.pg_prepared_xacts ORDER BY prepared LIMIT 100';
 
-/**
- * What is on a primary that another one will not have, and what it will have that somebody may have forgotten, as sentences: PostgreSQL writes unlogged and temporary tables to no replica. The
- * connection is a superuser's. Throws what the connection throws.
- */
+/** Returns warnings, as sentences, about what a switchover from this primary would affect. Unlogged and temporary tables are not replicated, and forgotten prepared transactions stay open on the new primary. Needs superuser access, and throws connection errors. */
 export async function lossesOf(endpoint: Endpoint): Promise<readonly string[]> {
   const ask = async (database: string | null, question: string): Promise<readonly string[]> => {
     const at = database === null ? endpoint : { ...endpoint, database };

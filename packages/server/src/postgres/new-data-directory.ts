@@ -1,3 +1,5 @@
+// The steps that all ways of creating a data directory share: initdb, clone, restore and import.
+
 import { rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import type { Account } from './account.ts';
@@ -15,10 +17,7 @@ interface NewMember {
   readonly paths: MemberPaths;
 }
 
-/**
- * Makes a data directory: `fill` writes it to a side directory, which is synced and only then renamed into place, so that a half one is never taken for
- * a member. An error, or an abort, leaves nothing. Throws `data-directory-foreign` when something is there already, and what `fill` throws.
- */
+/** Creates a data directory atomically. `fill` writes a staging directory, which is synced and then renamed into place, so a partial one is never mistaken for a member. Nothing is left behind on abort or error. Throws `data-directory-foreign` if the directory exists, and the errors of `fill`. */
 export async function makeDataDirectory<T>(
   { account, paths }: NewMember,
   fill: (side: string) => Promise<T>,
@@ -42,7 +41,7 @@ export async function makeDataDirectory<T>(
   }
 }
 
-/** Its settings files, for a server that follows nobody and can acknowledge nothing. */
+/** Writes the settings files for a server that has no upstream and cannot acknowledge commits. */
 export async function writeIsolatedSettings(
   { account, paths, provider, settings }: NewMember & { readonly provider: Provider; readonly settings: ServerSettings },
   dataDirectory: string,

@@ -1,3 +1,5 @@
+// Queries a running server for its role, timeline, WAL positions, walsenders or walreceiver, and slots. The agent builds its member report from this observation.
+
 import {
   type Lsn,
   parseLsn,
@@ -16,11 +18,11 @@ import { sendersAgree } from './synchronous-names.ts';
 import { listHistoryFiles, readTimelineHistory } from './timeline-files.ts';
 import { walEnd } from './wal-end.ts';
 
-/** What every running server tells. */
+/** Facts that are observed on both primaries and replicas. */
 interface ServerIdentity {
-  /** In decimal. */
+  /** The system identifier, in decimal. */
   readonly systemId: string;
-  /** When this life of the postmaster began, in milliseconds of the server's wall clock: tells one incarnation from the next. */
+  /** The postmaster's start time, in milliseconds on the server's wall clock. It distinguishes one run of the server from the next. */
   readonly startedAtMs: number;
   /** server_version_num, e.g. 180004. */
   readonly serverVersion: number;
@@ -29,20 +31,18 @@ interface ServerIdentity {
   readonly slots: readonly Slot[];
 }
 
-/** Where a replica's walreceiver is connected; null without one. */
+/** The state of a replica's walreceiver. */
 interface ReceiverSource {
   readonly pid: number;
   readonly receivedTimeline: number | null;
-  /** When its last message came, as the server writes it. */
+  /** The time of the last message, as formatted by the server. */
   readonly receivedAt: string | null;
 }
 
+/** The state of a running primary or replica at one moment. */
 export type Observation = ServerIdentity & (PrimaryServer | (ReplicaServer & { readonly source: ReceiverSource | null }));
 
-/**
- * The order of these statements matters; see readReplica. They read functions instead of the views that people use: those join pg_authid and pg_database, and a look
- * would wait as long as somebody holds one of them, as VACUUM FULL does.
- */
+/** The order of these statements matters; see readReplica. They call functions instead of the usual views, which join pg_authid and pg_database and would block while either is locked, for example by VACUUM FULL. */
 const IDENTITY = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
@@ -58,12 +58,9 @@ const SENDERS = `SELECT application_name, w.state, sent_lsn, write_lsn, flush_ls
 const WRITE = `SELECT pg_catalog.pg_current_wal_insert_lsn() AS insert_lsn, pg_catalog.pg_current_wal_flush_lsn() AS flush_lsn,
   pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment WHERE NOT pg_catalog.pg_is_in_recovery()`;
 
-/**
- * Looks at a running server. Histories of timelines are read from its data directory. Throws what the connection throws, and
- * `data-directory-corrupt` when a history is missing.
- */
+/** Observes a running server. Timeline histories are read from its data directory. Throws connection errors, and `data-directory-corrupt` if a history file is missing. */
 export async function observe(connection: Connection, dataDirectory: string, major: number): Promise<Observation> {
-  // A promotion in the middle of a look would mix two roles: then it is taken again, and there is no second promotion.
+  // A promotion during the observation would mix two roles, so retry once. A server cannot be promoted twice.
   const seen = (await look(connection, dataDirectory, major)) ?? (await look(connection, dataDirectory, major));
   if (!seen) throw new PostgresError('server-not-accepting', 'the server is changing its role');
   return seen;
@@ -93,10 +90,10 @@ async function look(connection: Connection, dataDirectory: string, major: number
   return { ...common, ...replica, ...(lacks.length > 0 ? { lacks } : {}) };
 }
 
-/** How often each connection was asked. */
+/** The number of observations made on each connection. */
 const timesAsked = new WeakMap<Connection, number>();
 
-/** Asks the same as the last time. A connection that is kept has the statements prepared: to plan them would cost the server more than to answer them. */
+/** Runs the statements, which must be the same on every call. A reused connection prepares them, because planning costs the server more than executing them. */
 async function askAgain(connection: Connection, statements: readonly string[]): Promise<readonly (readonly Row[])[]> {
   const times = timesAsked.get(connection) ?? 0;
   timesAsked.set(connection, times + 1);
@@ -114,10 +111,7 @@ function readIdentity(row: Row): Omit<ServerIdentity, 'slots'> {
   };
 }
 
-/**
- * IDENTIFY_SYSTEM is the only exact word on the timeline that a standby replays: pg_control_checkpoint() lags behind by a restartpoint. It is asked
- * after the positions: what it says then is true of them too, since a standby only ever moves on.
- */
+/** Only IDENTIFY_SYSTEM reports the exact timeline that a standby is replaying; pg_control_checkpoint() lags by a restartpoint. It runs after the positions were read, and its result covers them too, because a standby only moves forward. */
 async function currentTimeline(connection: Connection): Promise<readonly [timeline: number, inRecovery: boolean]> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [recovery] = await connection.query('SELECT pg_catalog.pg_is_in_recovery() AS in_recovery');
@@ -153,11 +147,7 @@ interface ReplicaRows {
   readonly conninfo: string;
 }
 
-/**
- * The rows were read in this order, and the end of the WAL rests on it: a startup process that waited had replayed everything before the replay
- * position was read; and a received position that was reset to a segment's start (a new timeline) is followed by a replay position
- * that covers what had been received.
- */
+/** The WAL end is correct only because the rows were read in this order. If the startup process was waiting, it had replayed everything before the replay position was read. If the received position was reset to the start of a segment by a new timeline, the later replay position covers what had been received. */
 async function readReplica(dataDirectory: string, rows: ReplicaRows): Promise<ReplicaServer & { source: ReceiverSource | null }> {
   const receiveLsn = lsnOrNull(rows.receive?.['lsn']);
   const replayLsn = lsnOrNull(rows.replay?.['lsn']);
@@ -168,7 +158,7 @@ async function readReplica(dataDirectory: string, rows: ReplicaRows): Promise<Re
     replayTimeline: rows.replayTimeline,
     receivedTimeline: source?.receivedTimeline ?? null,
     startupWaitsForWal: rows.startup?.['waits'] === 't',
-    // With a walreceiver it is not needed, and there is a file for each failover that ever was.
+    // Skip the directory listing if there is a walreceiver, because there is one history file per past failover.
     newestTimeline: source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newest,
   });
   const timeline = end?.timeline ?? rows.replayTimeline;

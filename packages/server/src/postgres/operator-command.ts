@@ -1,3 +1,5 @@
+// Runs shell commands that the operator has configured, such as the one that fetches a backup.
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import type { Account } from './account.ts';
@@ -5,10 +7,10 @@ import { asAccount, postgresEnvironment } from './command.ts';
 
 const LAST_WORDS_CHARS = 500;
 
-/** Runs "$1", and kills all that it has started as soon as standard input is closed: also when this process is killed, and cannot do it. */
+/** Runs "$1", and kills its whole process group as soon as standard input closes. This works even if the Node.js process itself is killed. */
 const TETHERED = 'exec 3<&0; { cat <&3; kill -KILL 0; } >/dev/null 2>&1 & sh -c "$1" 2>&1 </dev/null 3<&-';
 
-/** Runs a shell command from the settings as PostgreSQL's account. Nothing of it outlives the call. Throws its last words when it fails, and the signal's reason. */
+/** Runs a configured shell command as PostgreSQL's account. None of its processes outlives the call. Throws an error with the end of its output if it fails, or the signal's reason. */
 export async function runOperatorCommand(
   account: Account | null,
   command: string,

@@ -1,3 +1,5 @@
+// Maintains the lines that Understudy needs in pg_hba.conf, pg_ident.conf and postgresql.conf, and restores them if an administrator overwrites those files.
+
 import { readFile } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import { join } from 'node:path';
@@ -13,17 +15,14 @@ import { INCLUDES, ownHbaLines } from './settings-files.ts';
 const ABOUT = 'its own roles; `understudy release` takes these lines out';
 const IDENT_MAP = 'understudy';
 
-/**
- * A pg_hba.conf in which Understudy's own roles come first: whatever the rest says is for others. On a server that was adopted the superuser that people use through routers is let in,
- * too, as nothing there may say so. Pure.
- */
+/** Returns pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other roles. On an adopted server it also admits the superuser that people use through routers, for which there may be no rule. Pure. */
 export function withOwnRules(hba: string, { settings, credentials }: Pick<ServerSpec, 'settings' | 'credentials'>): string {
   const isAdopted = settings.adopted !== null;
-  // A copy of an adopted server has that server's rules, and so the same need.
+  // A clone of an adopted server inherits that server's rules, so it needs the superuser rule too.
   const needsSuperuser = isAdopted || hba.includes(`${ROUTER_ROLE},${credentials.superuserRole} `);
   const streaming = settings.tlsDirectory === null ? 'password' : 'certificate';
   const rules = [
-    // Whoever runs PostgreSQL can read its data anyway. The sockets of a server that was adopted lie where others come to as well.
+    // Peer authentication is safe, because the account that runs PostgreSQL can read its data anyway. It is not used on an adopted server, whose socket directory other users can reach.
     ...(isAdopted ? [] : [`local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`]),
     ...ownHbaLines({
       streaming,
@@ -33,7 +32,7 @@ export function withOwnRules(hba: string, { settings, credentials }: Pick<Server
   return withBlock(hba, 'front', ABOUT, rules);
 }
 
-/** Puts Understudy's rules back into pg_hba.conf when somebody has written it anew. They are in force at the next start or reload. */
+/** Restores Understudy's rules in pg_hba.conf and pg_ident.conf if they were changed. They take effect at the next start or reload. */
 export async function keepOwnRules(spec: ServerSpec): Promise<'changed' | 'same'> {
   const { account, paths, settings } = spec;
   const name = account?.name ?? userInfo().username;
@@ -54,7 +53,7 @@ async function change(account: Account | null, path: string, to: (text: string) 
   return wanted !== text;
 }
 
-/** The same for the lines of postgresql.conf by which a server that Understudy has made reads its settings. */
+/** Restores the include lines in the postgresql.conf of a server that Understudy created. */
 export async function keepIncludes({ paths, settings }: ServerSpec): Promise<void> {
   if (settings.adopted !== null) return;
   const path = join(paths.dataDirectory, 'postgresql.conf');

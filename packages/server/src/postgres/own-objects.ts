@@ -1,3 +1,5 @@
+// Creates and repairs the roles, database and functions that Understudy needs inside PostgreSQL. The primary's agent reconciles them periodically, so that changes by an administrator cannot lock agents, replicas or routers out.
+
 import { randomBytes } from 'node:crypto';
 import { formatVerifier, makeVerifier, parseVerifier } from '@understudy/wire';
 import type { Connection, Row } from './connection.ts';
@@ -6,13 +8,10 @@ import { REPLICATION_ROLE } from './settings.ts';
 
 const SECRET_QUERY = 'SELECT a.rolpassword, a.rolvaliduntil, a.rolcanlogin FROM pg_catalog.pg_authid a WHERE a.rolname = user_name';
 
-/** What is asked for each client that logs in. */
+/** The catalogs that the router reads for each client login. */
 const ABOUT_LOGINS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
 
-/**
- * What the router's role needs, in whichever database it logs in to; may be made again. `understudy.user_secret(name)` gives the router a user's SCRAM verifier: pg_authid can be
- * read by superusers only, so the function runs with its owner's rights, with a fixed search_path, and nobody else may call it.
- */
+/** Idempotent statements that set up the router's role in the database that it connects to. `understudy.user_secret(name)` returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed search_path, and only the router may call it. */
 const ROUTER_OBJECTS: readonly string[] = [
   `GRANT pg_monitor TO ${ROUTER_ROLE}`,
   'CREATE SCHEMA IF NOT EXISTS understudy',
@@ -23,21 +22,18 @@ const ROUTER_OBJECTS: readonly string[] = [
   'REVOKE ALL ON FUNCTION understudy.user_secret(pg_catalog.name) FROM PUBLIC',
   `GRANT USAGE ON SCHEMA understudy TO ${ROUTER_ROLE}`,
   `GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE}`,
-  // Everybody may read them, until somebody hardens the server.
+  // PUBLIC can read these by default, but a hardening script may revoke that.
   `GRANT USAGE ON SCHEMA pg_catalog TO ${ROUTER_ROLE}`,
   `GRANT SELECT ON ${ABOUT_LOGINS.join(', ')} TO ${ROUTER_ROLE}`,
 ];
 
-/**
- * The same in Understudy's own database, where they belong to its agents, and the way back for these: `understudy.restore_agent()` makes their role a superuser again. It runs with the
- * rights of the role that initdb made (whose OID is 10), which PostgreSQL lets nobody take away. Who may call it has to know a password of Understudy's anyway.
- */
+/** Returns the statements that set up the agent database: the router's objects, owned by the agent role, and `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser (OID 10), whose privileges PostgreSQL does not allow to be removed. Only roles that need one of Understudy's passwords may call it. */
 export function ownObjects(agentVerifier: string): readonly string[] {
   return [
     ...ROUTER_OBJECTS,
     `ALTER SCHEMA understudy OWNER TO ${AGENT_ROLE}`,
     `ALTER FUNCTION understudy.user_secret(pg_catalog.name) OWNER TO ${AGENT_ROLE}`,
-    // What it looks at can then be seen even while it is no superuser.
+    // This lets the agent observe the server even while its role is not a superuser.
     `GRANT pg_monitor TO ${AGENT_ROLE}`,
     `CREATE OR REPLACE FUNCTION understudy.restore_agent() RETURNS pg_catalog.void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
        AS $$ALTER ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'$$`,
@@ -48,7 +44,7 @@ export function ownObjects(agentVerifier: string): readonly string[] {
   ];
 }
 
-/** Who may come into Understudy's own database. As a template it is not dropped by mistake, nor is its owner. */
+/** Sets the owner and privileges of the agent database. Marking it as a template keeps it, and therefore its owner, from being dropped by mistake. */
 export const OWN_DATABASE_RIGHTS: readonly string[] = [
   `ALTER DATABASE ${OWN_DATABASE} OWNER TO ${AGENT_ROLE}`,
   `ALTER DATABASE ${OWN_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
@@ -60,7 +56,7 @@ export const OWN_DATABASE_RIGHTS: readonly string[] = [
 interface OwnRole {
   readonly name: string;
   readonly attributes: string;
-  /** Of pg_authid: that it has them. */
+  /** An SQL condition on pg_authid that holds if the role has these attributes. */
   readonly check: string;
   readonly password: string;
 }
@@ -81,7 +77,7 @@ function ownRoles(credentials: Credentials): readonly OwnRole[] {
 
 const IS_SUPERUSER = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
-/** Commits wait for no replica: one that was shut out comes back by what is written here. And whoever holds a table is not waited for. */
+/** Commits do not wait for replicas, because a replica that is locked out can only reconnect after these changes. Lock waits are kept short. */
 const SESSION = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
 const ROLES = (roles: readonly OwnRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
@@ -90,7 +86,7 @@ const ROLES = (roles: readonly OwnRole[]): string => `SELECT r.rolname AS name, 
       AND CASE r.rolname ${roles.map(({ name, check }) => `WHEN '${name}' THEN ${check}`).join(' ')} END AS well
   FROM pg_catalog.pg_authid r WHERE r.rolname IN (${roles.map(({ name }) => `'${name}'`).join(', ')})`;
 
-/** Roles are there when this is asked. */
+/** The roles must exist before this query runs. */
 const DATABASE = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = '${AGENT_ROLE}'::pg_catalog.regrole
       AND pg_catalog.has_database_privilege('${ROUTER_ROLE}', d.oid, 'CONNECT') AND pg_catalog.has_database_privilege('${REPLICATION_ROLE}', d.oid, 'CONNECT')
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setdatabase = d.oid AND s.setrole = 0) AS well
@@ -105,23 +101,17 @@ const FUNCTIONS = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg_monitor',
       AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', n.oid, 'USAGE') AND pg_catalog.has_function_privilege('${ROUTER_ROLE}', p.oid, 'EXECUTE')) AS well,
     (SELECT max(pg_catalog.split_part(p.prosrc, '''', 2)) FROM pg_catalog.pg_proc p WHERE p.proname = 'restore_agent' AND p.pronamespace = pg_catalog.to_regnamespace('understudy')) AS secret`;
 
-/**
- * Looks after what Understudy needs inside PostgreSQL: three roles, a database and a function. Whatever somebody did to them (a new password for every role, the roles of a dump
- * of another cluster, a hardening script) is undone, and what is not there yet, as in a cluster of an earlier release, is made.
- */
+/** Reconciles Understudy's three roles, its database and its functions. It undoes external changes, such as resetting every role's password, restoring another cluster's roles or running a hardening script. It also creates objects that are missing, as in a cluster from an earlier release. */
 export class OwnObjects {
   readonly #credentials: Credentials;
-  /** Secrets that were found right: to compare one with a password takes milliseconds. */
+  /** Caches the verifiers found to be correct, because checking one against a password takes milliseconds. */
   readonly #known = new Map<string, string>();
 
   constructor(credentials: Credentials) {
     this.#credentials = credentials;
   }
 
-  /**
-   * On a primary, as superuser, in whichever database. Returns in words what was put right; `isElsewhere`: the rest can only be seen to from Understudy's own database, which is there
-   * now. Throws what the connection throws.
-   */
+  /** Repairs the objects, on a primary. Returns descriptions of what was restored. `needsReconnect` is true if the remaining checks need a new connection to the agent database. Throws connection errors. */
   async keep(connection: Connection): Promise<{ readonly restored: readonly string[]; readonly isElsewhere: boolean }> {
     if ((await one(connection, IS_SUPERUSER))?.['yes'] !== 't') {
       await connection.query('SELECT understudy.restore_agent()');
@@ -145,7 +135,7 @@ export class OwnObjects {
     }
     if (database?.['here'] !== 't') return { restored, isElsewhere: true };
     const functions = await one(connection, FUNCTIONS);
-    // The way back must not lead to a password from before a rotation.
+    // restore_agent() must not reset the role to a password from before a rotation.
     if (!functions || !this.#isWell(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })) {
       const drop = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(each => `DROP FUNCTION IF EXISTS understudy.${each}`);
       for (const statement of [...drop, ...ownObjects(verifierOf(agentLogin(this.#credentials).password))])
@@ -165,17 +155,14 @@ export class OwnObjects {
   }
 }
 
-/**
- * The superuser belongs to people, so its password is set once for a rotation, and not kept. The agents' secret tells whether that is still to do: it changes right afterwards,
- * which holds across a crash or a failover too. A role that was dropped, or left without a password, stays so.
- */
+/** Applies a rotation of the superuser's password. That role belongs to people, so its password is set once rather than reconciled. The agent role's verifier shows whether this is still to be done: it is changed right afterwards, so the check also works across a crash or failover. A role that was dropped or has no password is left alone. */
 async function rotateSuperuser(connection: Connection, credentials: Credentials, agentSecret: string): Promise<void> {
   const { superuser, superuserRole, agentPasswordsBeforeSuperuser = [] } = credentials;
   if (!agentPasswordsBeforeSuperuser.some(password => isPasswordOf(agentSecret, password))) return;
   const secret = (await one(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`))?.[
     'rolpassword'
   ];
-  // The same password with a new salt would void the keys that routers hold for their clients.
+  // Setting the same password with a new salt would invalidate the client keys that routers hold.
   if (secret && !isPasswordOf(secret, superuser))
     await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${verifierOf(superuser)}'`);
 }
@@ -194,12 +181,12 @@ async function restoreRole(connection: Connection, { name, attributes, password 
 const SALT_BYTES = 16;
 const ITERATIONS = 4096;
 
-/** PostgreSQL is told verifiers, so that no password comes into its log. */
+/** Returns a SCRAM verifier with a random salt. Statements contain verifiers, so that no password can reach the server log. */
 export function verifierOf(password: string): string {
   return formatVerifier(makeVerifier(password, randomBytes(SALT_BYTES), ITERATIONS));
 }
 
-/** Whether the stored secret is this password's. */
+/** True if the stored SCRAM verifier belongs to this password. */
 export function isPasswordOf(secret: string, password: string): boolean {
   const stored = parseVerifier(secret);
   return stored !== null && makeVerifier(password, stored.salt, stored.iterations).storedKey.equals(stored.storedKey);

@@ -1,8 +1,10 @@
+// PostgreSQL's data page checksum, so that files can be verified without the server.
+
 export const PAGE_BYTES = 8192;
 const LANES = 32;
 const PRIME = 16_777_619;
 
-/** Where the sums begin (checksumBaseOffsets in storage/checksum_impl.h). */
+/** The initial values of the partial sums (checksumBaseOffsets in storage/checksum_impl.h). */
 const BASES = Uint32Array.of(
   0x5b1f36e9,
   0xb8525960,
@@ -38,10 +40,10 @@ const BASES = Uint32Array.of(
   0x959bd756,
 );
 
-/** Where the checksum itself is, which counts as zero. */
+/** The index of the 32-bit word that holds the checksum field, which is treated as zero. */
 const CHECKSUM_WORD = 2;
 
-/** The checksum of a data page, as PostgreSQL writes it into the page (pg_checksum_page in storage/checksum_impl.h); machines with little-endian numbers. */
+/** Computes the checksum of a data page (pg_checksum_page in storage/checksum_impl.h). Assumes a little-endian machine. */
 export function pageChecksum(words: Uint32Array, block: number): number {
   const sums = Uint32Array.from(BASES);
   for (let i = 0; i < words.length; i++) {
@@ -58,7 +60,7 @@ function mix(sums: Uint32Array, lane: number, word: number): void {
   sums[lane] = Math.imul(mixed, PRIME) ^ (mixed >>> 17);
 }
 
-/** Whether a page agrees with its checksum; one that was never written to is all zeros, and has none (PageIsVerified in bufpage.c). */
+/** True if a page matches its checksum, or is all zeros because it was never written (PageIsVerified in bufpage.c). */
 export function isWholePage(words: Uint32Array, block: number): boolean {
   const stored = words[CHECKSUM_WORD]! & 0xffff;
   return stored === pageChecksum(words, block) || words.every(word => word === 0);

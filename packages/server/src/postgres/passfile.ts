@@ -1,19 +1,19 @@
+// Manages the password file that a replica's walreceiver authenticates with.
+//
+// The file is named after the application_name, and is stored outside the data directory. Deleting it makes isolation certain: a startup process that has not yet seen the cleared primary_conninfo may start one more walreceiver, but that one cannot authenticate. A later upstream uses another name, so the old file never reappears.
+
 import { existsSync, lchownSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Account } from './account.ts';
 import { errnoOf } from './errors.ts';
 import { replaceFile } from './files.ts';
 
-/**
- * The password of a walreceiver lies in a file named after its application_name, outside of the data directory. Taking the file away
- * is what makes an isolation certain: a startup process that has not yet seen the emptied primary_conninfo may start one more walreceiver with
- * the old one, and that cannot authenticate any more. A later upstream has another name, so the old file never comes back.
- */
+/** Returns the path of the password file for this application_name. */
 export function passfilePath(passfileDirectory: string, applicationName: string): string {
   return join(passfileDirectory, `${applicationName}.pgpass`);
 }
 
-/** Makes the file of one name the only one there is. Like its removal made anew at each start, so it need not outlive a crash of the machine. */
+/** Writes the password file for one application_name, and deletes all others. This is repeated at every start, so it need not survive a machine crash. */
 export function grantStreaming(account: Account | null, passfileDirectory: string, applicationName: string, password: string): void {
   mkdirSync(passfileDirectory, { recursive: true, mode: 0o700 });
   if (account) lchownSync(passfileDirectory, account.uid, account.gid);
@@ -22,7 +22,7 @@ export function grantStreaming(account: Account | null, passfileDirectory: strin
   replaceFile(account, path, lineOf(password));
 }
 
-/** Changes the password in a file that is there. Synchronous, as its removal is: a right that was taken away must never come back by this. */
+/** Updates the password if the file exists. It is synchronous, like revokeStreaming, so that it can never recreate a file that was just deleted. */
 export function renewPassword(account: Account | null, path: string, password: string): void {
   if (existsSync(path) && readFileSync(path, 'utf8') !== lineOf(password)) replaceFile(account, path, lineOf(password));
 }
@@ -31,7 +31,7 @@ function lineOf(password: string): string {
   return `*:*:*:*:${password.replace(/[\\:]/g, '\\$&')}\n`;
 }
 
-/** Takes every file away: no walreceiver can authenticate from now on. */
+/** Deletes all password files, so that no walreceiver can authenticate from now on. */
 export function revokeStreaming(passfileDirectory: string): void {
   removeExcept(passfileDirectory, null);
 }

@@ -1,27 +1,26 @@
+// Finds the settings of a running server that are waiting for a restart.
+
 import { HOT_STANDBY_SETTINGS, type StandbyLimits } from '@understudy/core/cluster';
 import type { Connection } from './connection.ts';
 
-/** What a restart of a running server would change. */
+/** The settings that a restart of a running server would change. */
 export interface PendingSettings {
   readonly pendingRestart: readonly string[];
   readonly limits: StandbyLimits;
 }
 
 const HOT = HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ');
-/** A replica is started with what its primary has, where its own files say less (see standby-needs.ts). */
+/** Matches settings that the agent passes on the command line. These include limits raised to the primary's values on a replica (see computeStandbyArgs). */
 const BY_US = `(s.name IN ('unix_socket_directories', 'config_file', 'data_directory') OR (s.source = 'command line' AND s.name IN (${HOT})))`;
 
-/**
- * A name that no file holds any more goes back to its built-in value. What our own command line says differs from the files for good, and each reload
- * would call it pending; somebody else's, of an adopted server, ends with the next start.
- */
+/** A setting that is no longer in any file reverts to its built-in default. The agent's command-line settings always differ from the files, and every reload would mark them as pending, so they are excluded. An adopted server's original command-line settings are included, because they end with the next start. */
 const PENDING = `SELECT s.name, s.setting, s.pending_restart AND NOT ${BY_US} AS pending,
   coalesce(f.setting, CASE WHEN s.pending_restart THEN s.boot_val ELSE s.setting END) AS configured
   FROM pg_catalog.pg_settings s LEFT JOIN (SELECT DISTINCT ON (pg_catalog.lower(name)) pg_catalog.lower(name) AS name, setting
     FROM pg_catalog.pg_file_settings ORDER BY pg_catalog.lower(name), seqno DESC) f ON f.name = pg_catalog.lower(s.name)
   WHERE (s.pending_restart AND NOT ${BY_US}) OR s.name IN (${HOT}) ORDER BY s.name`;
 
-/** Asks a running server. Throws what the connection throws. */
+/** Returns the settings that await a restart, and the running and configured standby limits. Throws connection errors. */
 export async function readPending(connection: Connection): Promise<PendingSettings> {
   const [rows = []] = await connection.query(PENDING);
   const limits = rows.filter(row => (HOT_STANDBY_SETTINGS as readonly string[]).includes(row['name'] ?? ''));

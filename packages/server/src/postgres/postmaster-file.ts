@@ -1,14 +1,16 @@
+// Reads postmaster.pid.
+
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { errnoOf } from './errors.ts';
 
-/** postmaster.pid, line by line as in PostgreSQL's pidfile.h. */
+/** The contents of postmaster.pid (see pidfile.h in PostgreSQL). */
 export interface PostmasterFile {
   readonly pid: number;
   readonly port: number | null;
-  /** The first directory with its Unix socket. */
+  /** The first Unix socket directory. */
   readonly socketDirectory: string | null;
-  /** `starting`, `stopping`, `ready`, `standby` (running, but takes no connections); null before it is known. */
+  /** `starting`, `stopping`, `ready`, or `standby` (running but not accepting connections). Null until the postmaster has written it. */
   readonly status: string | null;
 }
 
@@ -25,7 +27,7 @@ export function parsePostmasterFile(text: string): PostmasterFile | null {
   };
 }
 
-/** Null when there is none, or PostgreSQL is just writing it. */
+/** Returns null if the file does not exist or PostgreSQL is just writing it. */
 export async function readPostmasterFile(dataDirectory: string): Promise<PostmasterFile | null> {
   try {
     return parsePostmasterFile(await readFile(join(dataDirectory, 'postmaster.pid'), 'utf8'));

@@ -1,3 +1,5 @@
+// Starts a postmaster as a child process, or attaches to one that an earlier agent left running, and reports when it exits.
+
 import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { readdir, realpath, rm } from 'node:fs/promises';
@@ -12,27 +14,23 @@ import type { Provider } from './provider.ts';
 import { readPostmasterFile } from './postmaster-file.ts';
 import { isSocketFile, socketDirectory, socketSetting } from './socket.ts';
 
-/** How a postmaster ended. Both are null for an adopted one: only a parent is told. */
+/** How a postmaster exited. Exit code and signal are null for an adopted postmaster, because only the parent process learns them. */
 export interface PostmasterExit {
   readonly pid: number;
   readonly exitCode: number | null;
   readonly signal: NodeJS.Signals | null;
 }
 
-/** One life of a postmaster. */
+/** A handle to one postmaster process. */
 export interface Postmaster {
   readonly pid: number;
-  /** Resolves the moment it is gone; never rejects. */
+  /** Resolves when the process exits. Never rejects. */
   readonly exited: Promise<PostmasterExit>;
 }
 
 const ADOPTED_POLL_MS = 20;
 
-/**
- * Starts `postgres` itself, without pg_ctl, so that its end is a child's exit event. It gets a session of its own and outlives us. `otherSockets`: directories for its
- * Unix socket beside the member's own; `settings`: arguments that set something.
- * Throws `start-failed` when the program cannot be run.
- */
+/** Starts `postgres` directly, without pg_ctl, so that its exit is a child process event. It runs in its own session and outlives this process. `otherSockets` are socket directories in addition to the member's own, and `settings` are extra command-line arguments. Throws `start-failed` if the program cannot be run. */
 export async function spawnPostmaster(
   provider: Provider,
   account: Account | null,
@@ -42,7 +40,7 @@ export async function spawnPostmaster(
 ): Promise<Postmaster> {
   await removeSockets(paths.memberDirectory);
   const own = socketDirectory(paths.memberDirectory);
-  // One that has gone (below /run after a boot) would keep the server from starting.
+  // A missing directory, such as one under /run after a reboot, would keep the server from starting.
   const others = otherSockets.filter(directory => directory !== own && existsSync(directory));
   const sockets = socketSetting(own === null ? others : [own, ...others]);
   const log = await openLog(account, paths.logFile);
@@ -68,16 +66,13 @@ export async function spawnPostmaster(
   }
 }
 
-/**
- * What an earlier postmaster has left of its sockets. PostgreSQL takes a socket over only when no process has the number in its lock, which by now may be
- * anybody's.
- */
+/** Removes the socket and lock files of an earlier postmaster. PostgreSQL reuses a socket only if no process has the PID in its lock file, and that PID may have been reused. */
 async function removeSockets(directory: string): Promise<void> {
   const names = (await readdir(directory)).filter(isSocketFile);
   await Promise.all(names.map(name => rm(join(directory, name), { force: true })));
 }
 
-/** The living postmaster of this data directory, by its own processes and not only by the word of postmaster.pid; null when there is none. */
+/** Returns the live postmaster of this data directory, or null. The PID in postmaster.pid counts only if it is one of the server's processes. */
 export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo | null> {
   const file = await readPostmasterFile(dataDirectory);
   if (!file) return null;
@@ -85,7 +80,7 @@ export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo
   return (await serverProcesses(directory)).find(info => info.pid === file.pid) ?? null;
 }
 
-/** Takes over a postmaster that a dead agent left behind. Its end is seen within 20 ms. */
+/** Attaches to a postmaster that an earlier agent left running. Its exit is detected within 20 ms, by polling. */
 export function adoptPostmaster(found: ProcessInfo): Postmaster {
   const exited = new Promise<PostmasterExit>(resolve => {
     const timer = setInterval(() => {

@@ -1,3 +1,5 @@
+// Finds the processes of a PostgreSQL server, through /proc on Linux and through ps and lsof elsewhere.
+
 import { execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { readdir, readlink, realpath } from 'node:fs/promises';
@@ -6,23 +8,20 @@ import { promisify } from 'node:util';
 
 const execFileAsync = promisify(execFile);
 
-/** Processes that are read in one turn of the event loop. */
+/** The number of processes that are read per turn of the event loop. */
 const BATCH = 200;
 
-/** A process of the operating system. Zombies do not count: they hold nothing any more. */
+/** A live operating-system process. Zombies are excluded, because they hold no resources. */
 export interface ProcessInfo {
   readonly pid: number;
   readonly parentPid: number;
-  /** Short program name, `postgres` for every process of PostgreSQL, whatever title it shows. */
+  /** The short program name. It is `postgres` for every PostgreSQL process, whatever its title. */
   readonly command: string;
-  /** Tells a process from a later one with the same pid. */
+  /** Distinguishes this process from a later one with the same PID. */
   readonly startedAt: string;
 }
 
-/**
- * All living processes of the server in this data directory: those of PostgreSQL that work in it (every child inherits the postmaster's
- * working directory, also once the postmaster is dead), and their descendants (archive commands, for instance).
- */
+/** Returns all live processes of the server in this data directory. These are the PostgreSQL processes that have it as their working directory, which children keep even after the postmaster dies, and their descendants, such as archive commands. */
 export async function serverProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
   const all = await listProcesses();
@@ -40,7 +39,7 @@ export async function serverProcesses(dataDirectory: string): Promise<readonly P
   return [...found.values()];
 }
 
-/** The process with this pid, or null when it is gone or a zombie. */
+/** Returns the process with this PID, or null if it has exited or is a zombie. */
 export async function findProcess(pid: number): Promise<ProcessInfo | null> {
   if (process.platform === 'linux') return readProcess(pid);
   return (await listProcesses()).find(info => info.pid === pid) ?? null;
@@ -57,7 +56,7 @@ async function listProcesses(): Promise<readonly ProcessInfo[]> {
   return found;
 }
 
-/** Synchronous: the file is made in memory, and the detours through the thread pool would take the processor from an election. */
+/** Synchronous, because /proc is generated in memory, and round trips through the thread pool would take CPU time from an election. */
 function readProcess(pid: number): ProcessInfo | null {
   try {
     return parseStat(readFileSync(`/proc/${pid}/stat`, 'utf8'));
@@ -66,7 +65,7 @@ function readProcess(pid: number): ProcessInfo | null {
   }
 }
 
-/** /proc/PID/stat (proc(5)); the name in parentheses may itself hold parentheses and blanks. Null for a zombie. */
+/** Parses /proc/PID/stat (proc(5)). The name in parentheses may itself contain parentheses and spaces. Returns null for a zombie. */
 export function parseStat(text: string): ProcessInfo | null {
   const open = text.indexOf('(');
   const close = text.lastIndexOf(')');
@@ -77,7 +76,7 @@ export function parseStat(text: string): ProcessInfo | null {
   return { pid: Number(text.slice(0, open)), parentPid: Number(parent), command: text.slice(open + 1, close), startedAt };
 }
 
-/** Output of `ps -axo pid=,ppid=,state=,lstart=,ucomm=`. */
+/** Parses the output of `ps -axo pid=,ppid=,state=,lstart=,ucomm=`. */
 export function parsePs(text: string): readonly ProcessInfo[] {
   const found: ProcessInfo[] = [];
   for (const line of text.split('\n')) {
@@ -97,7 +96,7 @@ async function workingIn(directory: string, processes: readonly ProcessInfo[]): 
   return new Set(found.filter(pid => pid !== null));
 }
 
-/** lsof ends with 1 when it found nothing, or only warned. */
+/** lsof exits with 1 if it finds nothing or prints a warning, so its output is used either way. */
 async function workingInByLsof(directory: string): Promise<ReadonlySet<number>> {
   const output = await execFileAsync('lsof', ['-t', '-a', '-c', 'postgres', '-d', 'cwd', directory]).then(
     result => result.stdout,
@@ -106,7 +105,7 @@ async function workingInByLsof(directory: string): Promise<ReadonlySet<number>> 
   return new Set(output.split('\n').filter(Boolean).map(Number));
 }
 
-/** Whether a process of the server in this data directory has a file below `directory` open. Where the system does not tell: yes. */
+/** True if a process of the server in this data directory has a file under `directory` open. Always true outside Linux, where this cannot be checked. */
 export async function hasOpen(dataDirectory: string, directory: string): Promise<boolean> {
   if (process.platform !== 'linux') return true;
   const below = `${await realpath(directory).catch(() => directory)}/`;

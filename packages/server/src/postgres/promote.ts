@@ -1,3 +1,5 @@
+// Promotes a replica onto a given timeline, and records the transaction ID boundary that routers need to resolve commits that were in flight during the failover.
+
 import type { Lsn } from '@understudy/core/cluster';
 import { ACTIVITY } from './activity.ts';
 import type { Connection } from './connection.ts';
@@ -9,27 +11,24 @@ import { pollUntil } from './wait.ts';
 
 const POLL_MS = 3;
 
+/** The result of a promotion. */
 export interface Promotion {
   readonly timeline: number;
   /** Where the new timeline begins. */
   readonly switchLsn: Lsn;
-  /** See MemberReport; null: it had not replayed all that it had when it was promoted, so that nothing certain can be said. */
+  /** The lowest transaction ID (xid8, in decimal) for which the replica had received no commit before its promotion. Null if it had not replayed all its WAL by then, so that the boundary is unknown. */
   readonly xidBoundary: string | null;
 }
 
-/** The startup process waits for more WAL: all records that are there have been replayed. (WAIT_EVENT_… in wait_event_names.txt) */
+/** Returns a row if the startup process is waiting for more WAL, which means that all available records have been replayed (see wait_event_names.txt). */
 const HAS_REPLAYED_ALL = `SELECT 1 AS yes FROM ${ACTIVITY}
   WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval', 'RecoveryWalAll')`;
-/** In a statement of its own: a snapshot that is older than the answer before could miss a commit that was replayed in between. */
+/** This must be a separate statement: a snapshot taken before the previous query could miss a commit that was replayed in between. */
 const BOUNDARY = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
-/** A promotion does not wait longer than this for it. What is left to replay takes its time in any case. */
+/** The longest that a promotion waits to determine the boundary. The remaining WAL has to be replayed in any case. */
 const BOUNDARY_WAIT_MS = 250;
 
-/**
- * Promotes a running, isolated replica and returns when it takes writes. `timeline` is the number that it must write; null leaves the choice
- * to PostgreSQL. Its synchronous names must be set before, since they bind the first commit.
- * Throws `promote-timeout`, `timeline-unavailable`, and what the connection throws.
- */
+/** Promotes a running, isolated replica, and resolves when it accepts writes. `timeline` is the timeline that it must start, or null to let PostgreSQL choose. Set its synchronous names first, because they apply to the first commit. Throws `promote-timeout`, `timeline-unavailable` and connection errors. */
 export async function promoteServer(
   spec: ServerSpec,
   running: RunningServer,
@@ -47,7 +46,7 @@ export async function promoteServer(
   });
 }
 
-/** Returns when a promotion that was asked for is done. Throws as promoteServer does. */
+/** Waits for a requested promotion to finish. Throws the same errors as promoteServer. */
 export async function awaitPromotion(
   connection: Connection,
   dataDirectory: string,
@@ -72,7 +71,7 @@ export async function awaitPromotion(
   return { timeline: promoted, switchLsn: last?.endLsn ?? 0n };
 }
 
-/** To be asked while the server takes no more WAL, and before it is promoted: afterwards anybody may be given IDs. */
+/** Call this after the server has stopped receiving WAL and before it is promoted. After the promotion it may assign new transaction IDs. */
 async function readXidBoundary(connection: Connection): Promise<string | null> {
   const ask = async (): Promise<string | null> => {
     const [hasReplayed, boundary] = await connection.query(`${HAS_REPLAYED_ALL}; ${BOUNDARY}`);

@@ -1,3 +1,5 @@
+// Locates and validates the PostgreSQL binaries to run: either those of the embedded npm package, or a system installation.
+
 import { existsSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
@@ -14,7 +16,7 @@ export interface PostgresVersion {
   readonly text: string;
 }
 
-/** Where the programs of PostgreSQL come from. */
+/** A PostgreSQL installation: the paths of its programs, and its version. */
 export interface Provider {
   readonly kind: 'embedded' | 'system';
   readonly binDirectory: string;
@@ -32,7 +34,7 @@ export function parseVersion(output: string): PostgresVersion | null {
   return match?.[1] && match[2] ? { major: Number(match[2]), text: match[1] } : null;
 }
 
-/** As server_version_num has it: 18.4 is 180004; a beta counts as .0, as it does there. */
+/** Returns the version in the form of server_version_num: 18.4 is 180004, and a beta counts as minor version 0. */
 export function versionNumber({ major, text }: PostgresVersion): number {
   return major * 10_000 + Number(/^\d+\.(\d+)/.exec(text)?.[1] ?? 0);
 }
@@ -53,25 +55,20 @@ export async function detectVersion(postgres: string, account: Account | null): 
   return version;
 }
 
-/** The binaries of an installed PostgreSQL. Throws `binaries-not-found`, `binaries-unusable`, `version-unsupported`. */
+/** Returns the provider for a PostgreSQL installation in `binDirectory`. Throws `binaries-not-found`, `binaries-unusable` or `version-unsupported`. */
 export async function systemProvider(binDirectory: string, account: Account | null): Promise<Provider> {
   return await providerAt('system', binDirectory, account);
 }
 
-/** Where the embedded provider may keep a copy of its binaries that the account can reach. */
 export interface EmbeddedOptions {
   readonly account: Account | null;
-  /** Parent of the copies, e.g. /var/lib/understudy/bin; used only where the installed package cannot be used in place. */
+  /** The parent directory for copies of the binaries, such as /var/lib/understudy/bin. Used only if the package cannot be run in place. */
   readonly copyDirectory: string;
-  /** Major version; absent: that of the package which is installed with Understudy. Another one is fetched, and told as a `system` provider, which others find by its directory. */
+  /** The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded and reported as a `system` provider, so that other processes find it by its directory. */
   readonly major?: number | undefined;
 }
 
-/**
- * The binaries of the npm package for this platform: initdb, pg_ctl and postgres, and no network. Used in place where possible; a
- * verified copy is made where the account cannot reach the package, or the package lacks its symbolic links and we may not write there.
- * Throws `binaries-not-found`, `binaries-unusable`.
- */
+/** Returns the provider for this platform's npm package, which contains initdb, pg_ctl and postgres. The package is used in place if possible. A verified copy is made if the account cannot access it, or if its symbolic links are missing and cannot be created. Throws `binaries-not-found` or `binaries-unusable`. */
 export async function embeddedProvider(options: EmbeddedOptions): Promise<Provider> {
   const own = embeddedPackageDirectory();
   const isOwn = options.major === undefined || options.major === majorOfPackage(own);
@@ -94,7 +91,7 @@ async function hydrateInPlace(packageDirectory: string): Promise<boolean> {
   );
 }
 
-/** The file that is another one when other embedded binaries are installed. Throws `binaries-not-found`. */
+/** Returns the path of the embedded package's package.json, which changes when other binaries are installed. Throws `binaries-not-found`. */
 export function embeddedWitness(): string {
   return join(embeddedPackageDirectory(), 'package.json');
 }

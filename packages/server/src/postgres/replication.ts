@@ -1,3 +1,5 @@
+// Changes a server's replication settings: its upstream, and its synchronous standby names. Failover safety depends on these changes, so most functions here wait until the change is verifiably in effect.
+
 import type { Account } from './account.ts';
 import { ACTIVITY, SENDERS_NOW } from './activity.ts';
 import { whenCommitsWait } from './commits-wait.ts';
@@ -14,10 +16,10 @@ import { changeSettings, loadReplicationSettings, syncSettings, writeSettings } 
 import { renderSynchronousNames, type SynchronousNames, sendersAgree } from './synchronous-names.ts';
 import { monotonicMs, pollUntil } from './wait.ts';
 
-/** All that is fixed about one member's server. */
+/** The static description of one member's server: binaries, account, paths, settings and credentials. */
 export interface ServerSpec {
   readonly provider: Provider;
-  /** Null: PostgreSQL runs as ourselves. */
+  /** Null runs PostgreSQL as the current user. */
   readonly account: Account | null;
   readonly paths: MemberPaths;
   readonly settings: ServerSettings;
@@ -26,12 +28,12 @@ export interface ServerSpec {
 
 const POLL_MS = 5;
 
-/** Writes all settings files of a stopped server, and gives or takes the right to stream to match. In force at the next start. */
+/** Writes all settings files of a stopped server, and creates or deletes the streaming password file to match. Takes effect at the next start. */
 export async function writeReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
   await writeWith(writeSettings, spec, replication);
 }
 
-/** The same for a server that runs: what is fixed while it does is not written anew, and nothing waits for the disk. In force at the next reload. */
+/** Like writeReplicationSettings, but for a running server: it rewrites only understudy.conf, without fsync. Takes effect at the next reload. */
 async function changeReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
   await writeWith(changeSettings, spec, replication);
 }
@@ -45,7 +47,7 @@ async function writeWith(write: typeof writeSettings, spec: ServerSpec, replicat
   await write({ account, dataDirectory: paths.dataDirectory, major, settings, replication, passfile: upstreamPassfile(spec, upstream) });
 }
 
-/** A replica that may stream does so with the present password the next time that it connects. */
+/** Updates a replica's password file, so that its next connection to the upstream uses the current password. */
 export async function keepStreamingPassword(spec: ServerSpec): Promise<void> {
   const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
   if (upstream) renewPassword(spec.account, upstreamPassfile(spec, upstream), passwordFor(spec, upstream));
@@ -59,10 +61,7 @@ function upstreamPassfile({ paths }: ServerSpec, upstream: Upstream | null): str
   return passfilePath(paths.passfileDirectory, upstream?.applicationName ?? 'none');
 }
 
-/**
- * Makes a running replica stream from this upstream. Returns when the postmaster has the new settings; the walreceiver connects by itself
- * and tries again every 100 ms. Synchronous names are blocked again. Throws `settings-not-in-force`.
- */
+/** Makes a running replica stream from this upstream, and blocks its synchronous names. Resolves when the postmaster has loaded the settings; the walreceiver then connects and retries by itself. Throws `settings-not-in-force`. */
 export async function followUpstream(spec: ServerSpec, running: RunningServer, upstream: Upstream, deadlineMs: number): Promise<void> {
   await requestUpstream(spec, running, upstream);
   const wanted = primaryConninfo(upstream, upstreamPassfile(spec, upstream), spec.settings.tlsDirectory);
@@ -75,7 +74,7 @@ export async function followUpstream(spec: ServerSpec, running: RunningServer, u
   );
 }
 
-/** The same without waiting until it is in force: for a server that cannot be asked. */
+/** Like followUpstream, but does not wait for the change. Used for a server that accepts no connections. */
 export async function requestUpstream(spec: ServerSpec, running: Pick<RunningServer, 'reload'>, upstream: Upstream): Promise<void> {
   await changeReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream });
   running.reload();
@@ -87,11 +86,11 @@ const RECEIVERS = `SELECT pg_catalog.current_setting('primary_conninfo') AS conn
     WHERE r.backend_type = 'walreceiver' AND s.backend_type = 'startup' AND s.wait_event = 'RecoveryApplyDelay') AS left_alone`;
 
 /**
- * Makes a running server take no more WAL from anybody, for certain. Its password for streaming is gone first, so that a walreceiver that
- * starts after this cannot connect; then it returns once there is none left from before. pg_stat_activity also shows one that is still
- * connecting, which pg_stat_wal_receiver does not. The startup process of a delayed replica does not look after its walreceiver while it
- * waits: then that is ended here, as the startup process does it (ShutdownWalRcv). Throws `isolate-timeout`: then nothing is promised, and
- * fencing is what remains.
+ * Guarantees that a running server receives no more WAL.
+ *
+ * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until no earlier walreceiver is left. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows one that is still connecting. The startup process of a delayed replica does not stop its walreceiver while it waits, so that one is terminated here, as ShutdownWalRcv would do.
+ *
+ * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
  */
 export async function isolateServer(spec: ServerSpec, running: RunningServer, deadlineMs: number): Promise<void> {
   await changeReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream: null });
@@ -123,9 +122,9 @@ const NAMES_IN_FORCE = `SELECT pg_catalog.current_setting('synchronous_standby_n
   SELECT application_name, w.state, sync_priority FROM ${SENDERS_NOW} LIMIT 200`;
 
 /**
- * Sets whose acknowledgement commits wait for. Returns only when the postmaster has the new value and every walsender has read it (on a
- * replica, whose walsenders acknowledge nothing: when the postmaster has it). From no names the way leads through blocked ones, until a commit is
- * seen to wait: so names that are set are names that commits wait for. Throws `settings-not-in-force`.
+ * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
+ *
+ * When there were no names before, it first sets blocked names and waits until a commit is seen to wait. Names that are set are therefore always enforced. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
   spec: ServerSpec,
@@ -134,7 +133,7 @@ export async function setSynchronousNames(
   deadlineMs: number,
 ): Promise<void> {
   const { synchronousNames: before } = await loadReplicationSettings(spec.paths.dataDirectory);
-  // Blocked names may be what an attempt has left that saw no commit wait.
+  // Blocked names may be left over from an attempt that never saw a commit wait.
   if (before.kind === 'none' ? names.kind !== 'none' : before.kind === 'blocked' && names.kind === 'quorum') {
     await changeSynchronousNames(spec, running, { kind: 'blocked' }, deadlineMs);
     await whenCommitsWait(running, deadlineMs);
@@ -158,10 +157,7 @@ async function changeSynchronousNames(
   await awaitAnswer(running, deadlineMs, NAMES_IN_FORCE, inForce, `set synchronous_standby_names to '${wanted}'`);
 }
 
-/**
- * Sets them without waiting until they are in force: for a server that is blocked until then. Durable: after a crash of the machine the names that
- * were in force last are those that the last acknowledgements rest on.
- */
+/** Sets the synchronous names without waiting for them to take effect, for a server whose commits are blocked until then. The write is durable, so that after a machine crash the file has the names that the last acknowledgements relied on. */
 export async function requestSynchronousNames(spec: ServerSpec, running: RunningServer, names: SynchronousNames): Promise<void> {
   const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
   await changeReplicationSettings(spec, { synchronousNames: names, upstream });
@@ -173,10 +169,7 @@ function readPriority(row: Row): { applicationName: string; state: string; syncP
   return { applicationName: row['application_name'] ?? '', state: row['state'] ?? '', syncPriority: Number(row['sync_priority']) };
 }
 
-/**
- * A new process starts with what the postmaster has read, and an older one reads the files anew only when the postmaster has done so itself and
- * tells it (process_pm_reload_request in postmaster.c): the answer of either shows that the postmaster has the settings.
- */
+/** Polls a query until `isDone` accepts its result. A new backend inherits the postmaster's settings, and an existing one reloads only after the postmaster has done so and signalled it (process_pm_reload_request in postmaster.c). A result from either therefore proves that the postmaster has the settings. */
 async function awaitAnswer(
   running: RunningServer,
   deadlineMs: number,

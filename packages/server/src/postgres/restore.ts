@@ -1,3 +1,5 @@
+// Restores a local base backup into a member's data directory. Also provides the statements that adjust roles and subscriptions after any restore.
+
 import { createReadStream } from 'node:fs';
 import { readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -14,11 +16,7 @@ import { settingsForRecovery } from './standby-needs.ts';
 import { withTablespacesInside } from './tablespace-records.ts';
 import { unpackStream, unpackTablespaceInside } from './unpack.ts';
 
-/**
- * Makes a member's data directory from a backup: unpacked and compared with its manifest, recovered to the end of the backup, with the passwords of
- * the cluster that it now belongs to. All of it in a side directory that is renamed into place at the end. Throws `data-directory-foreign`, `data-directory-version`,
- * `clone-unverified`, `initdb-failed`.
- */
+/** Creates a member's data directory from a backup. It unpacks and verifies the backup, recovers to its end, and sets this cluster's passwords, all in a staging directory that is renamed into place at the end. Throws `data-directory-foreign`, `data-directory-version`, `clone-unverified` or `initdb-failed`. */
 export async function restoreBackup(spec: ServerSpec, backup: string): Promise<BackupAbout> {
   const { account, credentials, provider } = spec;
   const about = await readAbout(backup);
@@ -32,7 +30,7 @@ export async function restoreBackup(spec: ServerSpec, backup: string): Promise<B
   return await makeDataDirectory(spec, async side => {
     await makePrivateDirectory(account, side);
     await unpack(spec, backup, side);
-    // Of a backup that was taken from a replica.
+    // The file is present if the backup was taken from a replica.
     await rm(join(side, 'standby.signal'), { force: true });
     await writeIsolatedSettings(spec, side);
     const settings = await settingsForRecovery(spec, side);
@@ -41,18 +39,13 @@ export async function restoreBackup(spec: ServerSpec, backup: string): Promise<B
   });
 }
 
-/**
- * What makes a copy of a cluster's data one of its own: people's superuser gets the password of the cluster that it now belongs to, and all is done that is done to data of an earlier moment.
- */
+/** Returns the statements that turn a copy of another cluster's data into an independent cluster: they set the superuser's password, and include postRestoreStatements. */
 export function copyStatements(credentials: Credentials): readonly string[] {
   const { superuser, superuserRole } = credentials;
   return [passwordStatement({ user: superuserRole, password: superuser }), ...setBackStatements(credentials)];
 }
 
-/**
- * What earlier data of the same cluster needs. Our own roles get their passwords, as far as they are there: people may have dropped or renamed them, and they are made anew. Subscriptions are disabled: they would
- * take from their publishers what was taken already, or what the original is to get.
- */
+/** Returns the statements to run after restoring earlier data. They set the current passwords on those of Understudy's roles that exist; the agent recreates any that were dropped or renamed. They also disable subscriptions, which would otherwise fetch changes that were already consumed, or that are meant for the original server. */
 export function setBackStatements(credentials: Credentials): readonly string[] {
   const { replication, router } = credentials;
   const logins = [agentLogin(credentials), { user: REPLICATION_ROLE, password: replication }, { user: ROUTER_ROLE, password: router }];
@@ -74,7 +67,7 @@ async function unpack({ account }: ServerSpec, backup: string, side: string): Pr
   await keepTablespacesInside(side);
 }
 
-/** The WAL that came with a backup may have a tablespace that was made while it was taken; see withTablespacesInside. */
+/** Patches the WAL included in a backup, which may create a tablespace while the backup was running; see withInPlaceTablespaces. */
 export async function keepTablespacesInside(directory: string): Promise<void> {
   const wal = join(directory, 'pg_wal');
   const names = (await readdir(wal)).filter(name => /^[0-9A-F]{24}$/.test(name)).sort();

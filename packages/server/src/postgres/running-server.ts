@@ -1,9 +1,11 @@
+// The small interface through which replication, promotion and release code operates on a running server, so that it need not depend on PostgresServer.
+
 import type { Connection } from './connection.ts';
 
-/** What a change of a running server needs: how to ask it, and how to make it read its files again. */
+/** A running server that can be queried and reloaded. */
 export interface RunningServer {
-  /** One use of a connection to it; throws as withConnection does. */
+  /** Runs `use` on a connection to the server. Throws PostgresError if the connection fails or times out. */
   ask<T>(deadlineMs: number, use: (connection: Connection) => Promise<T>): Promise<T>;
-  /** SIGHUP to the postmaster. */
+  /** Sends SIGHUP to the postmaster. */
   reload(): void;
 }

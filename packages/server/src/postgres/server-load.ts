@@ -1,31 +1,33 @@
+// Reads the operational statistics of a server that status and metrics report.
+
 import { type Connection, type Endpoint, type Row, withConnection } from './connection.ts';
 
-/** What an operator is woken for before a server stops for it: how full, how blocked and how old it is. */
+/** Statistics that warn an operator before a server runs into trouble: disk usage, blocked sessions and transaction ID age. */
 export interface ServerLoad {
   readonly databases: readonly {
     readonly name: string;
     readonly bytes: number;
-    /** Transactions since its oldest row was frozen. PostgreSQL takes no more writes shortly before 2^31 (wraparound). */
+    /** The age of datfrozenxid. PostgreSQL stops accepting writes shortly before 2^31 (wraparound). */
     readonly transactionIdAge: number;
   }[];
-  /** Of the files in pg_wal. */
+  /** The total size of pg_wal. */
   readonly walBytes: number;
-  /** Sessions of clients by state: active, idle, idle-in-transaction, other. */
+  /** The number of client sessions by state: active, idle, idle-in-transaction or other. */
   readonly sessions: Readonly<Record<string, number>>;
   /** max_connections. */
   readonly sessionsLimit: number;
-  /** Sessions that wait for a lock of another one. */
+  /** The number of sessions that are waiting for a lock. */
   readonly blocked: number;
-  /** Those of them that have waited for more than a minute, and the processes that keep them waiting. */
+  /** The number of sessions that have been blocked for over a minute. `blockers` has the PIDs that block them. */
   readonly waitingLong: number;
   readonly blockers: readonly number[];
-  /** Age of the oldest open transaction of a client; 0: there is none. */
+  /** The age of the oldest open client transaction, or 0 if there is none. */
   readonly longestTransactionMs: number;
-  /** WAL that is kept for each replication slot. */
+  /** The WAL retained by each replication slot. */
   readonly slots: readonly { readonly name: string; readonly heldBytes: number }[];
-  /** Queries that a replica has cancelled to go on with its replay, since statistics were reset. */
+  /** The number of queries cancelled by recovery conflicts since the statistics were reset. */
   readonly conflicts: number;
-  /** Since statistics were reset: those that were due, and those that much WAL made necessary earlier. */
+  /** Checkpoints since the statistics were reset: scheduled ones, and those requested earlier because of WAL volume. */
   readonly checkpoints: { readonly timed: number; readonly requested: number };
 }
 
@@ -38,7 +40,7 @@ const SESSIONS = `SELECT CASE WHEN state IN ('active', 'idle') THEN state WHEN s
     pg_catalog.count(*) AS sessions, pg_catalog.count(*) FILTER (WHERE wait_event_type = 'Lock') AS blocked,
     pg_catalog.max(extract(epoch FROM pg_catalog.clock_timestamp() - xact_start) * 1000) AS longest_ms
   FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid() GROUP BY 1`;
-/** Who blocks is asked for those alone that have waited long: the question takes the locks of the lock table. */
+/** Looks up blockers only for sessions that have waited long, because pg_blocking_pids locks the lock table. */
 const WAITING = `SELECT pg_catalog.count(DISTINCT pid) AS waiting, pg_catalog.string_agg(DISTINCT blocker::text, ' ') AS blockers
   FROM (SELECT pid, pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) AS blocker FROM pg_catalog.pg_stat_activity
     WHERE wait_event_type = 'Lock' AND backend_type = 'client backend' AND query_start < pg_catalog.clock_timestamp() - interval '1 minute' LIMIT 100) AS waits`;
@@ -53,7 +55,7 @@ const SERVER = (major: number): string => {
     FROM pg_catalog.${view}`;
 };
 
-/** Asks a running server, as a superuser or a member of pg_monitor. Throws what the connection throws. */
+/** Reads the statistics of a running server. Needs a superuser or a member of pg_monitor, and throws connection errors. */
 export async function readLoad(endpoint: Endpoint, major: number): Promise<ServerLoad> {
   const ask = (connection: Connection): ReturnType<Connection['query']> =>
     connection.query([SERVER(major), DATABASES, SESSIONS, SLOTS, WAITING].join(';'));

@@ -1,3 +1,5 @@
+// The agent's handle to its PostgreSQL server. It owns the postmaster process and the administrative connections, and delegates most operations to the other files of this folder.
+
 import { join } from 'node:path';
 import type { Lsn, PostgresSettings, ReplicaServer, ServerReport } from '@understudy/core/cluster';
 import { forgetServer, releaseServer } from './adoption/release.ts';
@@ -44,39 +46,36 @@ import { promotedTimeline } from './timeline-files.ts';
 import { monotonicMs, pollUntil, within } from './wait.ts';
 
 export interface StopResult {
-  /** False when it had to be killed. */
+  /** False if the server had to be killed. */
   readonly clean: boolean;
 }
 
 const READY_POLL_MS = 10;
-/** What one try to connect to a starting server may take: the first, and at most. */
+/** The timeout of the first attempt to connect to a starting server. It doubles up to the maximum. */
 const FIRST_TRY_MS = 1000;
 const LAST_TRY_MS = 8000;
 
-/** The checkpoint with which a recovery ends, and one at a shutdown, begin where they stand; one of a running server does not (CreateCheckPoint in xlog.c). */
+/** For end-of-recovery and shutdown checkpoints, the redo position equals the checkpoint's own position. For online checkpoints it does not (CreateCheckPoint in xlog.c). */
 const NEXT_XID_AT_START = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
   FROM pg_catalog.pg_control_checkpoint() WHERE redo_lsn = checkpoint_lsn`;
 
-/**
- * One PostgreSQL server as a child process. It does what it is told and decides nothing. Methods that change something are
- * not to be called concurrently, except `fence`, which may be called at any time.
- */
+/** One PostgreSQL server, run as a child process. It executes commands and makes no decisions. Methods that change something must not be called concurrently, except `fence`, which may be called at any time. */
 export class PostgresServer {
   #spec: ServerSpec;
   readonly #disk: DiskProbe;
   readonly #onExit: (exit: PostmasterExit) => void;
   readonly #connection = new KeptConnections();
-  /** One of its own, since what it reads may be held by somebody, and a look must not wait for that. */
+  /** Separate connections for reconciling roles, which may block on catalog locks and must not delay observations. */
   readonly #keeper = new KeptConnections();
   #ownObjects: OwnObjects;
   #postmaster: Postmaster | null = null;
   #logOffset = 0;
-  /** What can be told of the postmaster while it takes no connections. */
+  /** Observes the server through its files while it accepts no connections. */
   #closed: ClosedReplica;
-  /** It takes connections, and no login gets through. */
+  /** True if the postmaster accepts connections, but logins hang. */
   #isBarred = false;
 
-  /** `onExit` is called the moment a postmaster is gone, also when we stopped it ourselves. */
+  /** `onExit` is called as soon as a postmaster exits, including after `stop` or `fence`. */
   constructor(spec: ServerSpec, onExit: (exit: PostmasterExit) => void = () => undefined) {
     this.#spec = spec;
     this.#onExit = onExit;
@@ -94,18 +93,18 @@ export class PostgresServer {
     return this.#spec;
   }
 
-  /** From the next start on it runs with these programs, of the same major version. */
+  /** Uses these binaries, which must be of the same major version, from the next start on. */
   useProvider(provider: Provider): void {
     this.#spec = { ...this.#spec, provider };
   }
 
-  /** In force with the next keepOwnObjects and keepOwnLines. */
+  /** Replaces the credentials. The next reconcileManagedObjects and reconcileConfigFiles apply them. */
   useCredentials(credentials: Credentials): void {
     this.#spec = { ...this.#spec, credentials };
     this.#ownObjects = new OwnObjects(credentials);
   }
 
-  /** Takes on what the operator has set: at once where PostgreSQL can, else at the next start. */
+  /** Applies the operator's PostgreSQL settings: by a reload where possible, and otherwise at the next start. */
   async useOperatorSettings(operator: PostgresSettings): Promise<void> {
     const { account, paths, provider, settings } = this.#spec;
     this.#spec = { ...this.#spec, settings: { ...settings, operator } };
@@ -114,15 +113,12 @@ export class PostgresServer {
     if (written === 'written' && this.#postmaster) this.reload();
   }
 
-  /** Pid of the living postmaster that was started or adopted here; null when there is none. */
+  /** The PID of the postmaster that was started or adopted here, or null if none is running. */
   get pid(): number | null {
     return this.#postmaster?.pid ?? null;
   }
 
-  /**
-   * How to reach it as superuser from this machine: by the Unix socket in the member's own directory, where the account that runs PostgreSQL needs no password that somebody could have changed
-   * (see own-lines.ts); else as everybody does.
-   */
+  /** The endpoint for superuser access from this machine. It prefers the Unix socket in the member directory, where peer authentication works even if the passwords were changed (see withManagedHbaRules), and falls back to TCP. */
   get endpoint(): Endpoint {
     const { account, credentials, paths, settings } = this.spec;
     const { instead, ...agent } = asSuperuser(credentials);
@@ -138,10 +134,7 @@ export class PostgresServer {
     return listenAddress === '0.0.0.0' || listenAddress === '*' ? '127.0.0.1' : listenAddress;
   }
 
-  /**
-   * Takes over a postmaster that still runs in our data directory from an earlier life of the agent. False when there is none.
-   * Throws `data-directory-foreign`, `data-directory-version`.
-   */
+  /** Attaches to a postmaster that an earlier agent left running in the data directory. Returns false if there is none. Throws `data-directory-foreign` or `data-directory-version`. */
   async adopt(): Promise<boolean> {
     if (this.#postmaster) return true;
     if (!(await hasDataDirectory(this.spec.paths, this.spec.provider))) return false;
@@ -151,10 +144,7 @@ export class PostgresServer {
     return true;
   }
 
-  /**
-   * Starts the postmaster and returns as soon as it runs; waitUntilReady tells when it takes connections. Children that an earlier postmaster
-   * left behind are killed first. Throws `already-running`, `not-running` (no data directory), `standby-data-directory`, `start-failed`.
-   */
+  /** Starts the postmaster, and returns as soon as the process runs; use waitUntilReady to wait for connections. Orphans of an earlier postmaster are killed first. Throws `already-running`, `not-running` (no data directory), `standby-data-directory` or `start-failed`. */
   async start(as: StartAs): Promise<void> {
     const { paths, provider, account } = this.spec;
     if (await this.adopt()) throw new PostgresError('already-running', `a postmaster (${this.pid}) already runs in ${paths.dataDirectory}`);
@@ -166,14 +156,11 @@ export class PostgresServer {
     this.#attach(postmaster, as.role === 'replica' && as.upstream === null);
   }
 
-  /**
-   * Waits until a fresh connection is answered. Throws `start-failed` or `port-in-use` when the postmaster ends meanwhile, with the end of
-   * its log as detail, `start-timeout` at the deadline; the postmaster then goes on starting.
-   */
+  /** Waits until a query on a new connection succeeds. Throws `start-failed` or `port-in-use`, with the log tail as detail, if the postmaster exits. Throws `start-timeout` after `timeoutMs`, in which case the postmaster keeps starting. */
   async waitUntilReady(deadlineMs: number, signal?: AbortSignal): Promise<void> {
     const { dataDirectory } = this.spec.paths;
     const postmaster = this.#running();
-    // A starved machine answers late: short tries alone would never end there.
+    // An overloaded machine responds late, so attempts with only a short timeout would never succeed.
     let tryMs = FIRST_TRY_MS;
     const ready = await pollUntil(
       async () => {
@@ -194,10 +181,7 @@ export class PostgresServer {
       throw new PostgresError('start-timeout', `PostgreSQL took no connections within ${deadlineMs} ms`, { detail: await this.logTail() });
   }
 
-  /**
-   * Whether the running postmaster says in its file that it takes connections. Each attempt before that would cost a starting server a process, which
-   * it needs itself. A file that tells nothing of it counts as yes.
-   */
+  /** True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster. Reading the file avoids connection attempts, each of which would cost a starting server a process. */
   async takesConnections(): Promise<boolean> {
     if (this.#isBarred) return false;
     const file = await readPostmasterFile(this.spec.paths.dataDirectory);
@@ -205,13 +189,14 @@ export class PostgresServer {
   }
 
   /**
-   * To be called when a server that has not been asked anything yet does not let its agent in, and again until it does. A replica repeats the locks of its primary: one on a catalogue that a login
-   * reads (VACUUM FULL takes it) keeps everybody out until that transaction ends; and when the primary is lost in the middle of it, until the replica is promoted. It is closed then, see isClosed.
+   * Checks whether logins hang. Call it when the agent cannot log in to a server that it has not queried yet, and repeat until it can.
+   *
+   * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL, blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted. The replica then counts as closed; see isClosed.
    */
   async noteLogin(limitMs: number): Promise<void> {
     const isLetIn = await withConnection(this.endpoint, { deadlineMs: limitMs }, connection => connection.query('SELECT 1')).then(
       () => true,
-      // A refusal is an answer.
+      // A rejected login still shows that logins do not hang.
       (error: unknown) => error instanceof PostgresError && (error.code === 'authentication-failed' || error.code === 'query-failed'),
     );
     this.#isBarred = !isLetIn && (await this.#closed.isConsistent()) && (await this.greets(limitMs));
@@ -221,20 +206,20 @@ export class PostgresServer {
     return this.#isBarred;
   }
 
-  /** Whether it is a consistent replica that takes no connections, see ClosedReplica. One that is about to open looks like that for a moment. */
+  /** True if the server is a consistent replica that accepts no connections; see ClosedReplica. This is also briefly true just before a replica opens. */
   async isClosed(): Promise<boolean> {
     if (await this.takesConnections()) return false;
     this.#running();
     return await this.#closed.isConsistent();
   }
 
-  /** See ClosedReplica. */
+  /** Reports the state of a closed replica from its files. */
   async observeClosed(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
     this.#running();
     return await this.#closed.observe();
   }
 
-  /** Fast shutdown (SIGINT): sessions are ended, a primary sends all WAL to its replicas. After `deadlineMs` it is fenced instead. */
+  /** Requests a fast shutdown (SIGINT), which ends all sessions and lets a primary send its remaining WAL to the replicas. Fences the server after `timeoutMs`. */
   async stop(deadlineMs: number): Promise<StopResult> {
     const postmaster = this.#postmaster;
     if (!postmaster) return { clean: true };
@@ -245,22 +230,19 @@ export class PostgresServer {
     return { clean: false };
   }
 
-  /**
-   * Kills the postmaster and every child, for certain, also orphans of a postmaster that is dead already. Returns the number of processes
-   * killed. Throws `fence-incomplete`.
-   */
+  /** Kills the postmaster and all its children, including orphans of a postmaster that is already dead. Returns the number of processes killed. Throws `fence-incomplete`. */
   async fence(): Promise<number> {
     const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_DEADLINE_MS);
     await this.#postmaster?.exited;
     return killed;
   }
 
-  /** See greets: whether it takes new connections. */
+  /** True if the postmaster responds to a new connection within `timeoutMs`. No login is attempted. */
   async greets(limitMs: number): Promise<boolean> {
     return await greets({ host: this.#address, port: this.spec.settings.port }, limitMs);
   }
 
-  /** Puts the lines of its files right that login and failover rest on, and has it read them. Returns in words what somebody had changed. */
+  /** Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns descriptions of what had been changed. */
   async keepOwnLines(): Promise<readonly string[]> {
     const { account, paths, provider } = this.#spec;
     const settings = await removeOverrides(account, paths.dataDirectory, provider.version.major);
@@ -273,10 +255,7 @@ export class PostgresServer {
     return changed;
   }
 
-  /**
-   * Looks at the running server, see observe.ts. Only a fresh connection shows that it takes new ones: a stopped postmaster looks well through an
-   * old one. Throws `not-running`, `server-unresponsive` and the other errors of withConnection.
-   */
+  /** Returns the running server's role, WAL positions and replication state. Only a fresh connection shows that the server accepts new ones: a postmaster stopped by a signal looks healthy through a cached connection. Throws `not-running`, `server-unresponsive` and the other errors of withConnection. */
   async observe(deadlineMs: number, freshness: Freshness = 'fresh'): Promise<Observation> {
     this.#running();
     const { paths, provider } = this.spec;
@@ -285,7 +264,7 @@ export class PostgresServer {
     );
   }
 
-  /** What a server without a postmaster is. Throws `data-directory-foreign`, `data-directory-version`, `data-directory-corrupt`. */
+  /** Reports the state of a server that is not running, from its files. Throws `data-directory-foreign`, `data-directory-version` or `data-directory-corrupt`. */
   async reportStopped(): Promise<Extract<ServerReport, { kind: 'absent' | 'stopped' }>> {
     const { paths, provider } = this.spec;
     if (!(await hasDataDirectory(paths, provider))) return { kind: 'absent' };
@@ -296,18 +275,18 @@ export class PostgresServer {
     return { kind: 'stopped', cleanShutdown, timeline, checkpointLsn, crashed: !cleanShutdown && state !== 'shut-down-in-recovery' };
   }
 
-  /** System identifier of the data directory, in decimal, running or not. Throws `data-directory-corrupt`. */
+  /** Returns the system identifier in decimal, whether or not the server is running. Throws `data-directory-corrupt`. */
   async systemId(): Promise<string> {
     return (await readControlFile(this.spec.paths.dataDirectory)).systemId;
   }
 
-  /** See promoteServer. A closed replica opens by it. */
+  /** Promotes the isolated replica onto `timeline`, or onto PostgreSQL's choice if null, and resolves when it accepts writes. This also opens a closed replica. */
   async promote(timeline: number | null, deadlineMs: number): Promise<Promotion> {
     if (await this.isClosed()) return await this.#promoteClosed(timeline, deadlineMs);
     return await promoteServer(this.spec, this.#handle(), timeline, deadlineMs);
   }
 
-  /** Nobody can say which transaction IDs it had seen: the boundary is not known. */
+  /** Promotes through the `promote` file. The replica cannot be queried first, so the transaction ID boundary is unknown. */
   async #promoteClosed(timeline: number | null, deadlineMs: number): Promise<Promotion> {
     const end = monotonicMs() + deadlineMs;
     const { account, paths } = this.spec;
@@ -322,24 +301,24 @@ export class PostgresServer {
     return { ...done, xidBoundary: null };
   }
 
-  /** See sequences.ts; `promoted`: the promotion that is under way. */
+  /** Advances all sequences past the values that the old primary may have handed out, as soon as `promoted`, the promotion in progress, resolves. */
   async skipNumbers(promoted: Promise<unknown>, deadlineMs: number): Promise<void> {
     await skipNumbers(this.endpoint, promoted, deadlineMs);
   }
 
-  /** See followUpstream; a closed replica is told, and cannot be asked. */
+  /** Makes the replica stream from `upstream`, and waits until the setting is loaded. A closed replica is only reloaded, because it cannot be queried. */
   async follow(upstream: Upstream, deadlineMs: number): Promise<void> {
     this.#closed.endIsolation();
     if (await this.isClosed()) return await requestUpstream(this.spec, this.#handle(), upstream);
     await followUpstream(this.spec, this.#handle(), upstream, deadlineMs);
   }
 
-  /** See isolateServer. */
+  /** Stops the server from receiving WAL, and resolves when that is certain. Throws `isolate-timeout`. */
   async isolate(deadlineMs: number): Promise<void> {
     await isolateServer(this.spec, this.#handle(), deadlineMs);
   }
 
-  /** Replay that somebody has paused goes on. One that PostgreSQL has paused itself would end the server instead, and stays. */
+  /** Resumes replay if a user has paused it. A pause by PostgreSQL itself, for insufficient settings, is left alone, because resuming would shut the server down. */
   async resumeReplay(deadlineMs: number): Promise<void> {
     const { dataDirectory } = this.spec.paths;
     await this.#ask(deadlineMs, async connection => {
@@ -349,27 +328,27 @@ export class PostgresServer {
     });
   }
 
-  /** See setSynchronousNames in replication.ts. */
+  /** Sets the standbys that commits wait for, and resolves when the change is in effect. Throws `settings-not-in-force`. */
   async setSynchronousNames(names: SynchronousNames, deadlineMs: number): Promise<void> {
     await setSynchronousNames(this.spec, this.#handle(), names, deadlineMs);
   }
 
-  /** See requestSynchronousNames in replication.ts. */
+  /** Durably sets the standbys that commits wait for and reloads, without waiting for the change to take effect. */
   async requestSynchronousNames(names: SynchronousNames): Promise<void> {
     await requestSynchronousNames(this.spec, this.#handle(), names);
   }
 
-  /** The replication settings that were last written, whether or not they are in force. Throws `data-directory-corrupt`. */
+  /** Returns the replication settings that were last written, whether or not they are in effect. Throws `data-directory-corrupt`. */
   async replicationSettings(): Promise<ReplicationSettings> {
     return await loadReplicationSettings(this.spec.paths.dataDirectory);
   }
 
-  /** See adoption/release.ts. */
+  /** Turns the running server's configuration into that of a plain server, without a restart. Throws `release-failed`. */
   async release(deadlineMs: number): Promise<void> {
     await releaseServer(this.#spec, this.#handle(), deadlineMs);
   }
 
-  /** Leaves the running server alone for good. */
+  /** Completes a release: removes Understudy's files and closes its connections. The server keeps running, unmanaged. */
   async forget(): Promise<void> {
     await forgetServer(this.#spec);
     if (this.#postmaster) this.reload();
@@ -377,43 +356,43 @@ export class PostgresServer {
     this.#keeper.drop();
   }
 
-  /** Makes the postmaster read its files again (user.conf, certificates). */
+  /** Makes the postmaster reload its configuration files and certificates. */
   reload(): void {
     kill(this.#running().pid, 'SIGHUP');
   }
 
-  /** Forces a checkpoint: after a promotion, so that a restart sees the new timeline. */
+  /** Forces a checkpoint. Used after a promotion, so that a restart sees the new timeline. */
   async checkpoint(deadlineMs: number): Promise<void> {
     await this.#ask(deadlineMs, connection => connection.query('CHECKPOINT'));
   }
 
-  /** The first transaction ID that this primary gave out since it was started; null: there was another checkpoint since. */
+  /** Returns the first transaction ID that this primary assigned after it was started, or null if there has been another checkpoint since. */
   async xidBoundaryOfStart(deadlineMs: number): Promise<string | null> {
     return await this.#ask(deadlineMs, async connection => (await connection.query(NEXT_XID_AT_START))[0]?.[0]?.['xid'] ?? null);
   }
 
-  /** See pending.ts. */
+  /** Returns the settings that await a restart, and the running and configured standby limits. */
   async readPending(deadlineMs: number): Promise<PendingSettings> {
     return await this.#ask(deadlineMs, readPending);
   }
 
-  /** See endsWithShutdown in source.ts. */
+  /** True if this replica's WAL ends with the checkpoint of a clean shutdown. Null while it has not replayed everything. */
   async endsWithShutdown(deadlineMs: number): Promise<boolean | null> {
     this.#running();
     return await withConnection(this.endpoint, { deadlineMs }, endsWithShutdown);
   }
 
-  /** See own-objects.ts; on a primary. Returns in words what was put right. */
+  /** Repairs Understudy's roles, database and functions on a primary. Returns descriptions of what was restored. */
   async keepOwnObjects(deadlineMs: number): Promise<readonly string[]> {
     this.#running();
     const { credentials } = this.#spec;
     const { endpoint } = this;
-    // Somebody may have left our role without a login: then another one of ours calls for help.
+    // If the agent role cannot log in, the replication role can still call restore_agent().
     const other = { user: REPLICATION_ROLE, password: credentials.replication };
     const ways: Endpoint = { ...endpoint, instead: [...(endpoint.instead ?? []), other] };
     const keep = (connection: Connection): ReturnType<OwnObjects['keep']> => this.#ownObjects.keep(connection);
     const { restored, isElsewhere } = await this.#keeper.use(ways, 'kept', deadlineMs, keep).catch((error: unknown) => {
-      // Every password was changed before this server became the primary: whoever is logged in still can put that right.
+      // All passwords were changed before this server became the primary. A connection that is still open can repair that.
       if (!(error instanceof PostgresError && error.code === 'authentication-failed' && this.#connection.isOpen)) throw error;
       return this.#connection.use(this.endpoint, 'kept', deadlineMs, keep);
     });
@@ -421,12 +400,12 @@ export class PostgresServer {
     return restored;
   }
 
-  /** See collations.ts. */
+  /** Returns a message naming the databases whose collation version differs on this machine, or null if there are none. */
   async changedCollations(deadlineMs: number): Promise<string | null> {
     return await this.#ask(deadlineMs, connection => changedCollations(connection, this.spec.provider.version.major));
   }
 
-  /** See slots.ts. */
+  /** Creates a physical replication slot unless it exists. A slot that has lost its WAL is recreated. */
   async ensureSlot(name: string, deadlineMs: number): Promise<void> {
     await this.#ask(deadlineMs, connection => ensureSlot(connection, name));
   }
@@ -443,24 +422,24 @@ export class PostgresServer {
     return await this.#ask(deadlineMs, connection => listSlots(connection, this.spec.provider.version.major));
   }
 
-  /** Whether the disk under the data directory takes writes. Answers within `deadlineMs`. */
+  /** Checks whether the disk under the data directory accepts writes. Returns within `timeoutMs`. */
   async probeDisk(deadlineMs: number): Promise<DiskReport> {
     return await this.#disk.probe(deadlineMs);
   }
 
-  /** Makes a little room on a full disk, for a write that must not fail. */
+  /** Frees a little space on a full disk, for a write that must not fail. */
   yieldReserve(): void {
     this.#disk.yieldReserve();
   }
 
-  /** Keeps the log within its limit; to be called now and then. */
+  /** Rotates the log if it exceeds its size limit. Call this periodically. */
   async limitLog(): Promise<void> {
     const { logFile } = this.spec.paths;
     if (this.pid !== null) await keepLogInSight(logFile, this.pid);
     await limitLog(logFile);
   }
 
-  /** The end of what was logged since the last start. */
+  /** Returns the end of what was logged since the last start. */
   async logTail(): Promise<string> {
     return await logTail(this.spec.paths.logFile, this.#logOffset);
   }
@@ -493,7 +472,7 @@ export class PostgresServer {
     return await this.#connection.use(this.endpoint, 'kept', deadlineMs, use);
   }
 
-  /** Why the postmaster ended while it started; see start.ts. */
+  /** Returns an error that explains, from the log, why the postmaster exited during startup. */
   async startFailure(): Promise<PostgresError> {
     return startFailure(this.spec.settings.port, await this.logTail());
   }
@@ -503,6 +482,6 @@ function kill(pid: number, signal: NodeJS.Signals): void {
   try {
     process.kill(pid, signal);
   } catch {
-    // It is gone; whoever waits for its end is told.
+    // The process has already exited, which its `exited` promise reports.
   }
 }

@@ -1,3 +1,5 @@
+// Uses the `postgres` binary to validate settings without starting a server.
+
 import type { PostgresSettings } from '@understudy/core/cluster';
 import type { Account } from './account.ts';
 import { runCommand } from './command.ts';
@@ -5,10 +7,7 @@ import type { Provider } from './provider.ts';
 
 const TIMEOUT_MS = 10_000;
 
-/**
- * What PostgreSQL itself says against these settings: a name that it does not know, a value that it would not start with. Null: nothing. It is asked for
- * the value of one (`postgres -C`), for which it reads all of them, and needs no data directory.
- */
+/** Returns PostgreSQL's error message if it rejects one of these names or values, or else null. It runs `postgres -C`, which parses all settings and needs no data directory. */
 export async function refusalOfSettings(provider: Provider, account: Account | null, settings: PostgresSettings): Promise<string | null> {
   const entries = Object.entries(settings);
   if (entries.length === 0) return null;
@@ -20,10 +19,10 @@ export async function refusalOfSettings(provider: Provider, account: Account | n
   return said.length > 0 ? said.join(' ').replace(/\.$/, '') : stderr.trim();
 }
 
-/** What a server compresses its data and its WAL with: a build that lacks the library reads neither, whatever its version is. */
+/** The settings that choose how data and WAL are compressed. A build without the matching library cannot read either, whatever its version. */
 export const COMPRESSION_SETTINGS = ['default_toast_compression', 'wal_compression'] as const;
 
-/** Why these programs could not read the data of a server with these settings, in PostgreSQL's words; null: they can. */
+/** Returns PostgreSQL's error message if these binaries lack a compression method that the settings use, or else null. */
 export async function refusalOfBuild(
   provider: Provider,
   account: Account | null,

@@ -1,3 +1,5 @@
+// Reads and writes the configuration files in a data directory. postgresql.conf includes three files, of which later ones win: understudy-defaults.conf, user.conf, and understudy.conf with the settings that failover depends on.
+
 import { readFileSync } from 'node:fs';
 import { appendFile, copyFile, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -21,10 +23,7 @@ include_if_exists = 'user.conf'
 include = 'understudy.conf'
 `;
 
-/**
- * Hooks our files into a fresh postgresql.conf, and writes a pg_hba.conf that asks everybody for a SCRAM password; with TLS between members,
- * who streams must show a certificate of the cluster, too.
- */
+/** Adds the include lines to a fresh postgresql.conf, and writes user.conf and a pg_hba.conf that requires SCRAM for everyone. With TLS between members, replication connections must also present a cluster certificate. */
 export async function installSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -35,10 +34,10 @@ export async function installSettingsFiles(
   await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
 }
 
-/** The configuration in a data directory that people may have changed. */
+/** The configuration files in a data directory that users may have edited. */
 export const OPERATORS_FILES: readonly string[] = ['postgresql.conf', 'postgresql.auto.conf', 'user.conf', 'pg_hba.conf', 'pg_ident.conf'];
 
-/** Gives a data directory the configuration of another one: who may connect, and what was set by hand. */
+/** Copies the user-editable configuration, including the HBA rules, from one data directory to another. */
 export async function copySettingsFiles(account: Account | null, from: string, to: string): Promise<void> {
   for (const name of OPERATORS_FILES) {
     if (!(await exists(join(from, name)))) continue;
@@ -49,10 +48,7 @@ export async function copySettingsFiles(account: Account | null, from: string, t
 
 const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
 
-/**
- * Makes a copy of another cluster's data one of ours: who may connect is said anew, since the other may ask for certificates that nobody here has, and our files
- * are hooked in where they are not yet.
- */
+/** Adapts the configuration of a copy of another cluster's data. Adds the include lines if they are missing, and replaces pg_hba.conf, because the other cluster may require certificates that this one does not have. */
 export async function adoptSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -68,7 +64,7 @@ export async function adoptSettingsFiles(
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(streaming));
 }
 
-/** A copy of an adopted server whose files lay outside of its data directory lacks them: then it gets the plain ones. */
+/** Creates any missing configuration files. A clone lacks them if its source is an adopted server that keeps them outside its data directory. */
 export async function completeSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -86,10 +82,7 @@ export async function completeSettingsFiles(
   }
 }
 
-/**
- * With TLS between members nothing enters in the clear but what comes from this machine; and the role that streams and copies, on whichever kind of
- * connection, shows a certificate of the cluster beside its password.
- */
+/** Returns the default pg_hba.conf. With TLS between members, only local connections may be unencrypted, and the replication role must present a cluster certificate as well as its password on every TCP connection. */
 export function renderHba(streaming: 'password' | 'certificate'): string {
   const lines =
     streaming === 'password'
@@ -105,18 +98,18 @@ export function renderHba(streaming: 'password' | 'certificate'): string {
   return `# TYPE  DATABASE  USER  ADDRESS  METHOD\n${lines.join('\n')}\n`;
 }
 
-/** What our files of a data directory are made from. */
+/** The inputs from which Understudy's configuration files are generated. */
 export interface OwnedFiles {
   readonly account: Account | null;
   readonly dataDirectory: string;
-  /** Of PostgreSQL. */
+  /** PostgreSQL's major version. */
   readonly major: number;
   readonly settings: ServerSettings;
   readonly replication: ReplicationSettings;
   readonly passfile: string;
 }
 
-/** What roles of Understudy's own need in the pg_hba.conf of a server that it has adopted: first lines, which concern no other role. */
+/** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
 export function ownHbaLines(needs: {
   readonly streaming: 'password' | 'certificate';
   readonly roles: readonly string[];
@@ -135,7 +128,7 @@ export function ownHbaLines(needs: {
   ];
 }
 
-/** Writes all of our files of a data directory, whole. They take force at the next start or reload. */
+/** Durably writes all of Understudy's configuration files. They take effect at the next start or reload. */
 export async function writeSettings(files: OwnedFiles): Promise<void> {
   const { account, dataDirectory, major, settings } = files;
   await Promise.all([
@@ -145,7 +138,7 @@ export async function writeSettings(files: OwnedFiles): Promise<void> {
   ]);
 }
 
-/** Writes the defaults and what the operator has set, if that is something else than there is. In force at the next start or reload. */
+/** Writes the defaults and the operator's settings, if they have changed. They take effect at the next start or reload. */
 export async function writeDefaults(account: Account | null, dataDirectory: string, settings: ServerSettings): Promise<'written' | 'same'> {
   const path = join(dataDirectory, 'understudy-defaults.conf');
   const text = renderDefaults(settings);
@@ -154,17 +147,14 @@ export async function writeDefaults(account: Account | null, dataDirectory: stri
   return 'written';
 }
 
-/**
- * The part of writeSettings that may change while a server runs, without waiting for the disk (see replaceFile): each start writes it anew, but for
- * the synchronous names of a primary (syncSettings).
- */
+/** Rewrites understudy.conf for a running server, without fsync (see replaceFile). That is safe because every start rewrites the file, except for a primary's synchronous names, which need syncSettings. */
 export async function changeSettings(files: OwnedFiles): Promise<void> {
   const { account, dataDirectory, major } = files;
   await removeOverrides(account, dataDirectory, major);
   replaceFile(account, ownedPath(dataDirectory), renderOwned(files));
 }
 
-/** Makes durable what changeSettings wrote. */
+/** Makes the changes of changeSettings durable. */
 export async function syncSettings(dataDirectory: string): Promise<void> {
   await syncFile(ownedPath(dataDirectory));
   await syncDirectory(dataDirectory);
@@ -178,14 +168,14 @@ function ownedPath(dataDirectory: string): string {
   return join(dataDirectory, 'understudy.conf');
 }
 
-/** The replication settings that a data directory was last given. Throws `data-directory-corrupt`. */
+/** Returns the replication settings that were last written to a data directory. Throws `data-directory-corrupt`. */
 export async function loadReplicationSettings(dataDirectory: string): Promise<ReplicationSettings> {
   const replication = readReplicationSettings(await readFile(ownedPath(dataDirectory), 'utf8'));
   if (!replication) throw new PostgresError('data-directory-corrupt', `${ownedPath(dataDirectory)} was not written by Understudy`);
   return replication;
 }
 
-/** ALTER SYSTEM writes a file that beats every other one: what failover rests on is taken out of it, the rest stays. Returns the names that were. */
+/** Removes the settings that failover depends on from postgresql.auto.conf, which ALTER SYSTEM writes and which overrides all other files. Returns the names that were removed. */
 export async function removeOverrides(account: Account | null, dataDirectory: string, major: number): Promise<readonly string[]> {
   const path = join(dataDirectory, 'postgresql.auto.conf');
   const text = readIfThere(path);

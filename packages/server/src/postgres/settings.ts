@@ -1,3 +1,5 @@
+// Defines the PostgreSQL settings that Understudy manages, and renders them as the text of understudy.conf and understudy-defaults.conf. Nothing here touches the disk.
+
 import {
   type HOT_STANDBY_SETTINGS,
   parseFollowName,
@@ -13,50 +15,51 @@ import { OWN_DATABASE } from './credentials.ts';
 import { renderSynchronousNames, type SynchronousNames } from './synchronous-names.ts';
 import { tlsPaths, type TlsSources } from './tls-files.ts';
 
-/** From whom a replica streams. */
+/** The server that a replica streams from. */
 export interface Upstream {
   readonly host: string;
   readonly port: number;
-  /** Carries member and term, e.g. n2_t7: an older primary's rule does not know the name, so it cannot be acknowledged by accident. */
+  /** Contains the member and the term, such as n2_t7. An older primary's synchronous names do not include it, so the replica cannot acknowledge that primary's commits by accident. */
   readonly applicationName: string;
   /** Physical slot on the upstream, or null. */
   readonly slotName: string | null;
-  /** Of a server of another cluster, which this one is a standby of: as whom it is asked, and how that is secured. */
+  /** The role and TLS settings to use if the upstream belongs to another cluster, of which this one is a standby. */
   readonly source?: SourceSpec;
 }
 
-/** What changes during a server's life; kept in understudy.conf itself, so that a restarted agent reads back what is in force. */
+/** The settings that change while a server runs. They are also stored in a comment in understudy.conf, so that a restarted agent can read them back. */
 export interface ReplicationSettings {
   readonly synchronousNames: SynchronousNames;
-  /** Null: follows nobody. */
+  /** Null if the server streams from no upstream. */
   readonly upstream: Upstream | null;
 }
 
+/** No upstream and blocked synchronous names: the server neither receives WAL nor acknowledges commits. */
 export const ISOLATED: ReplicationSettings = { synchronousNames: { kind: 'blocked' }, upstream: null };
 
-/** What is fixed while a server runs. */
+/** The settings of a server that do not depend on its role. */
 export interface ServerSettings {
   readonly port: number;
-  /** listen_addresses; `127.0.0.1` unless told otherwise. */
+  /** listen_addresses. Defaults to `127.0.0.1`. */
   readonly listenAddress: string;
-  /** What the operator has set, after the defaults. */
+  /** The operator's settings, which override the defaults. */
   readonly operator: PostgresSettings;
   readonly walLevel: 'replica' | 'logical';
-  /** max_wal_size, in MiB: how much WAL a checkpoint may be put off for. */
+  /** max_wal_size in MiB: how much WAL may accumulate before a checkpoint. */
   readonly maxWalMb: number;
-  /** max_slot_wal_keep_size: what the slots of absent members may hold back, in MiB. */
+  /** max_slot_wal_keep_size in MiB: how much WAL the slots of absent members may retain. */
   readonly slotWalKeepMb: number;
-  /** wal_keep_size, in MiB: kept for members without a slot. */
+  /** wal_keep_size in MiB: the WAL retained for members without a slot. */
   readonly walKeepMb: number;
   /** recovery_min_apply_delay, in milliseconds: above 0 on a delayed replica. */
   readonly applyDelayMs: number;
-  /** Where this machine's certificate lies, readable to the server's account (see tls-files.ts); null: no TLS between members. */
+  /** The directory with this machine's certificate, readable by the server's account (see installTls). Null if members do not use TLS. */
   readonly tlsDirectory: string | null;
-  /** What an adopted server keeps of its own; null: Understudy has made it. */
+  /** The settings that an adopted server retains. Null if Understudy created the server. */
   readonly adopted: KeptSettings | null;
 }
 
-/** Settings of an adopted server that what Understudy sets must not take away from those who use them. */
+/** Settings of an adopted server that Understudy's configuration must preserve, because existing clients depend on them. */
 export interface KeptSettings {
   /** listen_addresses. */
   readonly listenAddresses: string;
@@ -66,7 +69,7 @@ export interface KeptSettings {
   readonly maxReplicationSlots: number;
 }
 
-/** max_wal_senders and max_replication_slots, at the least. */
+/** The minimum for max_replication_slots. */
 const STREAMS = 32;
 
 export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
@@ -81,7 +84,7 @@ export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   adopted: null,
 };
 
-/** How much WAL may lie about on a disk of this size: the defaults, and on a small disk a part of it, so that WAL alone does not fill it. */
+/** Returns the WAL size limits for a disk of this size. They are the defaults, or a fraction of a small disk, so that WAL alone cannot fill it. */
 export function walLimits(diskSizeBytes: number): Pick<ServerSettings, 'maxWalMb' | 'slotWalKeepMb' | 'walKeepMb'> {
   const share = (part: number, leastMb: number, mostMb: number): number =>
     Math.min(mostMb, Math.max(leastMb, Math.floor((diskSizeBytes * part) / 1024 ** 2)));
@@ -92,19 +95,19 @@ export function walLimits(diskSizeBytes: number): Pick<ServerSettings, 'maxWalMb
   };
 }
 
-/** What this member's machine shows others; null: nothing there is encrypted. */
+/** Returns the TLS files that this member presents to others, or null if members do not use TLS. */
 export function tlsOfMember({ tlsDirectory }: ServerSettings): TlsSources | null {
   return tlsDirectory === null ? null : tlsPaths(tlsDirectory);
 }
 
 export { REPLICATION_ROLE };
 
-/** A configuration-file string: quotes doubled, backslashes too since the file's own scanner reads them (guc-file.l). */
+/** Quotes a value for a configuration file. Quotes are doubled, and so are backslashes, which the file's scanner treats as escapes (guc-file.l). */
 export function quoteSetting(value: string): string {
   return `'${value.replace(/\\/g, '\\\\').replace(/'/g, "''")}'`;
 }
 
-/** The value of primary_conninfo. The password is in a file of its own (see passfile.ts), so that taking the file away takes the right to stream away. */
+/** Returns the value of primary_conninfo. The password is in a separate file, so that deleting the file revokes the right to stream (see revokeStreaming). */
 export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirectory: string | null): string {
   return formatConninfo({
     host: upstream.host,
@@ -124,24 +127,21 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
   });
 }
 
-/**
- * The authority is the cluster's own: whoever has a certificate of it is a machine of the cluster, so its name need not be looked at (libpq knows
- * addresses in certificates since 15 only).
- */
+/** Returns the libpq TLS options for connections between members. The CA is private to the cluster, so any certificate that it signed identifies a cluster machine, and the host name need not be verified. (libpq supports IP addresses in certificates only since version 15.) */
 export function streamTls(directory: string | null): Record<string, string> {
   if (directory === null) return { sslmode: 'prefer' };
   const { ca, cert, key } = tlsPaths(directory);
   return { sslmode: 'verify-ca', sslrootcert: ca, sslcert: cert, sslkey: key };
 }
 
-/** In the words of libpq. */
+/** Returns the libpq TLS options for connections to the source of a standby cluster or an import. */
 export function sourceTls({ mode, rootCert, cert, key }: SourceTls): Record<string, string> {
   const files = { sslrootcert: rootCert, sslcert: cert, sslkey: key };
   const named = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
   return { sslmode: mode, ...Object.fromEntries(named) };
 }
 
-/** What this server has of the settings of which a standby must not have less than its primary, unless the operator says otherwise. */
+/** Understudy's defaults for the settings that must be at least as high on a standby as on its primary. */
 export const HOT_STANDBY_DEFAULTS: Readonly<Record<(typeof HOT_STANDBY_SETTINGS)[number], string>> = {
   max_connections: '200',
   max_worker_processes: '8',
@@ -150,7 +150,7 @@ export const HOT_STANDBY_DEFAULTS: Readonly<Record<(typeof HOT_STANDBY_SETTINGS)
   max_locks_per_transaction: '64',
 };
 
-/** Settings that a user's own file may override: the defaults, then what the operator has set for all members. An adopted server has its own defaults. */
+/** Renders understudy-defaults.conf, which user.conf may override: the defaults, followed by the operator's cluster-wide settings. An adopted server keeps its own defaults. */
 export function renderDefaults(settings: ServerSettings): string {
   if (settings.adopted !== null)
     return renderLines('`postgres:` of the configuration of Understudy; written anew by it.', Object.entries(settings.operator));
@@ -159,11 +159,11 @@ export function renderDefaults(settings: ServerSettings): string {
     [
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
       ['shared_buffers', '128MB'],
-      // A replica's queries may not hold back its replay for long: fresh reads and a promotion wait for it. Refused reads are run again on the primary.
+      // Queries must not delay replay for long, because fresh reads and promotions wait for it. Routers retry cancelled reads on the primary.
       ['max_standby_streaming_delay', '1s'],
-      // A delayed one would hold back the primary's vacuum by its whole delay.
+      // A delayed replica would hold back vacuum on the primary by its whole delay.
       ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
-      // The place in the log that a fresh read must have reached may lie behind records that no commit flushes: they should not wait 200 ms.
+      // A fresh read may have to wait for WAL records that no commit flushes. They should not be delayed by the default 200 ms.
       ['wal_writer_delay', '10ms'],
       ['checkpoint_timeout', '5min'],
       ['max_wal_size', `${settings.maxWalMb}MB`],
@@ -175,10 +175,7 @@ export function renderDefaults(settings: ServerSettings): string {
   );
 }
 
-/**
- * understudy.conf: the settings that failover rests on, included last so that no other file overrides them. Pure.
- * `passfile` is where the upstream's password lies.
- */
+/** Renders understudy.conf: the settings that failover depends on. It is included last, so that no other included file overrides it. `passfile` is the path of the upstream's password file. Pure. */
 export function renderConfig(major: number, settings: ServerSettings, replication: ReplicationSettings, passfile: string): string {
   const { upstream } = replication;
   const lines: [string, string][] = [
@@ -198,9 +195,9 @@ export function renderConfig(major: number, settings: ServerSettings, replicatio
     ['max_replication_slots', String(Math.max(STREAMS, settings.adopted?.maxReplicationSlots ?? 0))],
     ['wal_keep_size', `${settings.walKeepMb}MB`],
     ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
-    // The default of 5 s alone makes a restarted primary wait that long for its replicas.
+    // With the default of 5 s, a restarted primary would wait that long for its replicas.
     ['wal_retrieve_retry_interval', '20ms'],
-    // A quiet stream is asked for a sign of life at half of this: often enough to prove, within the veto's time, that a primary lives.
+    // An idle walreceiver requests a reply after half this time. That is often enough for a replica to prove that the primary is alive, and to veto a failover in time.
     ['wal_receiver_timeout', '2000ms'],
     ['wal_sender_timeout', '2000ms'],
     ['wal_receiver_status_interval', '1s'],
@@ -208,11 +205,10 @@ export function renderConfig(major: number, settings: ServerSettings, replicatio
     ['tcp_keepalives_interval', '1'],
     ['tcp_keepalives_count', '3'],
     ['recovery_target_timeline', 'latest'],
-    // WAL from an archive would come to a replica that has promised to take none.
+    // A replica that has promised to receive no WAL must not fetch any from an archive either.
     ['restore_command', ''],
     ['recovery_min_apply_delay', `${settings.applyDelayMs}ms`],
-    // One life of the postmaster is one incarnation: restarting by itself after a crashed backend would reset shared memory (the received
-    // position, the flag that makes commits wait) behind the agent's back. It ends instead, which the agent sees at once.
+    // An automatic restart after a backend crash would reset shared memory, including the received position and the flag that makes commits wait, without the agent noticing. The postmaster exits instead, which the agent sees at once.
     ['restart_after_crash', 'off'],
     ['synchronous_standby_names', renderSynchronousNames(replication.synchronousNames)],
     ['primary_conninfo', upstream ? primaryConninfo(upstream, passfile, settings.tlsDirectory) : ''],
@@ -223,30 +219,24 @@ export function renderConfig(major: number, settings: ServerSettings, replicatio
     lines.push(['ssl', 'on'], ['ssl_ca_file', ca], ['ssl_cert_file', cert], ['ssl_key_file', key], ['ssl_min_protocol_version', 'TLSv1.2']);
   }
   if (major >= 17) {
-    // Only a primary's can be copied: from another replica PostgreSQL would try in vain for ever.
+    // Slots can only be synchronized from a primary. With a cascading upstream, PostgreSQL would retry forever.
     const fromPrimary = upstream?.slotName && parseFollowName(upstream.applicationName)?.upstream === null;
     lines.push(['sync_replication_slots', fromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
     lines.push(['synchronized_standby_slots', slotsOf(replication.synchronousNames).join(', ')]);
   }
-  // The archive's slots are moved by hand, and so are always idle to PostgreSQL: it would drop them, with the WAL, while an archive cannot be reached.
+  // The archive's slots are advanced manually, so PostgreSQL always sees them as idle. It would invalidate them, and lose their WAL, while the archive is unreachable.
   if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
   const text = renderLines('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
   return `${STATE_PREFIX}${JSON.stringify(replication)}\n${text}`;
 }
 
-/**
- * The physical slots of the cohort. A consumer of a logical failover slot gets nothing that not all of these hold, so whoever is elected has what it has seen:
- * otherwise it would be ahead of the new primary, and what is written there instead would be a gap to it.
- */
+/** Returns the physical slots of the cohort (the synchronous standbys). A consumer of a logical failover slot only gets changes that all of them have, so any elected primary has everything that the consumer has seen. Otherwise the consumer could be ahead of the new primary, and would miss what that primary writes at those positions. */
 function slotsOf(names: SynchronousNames): readonly string[] {
   if (names.kind !== 'quorum') return [];
   return names.names.flatMap(name => parseStreamName(name)?.id ?? []).map(slotName);
 }
 
-/**
- * Tools for backups leave these behind in postgresql.auto.conf. A primary takes no notice of them, but a replica would stop its replay at such a target, go on acknowledging commits, and be promoted
- * without them.
- */
+/** Backup tools leave these settings in postgresql.auto.conf. A primary ignores them, but a replica would stop replay at such a target, keep acknowledging commits, and be promoted without them. */
 const RECOVERY_SETTINGS = [
   'recovery_target',
   'recovery_target_action',
@@ -259,7 +249,7 @@ const RECOVERY_SETTINGS = [
   'archive_cleanup_command',
 ];
 
-/** The names of the settings that nobody may set by ALTER SYSTEM: those of understudy.conf, and those that end a recovery. */
+/** Returns the names of the settings that ALTER SYSTEM must not override: those in understudy.conf, and those that end recovery. */
 export function ownedSettings(major: number): ReadonlySet<string> {
   const text = renderConfig(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED, '');
   return new Set([...[...text.matchAll(/^(\w+) = /gm)].map(match => match[1] as string), ...RECOVERY_SETTINGS]);
@@ -267,7 +257,7 @@ export function ownedSettings(major: number): ReadonlySet<string> {
 
 const STATE_PREFIX = '# state: ';
 
-/** Reads the replication settings back out of an understudy.conf; null when its first line is not ours. */
+/** Parses the replication settings from the first line of understudy.conf. Returns null if Understudy did not write that line. */
 export function readReplicationSettings(config: string): ReplicationSettings | null {
   const line = config.split('\n', 1)[0] ?? '';
   if (!line.startsWith(STATE_PREFIX)) return null;

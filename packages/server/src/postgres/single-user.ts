@@ -1,3 +1,5 @@
+// Runs SQL and recovery on a data directory in PostgreSQL's single-user mode, so that it can be prepared before any client can connect.
+
 import type { Account } from './account.ts';
 import { runCommand } from './command.ts';
 import { PostgresError } from './errors.ts';
@@ -6,10 +8,10 @@ import type { Provider } from './provider.ts';
 
 const DATABASES = [OWN_DATABASE, 'postgres', 'template1'];
 
-/** Recovery of a large backup comes before the first statement. */
+/** This includes recovery, which runs before the first statement and can be long for a large backup. */
 const TIMEOUT_MS = 3_600_000;
 
-/** Whatever the data says of its roles, databases and settings: somebody may have made them read-only, and passwords are kept out of the log. */
+/** Overrides role and database defaults, which may make the session read-only or write passwords to the log. */
 const SESSION = ['SET log_statement = none', 'SET default_transaction_read_only = off', 'SET statement_timeout = 0'];
 
 export interface SingleUserOptions {
@@ -17,9 +19,9 @@ export interface SingleUserOptions {
   readonly account: Account | null;
   readonly directory: string;
   readonly statements: readonly string[];
-  /** Where they are run: the first of them that is there. */
+  /** The statements run in the first of these databases that exists. */
   readonly databases?: readonly string[];
-  /** Further settings of this run, as `name=value`. */
+  /** Additional settings for this run, as `name=value`. */
   readonly settings?: readonly string[];
   readonly signal?: AbortSignal;
 }
@@ -27,15 +29,11 @@ export interface SingleUserOptions {
 export interface SingleUserResult {
   /** The end of the server's log. */
   readonly log: string;
-  /** Of all rows, as they were printed. */
+  /** The values of all result rows, as PostgreSQL printed them. */
   readonly values: readonly string[];
 }
 
-/**
- * Runs SQL in single-user mode: there is no port that anybody could connect to. Statements are kept out of the log, since they hold passwords;
- * exit_on_error because that mode otherwise goes on after an error and ends with 0. A commit waits for no replica here. Throws `initdb-failed`, with
- * the end of the server's log as its detail.
- */
+/** Runs SQL in single-user mode, where no port is open. Statements are kept out of the log, because they contain passwords. exit_on_error is set, because this mode otherwise continues after an error and exits with 0. Commits do not wait for replicas. Throws `initdb-failed`, with the end of the server's log as detail. */
 export async function runSingleUser(options: SingleUserOptions): Promise<SingleUserResult> {
   const { account, provider, directory, statements, databases = DATABASES, signal } = options;
   const settings = [
@@ -43,7 +41,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
     'log_min_error_statement=panic',
     'password_encryption=scram-sha-256',
     'search_path=pg_catalog',
-    // What a recovery says of itself is read.
+    // Callers parse the log messages of recovery.
     'log_min_messages=warning',
     'log_checkpoints=off',
     'synchronous_standby_names=',
@@ -58,7 +56,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
       ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, database],
       { input, timeoutMs: TIMEOUT_MS, ...(signal ? { signal } : {}) },
     );
-    // A recovery comes before the login, and is told of where that failed.
+    // Recovery runs before the login, so its messages may be in the log of a failed attempt.
     log += stderr;
     if (exitCode === 0) return { log, values: [...stdout.matchAll(/^\s+\d+: \w+ = "(.*)"\s+\(typeid/gm)].map(match => match[1]!) };
     if (!stderr.includes(`database "${database}" does not exist`)) break;
@@ -66,6 +64,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
   throw new PostgresError('initdb-failed', `setting the roles in ${directory} failed`, { detail: log.trim() });
 }
 
+/** Quotes a generated password as an SQL literal. Throws RangeError if it contains a backslash or a line break. */
 export function quoteLiteral(value: string): string {
   if (value.includes('\\') || value.includes('\n')) throw new RangeError('a generated password holds no backslash and no line break');
   return `'${value.replace(/'/g, "''")}'`;

@@ -1,3 +1,5 @@
+// Creates, advances, drops and lists replication slots.
+
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { Connection, Row } from './connection.ts';
 
@@ -7,15 +9,15 @@ export interface Slot {
   readonly kind: 'physical' | 'logical';
   readonly active: boolean;
   readonly restartLsn: Lsn | null;
-  /** reserved, extended, unreserved or lost; null before the first reservation. */
+  /** `reserved`, `extended`, `unreserved` or `lost`. Null until the slot reserves WAL. */
   readonly walStatus: string | null;
-  /** A logical slot that is to survive a failover (PostgreSQL 17+). */
+  /** True for a logical slot that should survive a failover (PostgreSQL 17 and later). */
   readonly failover: boolean;
-  /** A logical slot that is a copy of the primary's (PostgreSQL 17+). */
+  /** True for a logical slot that was synchronized from the primary (PostgreSQL 17 and later). */
   readonly synced: boolean;
 }
 
-/** pg_replication_slots, without the table of databases that its view joins. */
+/** The function behind pg_replication_slots, which avoids the view's join with pg_database. */
 const SLOTS = 'pg_catalog.pg_get_replication_slots()';
 
 export function slotsQuery(major: number): string {
@@ -42,10 +44,7 @@ function literal(name: string): string {
   return `'${name}'`;
 }
 
-/**
- * Makes a physical slot that holds WAL from now on; nothing happens when it is there already, or somebody makes it at the same moment (a replica
- * that clones, and the primary that keeps a slot for it). One that has lost its WAL is made anew.
- */
+/** Creates a physical slot that reserves WAL immediately. Succeeds if the slot exists or is created concurrently, as when a cloning replica and the primary's agent both create it. A slot that has lost its WAL is recreated. */
 export async function ensureSlot(connection: Connection, name: string): Promise<void> {
   const slot = literal(name);
   const isThere = `SELECT FROM ${SLOTS} WHERE slot_name = ${slot}`;
@@ -60,7 +59,7 @@ export async function ensureSlot(connection: Connection, name: string): Promise<
   }
 }
 
-/** Moves a physical slot that nobody uses forward, so that it does not hold WAL that its member has already; never backward. */
+/** Advances an inactive physical slot, so that it does not retain WAL that its member already has. Never moves a slot backwards. */
 export async function advanceSlot(connection: Connection, name: string, to: Lsn): Promise<void> {
   const slot = literal(name);
   const lsn = `'${formatLsn(to)}'::pg_catalog.pg_lsn`;
@@ -69,12 +68,12 @@ export async function advanceSlot(connection: Connection, name: string, to: Lsn)
   );
 }
 
-/** Drops a slot that nobody uses; nothing happens when it is not there. An active one is an error (`query-failed`). */
+/** Drops a slot if it exists. Throws `query-failed` if it is active. */
 export async function dropSlot(connection: Connection, name: string): Promise<void> {
   await connection.query(`SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM ${SLOTS} WHERE slot_name = ${literal(name)}`);
 }
 
-/** All slots but temporary ones. */
+/** Returns all slots except temporary ones. */
 export async function listSlots(connection: Connection, major: number): Promise<readonly Slot[]> {
   const [slots] = await connection.query(slotsQuery(major));
   return readSlots(slots ?? []);

@@ -1,10 +1,7 @@
 import { Socket } from 'node:net';
 import type { Account } from './account.ts';
 
-/**
- * A Unix socket that is connected as this account, as `peer` authentication wants it: the kernel notes the effective user of the moment of connect(2), which
- * Node.js makes within the call. Only root may; null, or anybody else: as ourselves.
- */
+/** Returns a socket that connects as this account, for `peer` authentication. The kernel records the effective user at the time of connect(2), which Node.js calls synchronously. Only root can switch users; otherwise, or with null, the socket connects as the current user. */
 export function socketAs(account: Account | null): Socket {
   const socket = new Socket();
   if (account === null || process.geteuid?.() !== 0) return socket;

@@ -1,23 +1,22 @@
+// The location of a member's Unix socket, and connecting to it as PostgreSQL's account.
+
 import { join } from 'node:path';
 
-/** sockaddr_un holds 104 bytes on macOS and the BSDs, 108 on Linux, each with the zero at the end. */
+/** sockaddr_un holds 104 bytes on macOS and the BSDs and 108 on Linux, including the terminating zero. */
 const MAX_PATH_BYTES = 103;
-/** PostgreSQL's own name for the socket of a port. Source: src/include/libpq/pqcomm.h, UNIXSOCK_PATH. */
+/** PostgreSQL's name for the socket of a port (UNIXSOCK_PATH in src/include/libpq/pqcomm.h). */
 const socketName = (port: number | string): string => `.s.PGSQL.${port}`;
 const LONGEST_NAME = socketName(65_535);
-/** Names of sockets, and of the files that lock them. */
+/** Matches the names of sockets and their lock files. */
 const SOCKET_FILE = /^\.s\.PGSQL\.\d+(\.lock)?$/;
 
-/**
- * Where the server of a member has its Unix socket: in the member's own directory, which only the account of the servers may enter. Null where there is none:
- * the path is longer than sockets may have, or the system has no such sockets.
- */
+/** Returns the socket directory of a member's server. This is the member directory, which only the server's account may enter. Returns null if the path is too long for a socket, or on Windows. */
 export function socketDirectory(memberDirectory: string, platform: NodeJS.Platform = process.platform): string | null {
   const fits = Buffer.byteLength(join(memberDirectory, LONGEST_NAME)) <= MAX_PATH_BYTES;
   return fits && platform !== 'win32' ? memberDirectory : null;
 }
 
-/** The path to connect to; null where there is none. */
+/** Returns the path of the server's socket, or null if it has none. */
 export function socketPath(memberDirectory: string, port: number): string | null {
   const directory = socketDirectory(memberDirectory);
   return directory === null ? null : join(directory, socketName(port));
@@ -27,7 +26,7 @@ export function isSocketFile(name: string): boolean {
   return SOCKET_FILE.test(name);
 }
 
-/** `unix_socket_directories` is a list: each name in quotes is one entry, whatever is in it. */
+/** Formats a value for `unix_socket_directories`. Each directory is quoted, so that it may contain commas and spaces. */
 export function socketSetting(directories: readonly string[]): string {
   return directories.map(directory => `"${directory.replaceAll('"', '""')}"`).join(', ');
 }

@@ -1,3 +1,5 @@
+// Operations of a standby cluster on its source, the external cluster that it replicates from: observing its servers, maintaining a slot there, and detecting its clean shutdown.
+
 import {
   HOT_STANDBY_SETTINGS,
   type Lsn,
@@ -16,7 +18,7 @@ import type { ServerSpec } from './replication.ts';
 import { REPLICATION_ROLE, tlsOfMember } from './settings.ts';
 import { parseTimelineHistory } from './timeline-files.ts';
 
-/** How a server of the source is reached: as the role that streams from it. */
+/** Returns the endpoint for a source server, using the role that streams from it. */
 export function sourceEndpoint({ credentials, settings }: ServerSpec, source: SourceSpec, { host, port }: SourceAddress): Endpoint {
   return {
     host,
@@ -27,12 +29,12 @@ export function sourceEndpoint({ credentials, settings }: ServerSpec, source: So
   };
 }
 
-/** What a server of the source must be to be followed. */
+/** The conditions that a source server must meet to be followed. */
 export interface SourceNeeds {
-  /** System identifier in decimal; null: whichever it is. */
+  /** The system identifier in decimal, or null to accept any. */
   readonly systemId: string | null;
   readonly major: number;
-  /** Settings that must not be greater there than here, with their values here; null: they are not looked at. */
+  /** The local values of the settings that must not be higher on the source. Null skips this check. */
   readonly limits: Readonly<Record<string, number>> | null;
   readonly slot: string;
 }
@@ -42,7 +44,7 @@ export interface SourceLook {
   readonly server: SeenSource;
 }
 
-/** Histories never change: each is fetched once. */
+/** Timeline histories never change, so each is fetched only once. */
 type Histories = Map<number, TimelineHistory>;
 
 const LOOK = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery,
@@ -50,7 +52,7 @@ const LOOK = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS
   SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')});
   SELECT restart_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND wal_status IS DISTINCT FROM 'lost'`;
 
-/** Looks at one server of the source. Throws {@link UnfitSource} for one that cannot be followed, and what the connection throws. */
+/** Returns the role, timeline and WAL position of one source server. Throws {@link IncompatibleSourceError} if it cannot be followed, and connection errors. */
 export async function lookAtSource(
   connection: Connection,
   address: SourceAddress,
@@ -94,7 +96,7 @@ async function historyOf(connection: Connection, timeline: number, histories: Hi
   return history;
 }
 
-/** It answers, and cannot be followed: waiting alone does not help. */
+/** The source responds, but cannot be followed. Retrying does not help. */
 export class UnfitSource extends Error {
   override readonly name = 'UnfitSource';
   readonly code: SourceFaultCode;
@@ -105,6 +107,7 @@ export class UnfitSource extends Error {
   }
 }
 
+/** Classifies an error from observing a source server, for the member report. */
 export function sourceFault({ host, port }: SourceAddress, error: unknown): SourceFault {
   const why = error instanceof Error ? error.message : String(error);
   if (error instanceof UnfitSource) return { host, port, code: error.code, why };
@@ -112,21 +115,21 @@ export function sourceFault({ host, port }: SourceAddress, error: unknown): Sour
   return { host, port, code: isLogin ? 'login' : 'unreachable', why };
 }
 
-/** Our slot there: made if it is missing, and moved forward to what is held here while nobody streams through it. */
+/** Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to `flushedLsn`, the WAL that is held locally. */
 export async function keepSourceSlot(connection: Connection, slot: string, heldLsn: Lsn | null): Promise<void> {
   await ensureSlot(connection, slot);
   if (heldLsn !== null) await advanceSlot(connection, slot, heldLsn);
 }
 
-/** A shutdown checkpoint is 120 bytes long (128 from PostgreSQL 19 on), and no record after it would be shorter than this beyond it. */
+/** A shutdown checkpoint is 120 bytes long, or 128 from PostgreSQL 19 on. With any further record, the WAL would extend beyond this size. */
 const SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;
 const LONGEST_PAGE_HEADER_BYTES = 40n;
 
 /**
- * Whether the WAL that a replica holds ends with the checkpoint of a clean shutdown. A restartpoint makes pg_control name the last checkpoint that was replayed;
- * that of a shutdown is its own redo position, since nothing is written beside it, which no other one is (wal_level is above minimal). Null while not all has been
- * replayed.
+ * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while it has not replayed everything.
+ *
+ * A forced restartpoint makes pg_control point to the last replayed checkpoint. Only a shutdown checkpoint is its own redo position, because nothing is written concurrently with it (given a wal_level above minimal).
  */
 export async function endsWithShutdown(connection: Connection): Promise<boolean | null> {
   await connection.query('CHECKPOINT');
@@ -141,7 +144,7 @@ export async function endsWithShutdown(connection: Connection): Promise<boolean 
   return redo === checkpoint && isLastRecord(checkpoint, replayed);
 }
 
-/** Whether nothing lies between a shutdown checkpoint and the end but its own bytes, and the header of a page that it crosses. Pure. */
+/** True if the WAL from `checkpoint` to `end` only has space for the shutdown checkpoint itself, plus a page header if it crosses a page. Pure. */
 export function isLastRecord(checkpoint: Lsn, end: Lsn): boolean {
   if (end <= checkpoint) return false;
   const crosses = checkpoint / WAL_PAGE_BYTES !== (end - 1n) / WAL_PAGE_BYTES;

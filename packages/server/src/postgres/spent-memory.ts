@@ -1,28 +1,26 @@
+// Frees large buffers as soon as they have been consumed, instead of waiting for the garbage collector. V8 runs a full collection for every 64 MB of buffers allocated, and fresh pages from the kernel cost more than filling them. When streaming gigabytes, these two took a third of the time.
+
 import { MessageChannel } from 'node:worker_threads';
 
-/*
- * V8 collects all garbage each time that buffers of 64 MB have been made, and what the system hands out afresh costs more than to fill it. Where gigabytes flow through, the two took
- * a third of the time. So large buffers are given back as soon as they are spent.
- */
 
-/** What is transferred to a closed port is detached and dropped ("message port post message steps" in the HTML standard). */
+/** A buffer that is transferred to a closed port is detached and dropped ("message port post message steps" in the HTML standard). */
 const { port1: nowhere } = new MessageChannel();
 nowhere.close();
 
 const disposables = new WeakSet<ArrayBufferLike>();
 
-/** Frees the memory now: all views of it are empty afterwards. No other thread may be at work on it. Small buffers, which share Node's pool, are left alone. */
+/** Frees the memory immediately, which leaves all views of it empty. No other thread may be using it. Small buffers, which share Node's pool, are left alone. */
 export function giveBack(memory: ArrayBufferLike): void {
   if (memory instanceof ArrayBuffer && memory.byteLength > Buffer.poolSize * 2) nowhere.postMessage(null, [memory]);
 }
 
-/** Says that nobody needs the memory behind this part of a stream but the stream's one reader. */
+/** Marks the memory behind this chunk as used only by the stream's single reader, so that a BufferReleaser may free it. */
 export function disposable(part: Buffer): Buffer {
   disposables.add(part.buffer);
   return part;
 }
 
-/** Follows the reader of a stream: who has come to the next memory is done with the one before. */
+/** Tracks a stream's reader. Once it advances to a new disposable buffer, the previous one counts as consumed. */
 export class SpentMemory {
   #current: ArrayBufferLike | null = null;
   readonly #spent: ArrayBufferLike[] = [];
@@ -33,7 +31,7 @@ export class SpentMemory {
     this.#current = buffer;
   }
 
-  /** To be called when nothing that was read earlier is on its way any more. */
+  /** Frees the consumed buffers. Call it only when no write of earlier data is still in progress. */
   giveBack(): void {
     for (const memory of this.#spent.splice(0)) giveBack(memory);
   }

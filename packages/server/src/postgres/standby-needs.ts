@@ -1,3 +1,5 @@
+// Computes the settings that PostgreSQL needs in order to recover a given data directory, such as limits at least as high as those of the primary that wrote its WAL.
+
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { HOT_STANDBY_SETTINGS } from '@understudy/core/cluster';
@@ -10,13 +12,10 @@ import type { ServerSpec } from './replication.ts';
 import { HOT_STANDBY_DEFAULTS } from './settings.ts';
 
 const TIMEOUT_MS = 10_000;
-/** Earlier ones do not know the setting, nor look for it. */
+/** Earlier versions neither have nor need allow_in_place_tablespaces. */
 const FIRST_WITH_TABLESPACES_INSIDE = 140_005;
 
-/**
- * Settings that a replica must be started with because its files say less than its primary had, whoever changed what there (CheckRequiredParameterValues in xlogrecovery.c): as arguments,
- * which go before every file. PostgreSQL itself is asked what the files say.
- */
+/** Returns command-line arguments that raise a replica's limits to its primary's values where its files set lower ones (CheckRequiredParameterValues in xlogrecovery.c). Arguments override every file. The configured values are read with `postgres -C`. */
 export async function argumentsForStandby(spec: ServerSpec): Promise<readonly string[]> {
   const { needs } = await readControlFile(spec.paths.dataDirectory);
   if (needs === null || (await isAsSetByUs(spec, needs))) return [];
@@ -30,10 +29,7 @@ export async function argumentsForStandby(spec: ServerSpec): Promise<readonly st
   return wanted.flat();
 }
 
-/**
- * Settings that a server must be started with because of what lies in its data, as arguments: a copy keeps tablespaces in its data directory, of which a recovery takes no notice only if it is told so
- * (CheckTablespaceDirectory in xlogrecovery.c), and the prepared transactions of the original.
- */
+/** Returns the command-line arguments that the contents of the data directory require. A copy may have in-place tablespaces, which recovery accepts only if they are allowed (CheckTablespaceDirectory in xlogrecovery.c), and it may have the original's prepared transactions. */
 export async function argumentsForData(spec: ServerSpec): Promise<readonly string[]> {
   const { dataDirectory } = spec.paths;
   const tablespaces = await readdir(join(dataDirectory, 'pg_tblspc'), { withFileTypes: true });
@@ -45,21 +41,21 @@ export async function argumentsForData(spec: ServerSpec): Promise<readonly strin
   ];
 }
 
-/** Prepared transactions that a recovery has room for, where nobody knows how many there were. */
+/** The max_prepared_transactions for a recovery whose actual need is unknown. */
 const PREPARED_MAX = 1000;
 
-/** What a recovery in single-user mode is told for the same reasons, before it is known what the WAL has. */
+/** Returns `name=value` settings that let a recovery succeed with any in-place tablespaces and prepared transactions that the WAL may contain. */
 export async function settingsForRecovery({ provider }: Pick<ServerSpec, 'provider'>, dataDirectory: string): Promise<readonly string[]> {
   const { needs } = await readControlFile(dataDirectory);
   return [
     ...(versionNumber(provider.version) >= FIRST_WITH_TABLESPACES_INSIDE ? ['allow_in_place_tablespaces=on'] : []),
-    // Before it begins, a recovery syncs each of a thousand files by itself.
+    // By default, recovery starts by syncing each of a thousand files individually.
     ...(process.platform === 'linux' ? ['recovery_init_sync_method=syncfs'] : []),
     `max_prepared_transactions=${Math.max(PREPARED_MAX, needs?.['max_prepared_transactions'] ?? 0)}`,
   ];
 }
 
-/** Nothing but our own defaults and the operator's settings says anything of these, and that is enough: then five processes need not be started to ask, in the middle of a failover. */
+/** True if only Understudy's defaults and the operator's settings define these limits, and they are high enough. This avoids starting five `postgres -C` processes in the middle of a failover. */
 async function isAsSetByUs({ paths, settings }: ServerSpec, needs: Readonly<Record<string, number>>): Promise<boolean> {
   if (settings.adopted !== null) return false;
   const files = ['user.conf', 'postgresql.auto.conf'].map(name => readFile(join(paths.dataDirectory, name), 'utf8').catch(() => ''));
@@ -80,7 +76,7 @@ async function configuredValue({ account, paths, provider }: ServerSpec, name: s
 
 const RUNNING = `SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')}) ORDER BY name`;
 
-/** Why a replica whose replay is paused has paused it by itself: which settings it has too little of; none: somebody did it. */
+/** Describes the settings that are lower on this replica than on its primary, which makes PostgreSQL pause replay. If replay is paused and the list is empty, a user paused it. */
 export async function lackingSettings(connection: Connection, dataDirectory: string): Promise<readonly string[]> {
   const [rows = []] = await connection.query(RUNNING);
   const { needs } = await readControlFile(dataDirectory);

@@ -1,3 +1,5 @@
+// Prepares a data directory for starting a postmaster as a primary or a replica, and explains failed starts.
+
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { readControlFile } from './control-file.ts';
@@ -12,15 +14,15 @@ import { argumentsForData, argumentsForStandby } from './standby-needs.ts';
 import type { SynchronousNames } from './synchronous-names.ts';
 import { dropUnusedTimelines } from './timeline-files.ts';
 
-/** As what a server is started. A replica's commits are always blocked: it has no rule of its own. */
+/** The role that a server starts in. A replica always has blocked synchronous names. */
 export type StartAs =
   | { readonly role: 'primary'; readonly synchronousNames: SynchronousNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
 
-/** Enough for PostgreSQL to die of SIGKILL on a machine that is short of everything but a disk that answers. */
+/** Long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
 export const FENCE_DEADLINE_MS = 10_000;
 
-/** Makes a data directory ready for a postmaster of this role. Returns the arguments that set what this start needs. Throws `standby-data-directory`. */
+/** Prepares a data directory for a postmaster in this role. Returns the command-line arguments that the start needs. Throws `standby-data-directory`. */
 export async function prepareStart(spec: ServerSpec, as: StartAs): Promise<readonly string[]> {
   const { account, paths } = spec;
   const { dataDirectory } = paths;
@@ -39,10 +41,7 @@ export async function prepareStart(spec: ServerSpec, as: StartAs): Promise<reado
   return [...(as.role === 'replica' ? await argumentsForStandby(spec) : []), ...(await argumentsForData(spec))];
 }
 
-/**
- * A data directory that was a standby when it stopped, or an opened backup, would recover without beginning a timeline of its own and then
- * write on its primary's. Only a promotion makes it a primary.
- */
+/** A standby's data directory, or a base backup, would recover without starting a new timeline and then write on its primary's. Only a promotion may make it a primary. */
 async function refuseStandbyAsPrimary(dataDirectory: string): Promise<void> {
   const { state } = await readControlFile(dataDirectory);
   const standby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
@@ -50,17 +49,14 @@ async function refuseStandbyAsPrimary(dataDirectory: string): Promise<void> {
     throw new PostgresError('standby-data-directory', `${dataDirectory} is a standby's: start it as a replica and promote it`);
 }
 
-/**
- * Children of a dead postmaster keep its shared memory, and PostgreSQL would not start beside them. A postmaster.pid whose number now belongs to
- * a stranger, or to a zombie that nobody has reaped, would make it refuse too; any other leftover it clears by itself.
- */
+/** Kills the children of a dead postmaster, which hold its shared memory and would block the start. Also removes a postmaster.pid whose PID now belongs to an unrelated process or a zombie, which would block it too. PostgreSQL clears all other leftovers itself. */
 async function clearRemains(dataDirectory: string): Promise<void> {
   await fenceServer(dataDirectory, FENCE_DEADLINE_MS);
   const file = await readPostmasterFile(dataDirectory);
   if (file && isTaken(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });
 }
 
-/** As PostgreSQL sees it (CreateLockFile in miscinit.c): zombies and other accounts' processes count. */
+/** Applies PostgreSQL's test (CreateLockFile in miscinit.c), in which zombies and other accounts' processes count. */
 function isTaken(pid: number): boolean {
   try {
     return process.kill(pid, 0);
@@ -69,11 +65,11 @@ function isTaken(pid: number): boolean {
   }
 }
 
-/** Why a postmaster ended while it started, by the end of its log: `port-in-use`, `disk-full` or `start-failed`. */
+/** Classifies a postmaster's exit during startup by its log tail, as `port-in-use`, `disk-full` or `start-failed`. */
 export function startFailure(port: number, logTail: string): PostgresError {
   const detail = logTail;
   if (/Address already in use/.test(detail)) return new PostgresError('port-in-use', `port ${port} is taken`, { detail });
-  // shmget(2) and semget(2) answer ENOSPC at the kernel's limits.
+  // shmget(2) and semget(2) also fail with ENOSPC when the kernel's limits are reached.
   if (/Failed system call was s(?:hm|em)get/.test(detail))
     return new PostgresError(
       'start-failed',

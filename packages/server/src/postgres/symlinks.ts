@@ -1,8 +1,10 @@
+// Creates the symbolic links of the embedded PostgreSQL package, for when its npm install script did not run.
+
 import { lstat, readFile, symlink } from 'node:fs/promises';
 import { dirname, join, relative } from 'node:path';
 import { errnoOf } from './errors.ts';
 
-/** One link of native/pg-symlinks.json: npm packages cannot contain symbolic links, so this list stands in for them. */
+/** One entry of native/pg-symlinks.json, which lists the links because npm packages cannot contain any. */
 interface SymlinkEntry {
   /** The file that exists, relative to the package. */
   readonly source: string;
@@ -20,7 +22,7 @@ async function readEntries(packageDirectory: string): Promise<readonly SymlinkEn
   }
 }
 
-/** The links of the embedded package that its install step should have made and that are not there. */
+/** Returns the links of the embedded package that do not exist yet. */
 export async function missingSymlinks(packageDirectory: string): Promise<readonly SymlinkEntry[]> {
   const missing: SymlinkEntry[] = [];
   for (const entry of await readEntries(packageDirectory)) {
@@ -30,7 +32,7 @@ export async function missingSymlinks(packageDirectory: string): Promise<readonl
   return missing;
 }
 
-/** Makes the missing links. Two processes may do this at the same time. Throws the system's error where we may not write. */
+/** Creates the missing links. Safe to run in two processes at once. Throws the system error if the package is not writable. */
 export async function hydrateSymlinks(packageDirectory: string): Promise<void> {
   for (const { source, target } of await missingSymlinks(packageDirectory)) {
     const link = join(packageDirectory, target);

@@ -1,21 +1,22 @@
+// Models, renders and parses the values of synchronous_standby_names that Understudy uses.
+
 /**
- * Whose acknowledgement a commit waits for. `blocked` is what every server has that no rule has told otherwise: commits wait for a
- * member that never exists. It must never be an empty list instead, since with an empty list a commit waits for nobody: after a
- * promotion, or in the moment between a postmaster's start and its checkpointer's first look at the configuration
- * (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
+ * The standbys whose acknowledgement a commit waits for.
+ *
+ * Every server is `blocked` until a rule says otherwise: commits wait for a standby that never exists. An empty list would be unsafe, because commits would not wait at all after a promotion, or between the postmaster's start and the checkpointer's first reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
  */
 export type SynchronousNames =
   | { readonly kind: 'blocked' }
-  /** ANY acks (names): names are application_names such as n2_t7. */
+  /** `ANY acks (names)`, where the names are application_names such as n2_t7. */
   | { readonly kind: 'quorum'; readonly acks: number; readonly names: readonly string[] }
-  /** Only under a rule with acks 0. */
+  /** Commits do not wait. Used only under a rule with `acks` 0. */
   | { readonly kind: 'none' };
 
 const NOBODY = 'understudy_nobody';
 
 const APPLICATION_NAME = /^[a-z][a-z0-9_]{0,62}$/;
 
-/** The value of synchronous_standby_names. Throws RangeError on a name or a number that PostgreSQL could read otherwise. */
+/** Returns the value for synchronous_standby_names. Throws RangeError on a name or count that PostgreSQL could interpret differently. */
 export function renderSynchronousNames(names: SynchronousNames): string {
   switch (names.kind) {
     case 'blocked':
@@ -35,24 +36,21 @@ export function renderSynchronousNames(names: SynchronousNames): string {
   }
 }
 
-/** The names in a value of ours, as a running server shows it; null for a value that we did not write. */
+/** Returns the names in a running server's synchronous_standby_names, or null if Understudy did not write the value. */
 export function parseSynchronousNames(value: string): readonly string[] | null {
   if (value === '') return [];
   const list = /^ANY \d+ \(([a-z0-9_, ]+)\)$/.exec(value)?.[1];
   return list === undefined ? null : list.split(',').map(name => name.trim());
 }
 
-/** What pg_stat_replication tells of one walsender, as far as synchronous replication goes. */
+/** The columns of pg_stat_replication that concern synchronous replication, for one walsender. */
 export interface SenderPriority {
   readonly applicationName: string;
   readonly state: string;
   readonly syncPriority: number;
 }
 
-/**
- * Whether every walsender that could release a commit has read this value: PostgreSQL reloads each process by itself, and until a
- * walsender has done so it releases commits by the old names. A walsender shows what it has read in sync_priority.
- */
+/** True if every walsender that could release a commit has loaded this value. Each process reloads its configuration separately, and until then a walsender releases commits by the old names. Its sync_priority shows which value it has. */
 export function sendersAgree(value: string, senders: readonly SenderPriority[]): boolean {
   const names = parseSynchronousNames(value);
   if (names === null) return false;

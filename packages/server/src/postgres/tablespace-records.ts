@@ -1,32 +1,34 @@
+// Patches CREATE TABLESPACE records in WAL segments, so that a restored copy creates its tablespaces inside its own data directory instead of in the original's locations.
+
 import { crc32c } from './crc32c.ts';
 
-/** Sizes and offsets of xlog_internal.h and xlogrecord.h, which PostgreSQL 14 to 19 share. */
+/** Sizes and offsets from xlog_internal.h and xlogrecord.h, which are the same in PostgreSQL 14 to 19. */
 const PAGE = { infoAt: 2, addressAt: 8, remainingAt: 16, blockBytesAt: 36, headerBytes: 24, longHeaderBytes: 40 };
 const CONTINUES = 1;
 const LONG_HEADER = 2;
 const RECORD = { headerBytes: 24, infoAt: 16, managerAt: 17, crcAt: 20 };
 /** RM_TBLSPC_ID of rmgrlist.h, and XLOG_TBLSPC_CREATE of tablespace.h. */
 const [TABLESPACES, CREATE] = [5, 0];
-/** The length of a record's data stands in one byte; else in four. */
+/** XLR_BLOCK_ID_DATA_SHORT: the length of the record's data takes one byte instead of four. */
 const SHORT_DATA = 255;
 const OID_BYTES = 4;
-/** Where the path begins in a record, after each of them. */
+/** The offset of the path in a record, for the short and the long length format. */
 const PATH_AT = [RECORD.headerBytes + 2 + OID_BYTES, RECORD.headerBytes + 5 + OID_BYTES] as const;
 const SLASH = 0x2f;
-/** MAXPGPATH, with all that comes before a path. */
+/** MAXPGPATH plus everything that precedes the path. */
 const LONGEST_BYTES = PATH_AT[1] + 1024;
 
 /**
- * A copy that replays `CREATE TABLESPACE` would write into the directory that the original keeps its files in (create_tablespace_directories in tablespace.c takes one that is there already). In
- * these segments of WAL such records name no directory any more: then PostgreSQL makes one within the data directory. `previous` and `next` bring the segments beside this one, for a record
- * that lies on both sides; null: there is none.
+ * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an in-place tablespace. The input buffer may be modified. Otherwise the copy would write into the original's directory, because create_tablespace_directories in tablespace.c reuses an existing one.
+ *
+ * `previous` and `next` fetch the adjacent segments for a record that spans a boundary, and return null if there is none.
  */
 export async function withTablespacesInside(
   segment: Buffer,
   previous: () => Promise<Buffer | null>,
   next: () => Promise<Buffer | null>,
 ): Promise<Buffer> {
-  // PostgreSQL takes no segment without its first page.
+  // PostgreSQL rejects a segment without a valid first page anyway.
   if (segment.readUInt32LE(PAGE.blockBytesAt) === 0) return segment;
   const before = mayBeginWithin(segment) ? await previous() : null;
   const isCut = clearLocations(segment);
@@ -38,17 +40,17 @@ export async function withTablespacesInside(
   return all.subarray(start, start + segment.length);
 }
 
-/** Whether this segment may begin in the middle of such a record, with all of its path: then the page before has too little to tell. */
+/** True if this segment may start inside such a record, before its path. The previous segment then holds too little of the record to patch it. */
 function mayBeginWithin(segment: Buffer): boolean {
   const left = segment.readUInt32LE(PAGE.remainingAt);
   if ((segment.readUInt16LE(PAGE.infoAt) & CONTINUES) === 0 || left > LONGEST_BYTES) return false;
   const rest = segment.subarray(PAGE.longHeaderBytes, PAGE.longHeaderBytes + left);
-  // Records begin at every eighth byte.
+  // Records are aligned to 8 bytes.
   const starts = PATH_AT.flatMap(at => [8, 16, 24, 32].map(seen => at - seen));
   return rest.at(-1) === 0 && starts.some(at => at >= 0 && rest[at] === SLASH);
 }
 
-/** Changes the records that are whole in these segments. True: the last one goes on in the next, and may be one of them. */
+/** Patches the records that are complete in these segments. Returns true if the last record continues in the next segment and may be a CREATE TABLESPACE. */
 function clearLocations(wal: Buffer): boolean {
   const pages = new Pages(wal);
   for (let at = pages.firstRecord(); at !== null; ) {
@@ -67,7 +69,7 @@ function clearLocations(wal: Buffer): boolean {
   return false;
 }
 
-/** False: it is no record, but what was in the file before. */
+/** Clears the record's path and updates its checksum. Returns false if the checksum is wrong, which means that the bytes are stale file content. */
 function clearLocation(record: Buffer): boolean {
   const crcOf = (): number => crc32c(record.subarray(0, RECORD.crcAt), crc32c(record.subarray(RECORD.headerBytes)));
   if (record.readUInt32LE(RECORD.crcAt) !== crcOf()) return false;
@@ -76,7 +78,7 @@ function clearLocation(record: Buffer): boolean {
   return true;
 }
 
-/** Segments of WAL that follow each other, as the records in them see it: without the headers of pages. */
+/** Reads and writes records in consecutive WAL segments, skipping the page headers. */
 class Pages {
   readonly #wal: Buffer;
   readonly #pageBytes: number;
@@ -94,7 +96,7 @@ class Pages {
     return (this.#infoOf(0) & CONTINUES) === 0 ? start : this.after(start, this.#wal.readUInt32LE(PAGE.remainingAt));
   }
 
-  /** Where the record behind this one begins; null: these segments have no other. */
+  /** Returns the offset of the record after this one, or null if these segments contain no more. */
   after(at: number, bytes: number): number | null {
     let left = bytes;
     for (let from = at; ; ) {
@@ -103,20 +105,20 @@ class Pages {
       if (left <= room && next < this.#endOf(from)) return next;
       const page = this.#endOf(from);
       const start = this.#contentOf(page);
-      // What the record before was to go on with was never written: others begin there instead.
+      // If the record's continuation was never written, new records start on this page instead.
       if (start === null || left <= room || (this.#infoOf(page) & CONTINUES) === 0) return start;
       left -= room;
       from = start;
     }
   }
 
-  /** The header of a record. Nearly all lie on one page, and need no copy. */
+  /** Returns a record's header. Nearly all headers are within one page and need no copy. */
   start(at: number): Buffer {
     const end = at + RECORD.headerBytes;
     return end <= this.#endOf(at) ? this.#wal.subarray(at, end) : this.read(at, RECORD.headerBytes);
   }
 
-  /** Less than that where the segments end. */
+  /** Returns fewer bytes if the segments end first. */
   read(at: number, bytes: number): Buffer {
     return Buffer.concat([...this.#parts(at, bytes)]);
   }
@@ -147,7 +149,7 @@ class Pages {
     return this.#wal.readUInt16LE(page + PAGE.infoAt);
   }
 
-  /** Behind the header of a page; null where the WAL ends: what follows was written at another time. */
+  /** Returns the offset after a page's header, or null if the page has the wrong address, which marks the end of the WAL. */
   #contentOf(page: number): number | null {
     if (page >= this.#wal.length || this.#wal.readBigUInt64LE(page + PAGE.addressAt) !== this.#address + BigInt(page)) return null;
     return page + ((this.#infoOf(page) & LONG_HEADER) === 0 ? PAGE.headerBytes : PAGE.longHeaderBytes);

@@ -1,3 +1,5 @@
+// Decides where a member stores its tablespaces. Members on the same machine must not share a tablespace directory, although PostgreSQL replicates the path.
+
 import { randomBytes } from 'node:crypto';
 import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from 'node:fs/promises';
 import { basename, dirname, isAbsolute, join, sep } from 'node:path';
@@ -10,14 +12,14 @@ import type { MemberPaths } from './layout.ts';
 /** A tablespace of a server. */
 export interface Tablespace {
   readonly oid: string;
-  /** Where it was made, as a path of that server's machine; relative: within its data directory. */
+  /** The path on the machine where the tablespace was created. A relative path is inside the data directory. */
   readonly location: string;
 }
 
 const LINKS = 'pg_tblspc';
 const REPLACED = '.replaced';
 
-/** Tablespaces of a data directory that lie outside of it, by the links that PostgreSQL finds them by. */
+/** Returns the tablespaces that are stored outside the data directory, according to the links in pg_tblspc. */
 export async function linkedTablespaces(dataDirectory: string): Promise<readonly Tablespace[]> {
   const directory = join(dataDirectory, LINKS);
   const names = await readdir(directory).catch(() => []);
@@ -25,10 +27,7 @@ export async function linkedTablespaces(dataDirectory: string): Promise<readonly
   return found.filter((each): each is Tablespace => each.location !== null);
 }
 
-/**
- * Makes room for this member's copy of a tablespace, and returns where: the directory that its location names when nobody keeps one there (another machine's disk of the same name), else one
- * beside the member's data. `version`: name of the directory that PostgreSQL keeps the files of one release in.
- */
+/** Creates and returns the directory for this member's copy of a tablespace. It uses the original location if that exists and is unused, as on another machine with the same mount point, and otherwise a directory next to the member's data. `version` is the name of PostgreSQL's version-specific subdirectory. */
 export async function placeFor(
   account: Account | null,
   paths: Pick<MemberPaths, 'memberDirectory'>,
@@ -42,12 +41,12 @@ export async function placeFor(
   return own;
 }
 
-/** One of its own each time: what an earlier copy has left may still be wanted. */
+/** The name is unique, because the files of an earlier copy may still be needed. */
 function ownPlace({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>, oid: string): string {
   return join(memberDirectory, 'tablespaces', `${oid}-${randomBytes(3).toString('hex')}`);
 }
 
-/** Of several that come at once, one gets it. */
+/** Claims a location by creating its version subdirectory. Only one of several concurrent callers succeeds. */
 async function claim(account: Account | null, location: string, version: string): Promise<boolean> {
   const path = join(location, version);
   try {
@@ -60,7 +59,7 @@ async function claim(account: Account | null, location: string, version: string)
   }
 }
 
-/** The link by which a data directory finds a tablespace leads there from now on; a reader sees the old one or the new. */
+/** Atomically points the tablespace's link in pg_tblspc to `destination`. */
 async function linkTablespace(account: Account | null, dataDirectory: string, oid: string, place: string): Promise<void> {
   const side = `${dataDirectory}.link-${oid}`;
   await rm(side, { force: true });
@@ -69,7 +68,7 @@ async function linkTablespace(account: Account | null, dataDirectory: string, oi
   await rename(side, join(dataDirectory, LINKS, oid));
 }
 
-/** Where the other members whose directories lie beside this one have their tablespaces; null: there are none beside it. */
+/** Returns the tablespace locations of the members in sibling directories, or null if there are no siblings. */
 async function placesOfOthers({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>): Promise<ReadonlySet<string> | null> {
   const parent = dirname(memberDirectory);
   const names = (await readdir(parent).catch(() => [])).filter(name => name !== basename(memberDirectory));
@@ -77,10 +76,7 @@ async function placesOfOthers({ memberDirectory }: Pick<MemberPaths, 'memberDire
   return names.length === 0 ? null : new Set(found.flat().map(({ location }) => location));
 }
 
-/**
- * The files of tablespaces that a member keeps for itself go out of the way of a new copy, under another name. `isAlone`: no other member is on this machine, so that what lies outside of
- * the member's directory is its own, too.
- */
+/** Renames the tablespace directories that belong to this member alone, to make way for a new clone. `isAlone` means that no other member runs on this machine, so that locations outside the member directory are also its own. */
 export async function putTablespacesAside(paths: MemberPaths, isAlone: boolean): Promise<void> {
   for (const path of await versionDirectories(paths, paths.dataDirectory, isAlone)) {
     await rm(`${path}${REPLACED}`, { recursive: true, force: true });
@@ -88,7 +84,7 @@ export async function putTablespacesAside(paths: MemberPaths, isAlone: boolean):
   }
 }
 
-/** After the new copy is complete, what was put aside for the data directory `replaced` is removed. */
+/** Deletes the directories that moveTablespacesAside renamed for the old data directory `replaced`. Call it when the new clone is complete. */
 export async function removeReplacedTablespaces(paths: MemberPaths, replaced: string, isAlone: boolean): Promise<void> {
   for (const path of await versionDirectories(paths, replaced, isAlone, REPLACED)) {
     await rm(path, { recursive: true, force: true });
@@ -116,13 +112,10 @@ async function versionDirectories(
   return found.flat();
 }
 
-/** What became of a tablespace that a replica has just been told of. */
+/** The outcome of relocateSharedTablespace. */
 export type Separation = 'own-already' | 'separated' | 'shared-files';
 
-/**
- * A replica replays CREATE TABLESPACE with the path that its primary was told. Where both are on one machine they would write the same files: the link is led to a place of the replica's own before
- * anything is written there. `shared-files`: it may have come too late, and only a new copy is right.
- */
+/** A replica replays CREATE TABLESPACE with the primary's path, so on the same machine both would write the same files. This points the replica's link to a private directory, normally before anything is written. Returns `shared-files` if it may have been too late, in which case only a new clone is safe. */
 export async function separateTablespace(
   account: Account | null,
   paths: MemberPaths,

@@ -1,3 +1,5 @@
+// Reads timeline history files, and controls which timeline number a promotion takes.
+
 import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
@@ -6,15 +8,12 @@ import type { ControlFile } from './control-file.ts';
 import { errnoOf, PostgresError } from './errors.ts';
 import { writeFileAtomically } from './files.ts';
 
-/** A timeline number in the eight hexadecimal digits of file names. */
+/** Formats a timeline number as the eight hexadecimal digits used in file names. */
 function timelineName(timeline: number): string {
   return timeline.toString(16).toUpperCase().padStart(8, '0');
 }
 
-/**
- * Reads a NNNNNNNN.history file (timeline.c): one line for each ancestor, oldest first, `number TAB switch LSN TAB reason`.
- * Throws RangeError on a line that is none of these.
- */
+/** Parses a NNNNNNNN.history file (timeline.c), which has one line per ancestor, oldest first: `number TAB switch LSN TAB reason`. Throws RangeError on a malformed line. */
 export function parseTimelineHistory(text: string): TimelineHistory {
   const history: TimelineEnd[] = [];
   for (const line of text.split('\n')) {
@@ -26,7 +25,7 @@ export function parseTimelineHistory(text: string): TimelineHistory {
   return history;
 }
 
-/** The ancestors of a timeline, from the data directory. Throws `data-directory-corrupt` when its file is missing or unreadable. */
+/** Reads the ancestors of a timeline from the data directory. Throws `data-directory-corrupt` if the file is missing or malformed. */
 export async function readTimelineHistory(dataDirectory: string, timeline: number): Promise<TimelineHistory> {
   if (timeline === 1) return [];
   const path = join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`);
@@ -37,20 +36,16 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
   }
 }
 
-/**
- * A skipped number: PostgreSQL takes the first number after its own that has no history file (findNewestTimeLine in timeline.c), so files
- * that name no ancestor, and therefore are nobody's history, make it take a later one. Replicas fetch every file in between from the new
- * primary: they must stay there.
- */
+/** The content of a placeholder history file. A promotion takes the first timeline number after its own that has no history file (findNewestTimeLine in timeline.c), so placeholders make it skip numbers. They must not be deleted afterwards, because replicas fetch every history file in between from the new primary. */
 const SKIPPED = '# understudy: this timeline was never written\n';
 
 interface HistoryFiles {
-  /** Newest timeline that has a history; 1 when there is none. */
+  /** The newest timeline with a real history file, or 1 if there is none. */
   readonly newest: number;
   readonly skipped: readonly number[];
 }
 
-/** The history files in pg_wal, of timelines beyond `after`: a cluster has one for each failover of its life. */
+/** Reads the history files in pg_wal for timelines above `after`. A cluster has one for each past failover. */
 export async function listHistoryFiles(dataDirectory: string, after = 0): Promise<HistoryFiles> {
   const directory = join(dataDirectory, 'pg_wal');
   const names = (await readdir(directory)).filter(name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > after);
@@ -71,10 +66,7 @@ async function readIfThere(path: string): Promise<string | null> {
   });
 }
 
-/**
- * The timeline that a stopped primary wrote. After a fast promotion pg_control shows the old one until the next checkpoint, but the history
- * file of the new one was written before the first byte on it; a primary has no histories but those of its own promotions and ancestors.
- */
+/** Returns the timeline that a stopped primary was writing. After a fast promotion, pg_control shows the old timeline until the next checkpoint, but the new history file is written before any WAL. A primary only has the histories of its own promotions and their ancestors. */
 export async function promotedTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
   const { newest } = await listHistoryFiles(dataDirectory, checkpointTimeline);
   if (newest <= checkpointTimeline) return checkpointTimeline;
@@ -82,13 +74,13 @@ export async function promotedTimeline(dataDirectory: string, checkpointTimeline
   return ancestors.some(end => end.timeline === checkpointTimeline) ? newest : checkpointTimeline;
 }
 
-/** The newest timeline of which the data files of a stopped server may hold changes. That of its last checkpoint may be an older one. */
+/** Returns the newest timeline whose changes may be in a stopped server's data files. Its last checkpoint may be on an older one. */
 export async function timelineOfData(dataDirectory: string, { state, timeline, recovery }: ControlFile): Promise<number> {
   const isStandby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
   return isStandby ? Math.max(timeline, recovery?.minimumTimeline ?? 0) : await promotedTimeline(dataDirectory, timeline);
 }
 
-/** Makes the next promotion of a server on `current` write timeline `wanted`. Throws `timeline-unavailable` when that number is behind. */
+/** Writes placeholder histories, so that the next promotion of a server on `current` takes timeline `wanted`. Throws `timeline-unavailable` unless that number is above all known timelines. */
 export async function reserveTimeline(account: Account | null, dataDirectory: string, current: number, wanted: number): Promise<void> {
   const { newest } = await listHistoryFiles(dataDirectory, current);
   const after = Math.max(current, newest);
@@ -98,10 +90,7 @@ export async function reserveTimeline(account: Account | null, dataDirectory: st
   }
 }
 
-/**
- * Removes what a promotion that never happened, or a half-fetched set of histories, left behind: a server that starts with a skipped
- * number as its newest timeline would refuse to start, as that is not a child of its own.
- */
+/** Removes placeholders left by a promotion that never happened, or by a partly fetched set of histories. PostgreSQL refuses to start if its newest timeline is a placeholder, because that is not a child of its own timeline. */
 export async function dropUnusedTimelines(dataDirectory: string): Promise<void> {
   const { newest, skipped } = await listHistoryFiles(dataDirectory);
   for (const timeline of skipped.filter(number => number > newest)) {

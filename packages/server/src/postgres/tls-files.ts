@@ -1,29 +1,29 @@
+// Installs this machine's TLS certificate and key where PostgreSQL can use them.
+
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Account } from './account.ts';
 import { errnoOf } from './errors.ts';
 import { makePrivateDirectory, restrictMode, writeFileAtomically } from './files.ts';
 
-/** Where an operator keeps this machine's certificate, in PEM. */
+/** The paths of the CA certificate, the machine's certificate and its key, in PEM format. */
 export interface TlsSources {
   readonly ca: string;
   readonly cert: string;
   readonly key: string;
 }
 
-/** The files of a directory that installTls has filled. */
+/** Returns the paths of the files that installTls writes into `directory`. */
 export function tlsPaths(directory: string): TlsSources {
   return { ca: join(directory, 'ca.crt'), cert: join(directory, 'machine.crt'), key: join(directory, 'machine.key') };
 }
 
-/**
- * Copies them to where PostgreSQL's account can read them and nobody else can: it takes a key of no other owner. True when something had changed.
- */
+/** Copies the TLS files into a directory that only PostgreSQL's account can read, because PostgreSQL rejects a key with another owner. Returns true if a file changed. */
 export async function installTls(account: Account | null, sources: TlsSources, directory: string): Promise<boolean> {
   await makePrivateDirectory(account, directory);
   const targets = tlsPaths(directory);
   let changed = false;
-  // The key last: between the two, a server that reads them finds no pair, and keeps the one that it has.
+  // Write the key last. A server that reloads in between finds a mismatched pair, and keeps its current one.
   for (const part of ['ca', 'cert', 'key'] as const) {
     const text = await readFile(sources[part], 'utf8');
     if (text === (await textOf(targets[part]))) continue;

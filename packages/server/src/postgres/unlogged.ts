@@ -1,32 +1,31 @@
+// Handles data that is not replicated, for a planned change of primary. Small unlogged tables are preserved by making them logged temporarily, and the operator is warned about everything else.
+
 import { type Connection, type Endpoint, withConnection } from './connection.ts';
 
-/** What is kept of all databases together: it goes through the WAL to all replicas, and the table is written anew before and after. */
+/** The limit for all databases together. Preserved data goes through the WAL to every replica, and each table is rewritten twice. */
 const KEPT_BYTES = 256 * 1024 ** 2;
 const LOOK_DEADLINE_MS = 3000;
 const CHANGE_DEADLINE_MS = 60_000;
 
 export const DATABASES = 'SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY 1 LIMIT 200';
-/** Sequences that belong to a table's column follow the table. */
+/** Sequences owned by a column are omitted, because they change along with their table. */
 const UNLOGGED = `SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) AS name, c.relkind AS kind, pg_catalog.pg_total_relation_size(c.oid) AS bytes
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
     SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')))
   ORDER BY 3, 1 LIMIT 1000`;
-/**
- * Nobody waits long behind a change that waits for a lock itself, and triggers for definitions are not meant for what leaves none changed. A commit need not wait for replicas: the next one does, and the
- * primary sends all of its WAL before it ends.
- */
+/** The lock timeout keeps clients from queueing behind a blocked ALTER. Event triggers are disabled, because the definitions end up unchanged. Commits need not wait for replicas: the next commit does, and the primary sends all its WAL before it exits. */
 const SESSION = "SET lock_timeout = '1s'; SET session_replication_role = replica; SET synchronous_commit = local";
 
-/** A table or a sequence with content that PostgreSQL writes to no replica. */
+/** A non-empty unlogged table or sequence, whose contents are not replicated. */
 export interface Unlogged {
   readonly database: string;
-  /** With its schema, as SQL wants it. */
+  /** The schema-qualified name, quoted for SQL. */
   readonly name: string;
   readonly kind: 'TABLE' | 'SEQUENCE';
 }
 
-/** Names of one kind that are listed; the rest is counted. */
+/** Only this many names are listed, and the rest are counted. */
 const NAMED = 10;
 
 export function listed(names: readonly string[]): string {
@@ -34,12 +33,12 @@ export function listed(names: readonly string[]): string {
   return `${names.slice(0, NAMED).join(', ')}${rest > 0 ? ` and ${rest} more` : ''}`;
 }
 
-/** For people. */
+/** Formats relation names for a message. */
 export function namesOf(all: readonly Unlogged[]): string {
   return listed(all.map(({ database, name }) => `${name} (database ${database})`));
 }
 
-/** All that is unlogged on a server: what a planned change of the primary can keep, the small before the large, and what it cannot. Throws what the connection throws. */
+/** Lists a server's unlogged relations, split into those that a planned change of primary preserves, smallest first, and those that it loses. Throws connection errors. */
 export async function listUnlogged(
   endpoint: Endpoint,
 ): Promise<{ readonly kept: readonly Unlogged[]; readonly lost: readonly Unlogged[] }> {
@@ -57,10 +56,7 @@ export async function listUnlogged(
   return { kept: of(true), lost: of(false) };
 }
 
-/**
- * Changes whether these are written to the WAL. One that refers to another may have to come after it: so all are tried again for as long as one succeeds. Returns those that were changed; the others, which
- * somebody holds a lock on mostly, stay as they are.
- */
+/** Sets relations to LOGGED or UNLOGGED. Foreign keys may require a certain order, so failed ones are retried as long as any succeeds. Returns the relations that were changed. The others, usually locked ones, stay as they are. */
 export async function setLogged(endpoint: Endpoint, all: readonly Unlogged[], to: 'LOGGED' | 'UNLOGGED'): Promise<readonly Unlogged[]> {
   const changed: Unlogged[] = [];
   for (const database of new Set(all.map(each => each.database))) {

@@ -1,3 +1,5 @@
+// Unpacks the tar archives of a base backup as they stream in, and hashes each file for verification against the manifest.
+
 import { createHash } from 'node:crypto';
 import { closeSync, fchownSync, openSync, writeFileSync } from 'node:fs';
 import { mkdir, open, symlink } from 'node:fs/promises';
@@ -11,16 +13,13 @@ import type { FileDigest } from './backup-manifest.ts';
 import { BlockWriter } from './block-writer.ts';
 import { PostgresError } from './errors.ts';
 
-/** What a tar archive holds, as it flows by. To be asked for before the first byte is written: an entry that nobody listens for is lost. */
+/** An iterator over the entries of a tar stream. Obtain it before the first byte is written, because entries without a listener are lost. */
 export type Entries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
 
-/** Nearly all of the thousand files of a database are smaller than this. */
+/** Nearly all of a database's thousand files are smaller than this. */
 const SMALL_FILE_BYTES = 256 * 1024;
 
-/**
- * Unpacks a tar archive of a data directory as it flows, hashing each file on the way; nothing is synced. Returns the digest of every file by path. `places`: where tablespaces went, by
- * OID, for the links to them; null: into the directory itself. Throws `clone-failed` on an entry that no data directory has (another link, a path that leads outside).
- */
+/** Unpacks a tar stream into `directory` without syncing, and returns the digest of every file by path. `tablespacePaths` maps tablespace OIDs to the targets of their links, or to null for in-place tablespaces. Throws `clone-failed` on any other link, or on a path that leads outside the directory. */
 export async function unpackArchive(
   archive: Extract | Entries,
   directory: string,
@@ -56,7 +55,7 @@ export async function unpackArchive(
   return digests;
 }
 
-/** The same from a stream. When this settles nothing is written any more, so that what there is can be removed after an error. */
+/** Like unpackArchive, but reads from a byte stream. No write is in progress when this settles, so the caller can delete the directory after an error. */
 export async function unpackStream(
   source: Readable,
   directory: string,
@@ -67,13 +66,13 @@ export async function unpackStream(
   const flowing = pipeline(source, archive);
   const unpacked = unpackArchive(archive, directory, account, places);
   const [flow, digests] = await Promise.allSettled([flowing, unpacked]);
-  // What the source failed with comes through to whoever unpacks; the other way only that nobody takes any more.
+  // Prefer the unpacking error. It includes any error of the source, whereas the pipeline only reports that its consumer went away.
   if (digests.status === 'rejected') throw digests.reason;
   if (flow.status === 'rejected') throw flow.reason;
   return digests.value;
 }
 
-/** The archive of a tablespace, unpacked into the data directory that it belongs to, where PostgreSQL finds it without a link. Names are as in the manifest. */
+/** Unpacks a tablespace's archive into pg_tblspc of the data directory, where PostgreSQL finds it without a link. Returns digests under the paths that the manifest uses. */
 export async function unpackTablespaceInside(
   source: Readable,
   directory: string,
@@ -110,7 +109,7 @@ async function gather(content: AsyncIterable<Buffer>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-/** Synchronous: four calls into the page cache, where the detours through the thread pool would take twenty times as long. */
+/** Synchronous, because it takes four calls into the page cache, and the thread pool would make them twenty times slower. */
 function writeSmallFile(account: Account | null, path: string, content: Buffer): FileDigest {
   const fd = openSync(path, 'w', 0o600);
   try {

@@ -1,25 +1,21 @@
+// Reads the scheduler state of a server's processes from /proc, so that the agent can distinguish a hung server from one that is short of CPU or waiting for its disk.
+
 import { readdirSync, readFileSync } from 'node:fs';
 
-/** Signs of life of a server that do not need its answer. */
+/** The state of a server's processes, obtained without querying the server. */
 export interface Vitals {
-  /** The postmaster was stopped by a signal (SIGSTOP, a debugger): it waits for nothing that could pass by itself. */
+  /** True if the postmaster was stopped by a signal, such as SIGSTOP or a debugger. It will not continue by itself. */
   readonly stopped: boolean;
-  /** One of its processes waits for a disk, or for something else that no signal interrupts. */
+  /** True if one of its processes is in uninterruptible sleep, usually for disk I/O. */
   readonly waitsForDisk: boolean;
-  /**
-   * How long each of its processes, and each thread of this one that asks it, was ready to run and was given no processor, in milliseconds since it
-   * began. One by one, since what a process had waited for is gone with it.
-   */
+  /** The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the calling process. It is kept per task, because a task's counter disappears when it exits. */
   readonly waitedForCpuMs: ReadonlyMap<string, number>;
 }
 
-/** More children than this are not looked at: one of them that waits for a processor is sign enough. */
+/** At most this many children are examined. One that waits for a CPU is enough evidence. */
 const MAX_CHILDREN = 200;
 
-/**
- * The vitals of a postmaster and its children, from proc(5). Null where the system does not tell (another one than Linux, or a process that is
- * gone). Reads are synchronous: these files are made in memory, and a machine that is short of processors must not be asked to wait for them.
- */
+/** Reads the vitals of a postmaster and its children from proc(5). Returns null outside Linux, or if the process has exited. The reads are synchronous, because these files are generated in memory and a CPU-starved machine would delay asynchronous ones. */
 export function readVitals(postmasterPid: number): Vitals | null {
   const stat = read(`/proc/${postmasterPid}/stat`);
   const children = read(`/proc/${postmasterPid}/task/${postmasterPid}/children`);
@@ -31,7 +27,7 @@ export function readVitals(postmasterPid: number): Vitals | null {
   return { stopped: isStoppedIn(stat), waitsForDisk, waitedForCpuMs };
 }
 
-/** The WAL file that a starting server replays, from the title of its startup process; null where the system does not tell, or when it replays none. */
+/** Returns the WAL file that a starting server is replaying, from the title of its startup process. Returns null if it is replaying none, or /proc is unavailable. */
 export function replayedFile(postmasterPid: number): string | null {
   const children = read(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
   for (const pid of children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)) {
@@ -41,12 +37,12 @@ export function replayedFile(postmasterPid: number): string | null {
   return null;
 }
 
-/** `postgres: main: startup recovering 000000010000000000000007`, which PostgreSQL pads with zero bytes. */
+/** Extracts the WAL file from a title such as `postgres: main: startup recovering 000000010000000000000007`, which PostgreSQL pads with zero bytes. */
 export function parseRecoveryTitle(title: string): string | null {
   return /\bstartup recovering ([0-9A-F]{24})/.exec(title)?.[1] ?? null;
 }
 
-/** Whether a process was stopped by a signal. False where the system does not tell. One small file: cheap enough for every round of an agent. */
+/** True if a process was stopped by a signal, and false if unknown. It reads one small file, which is cheap enough for every round of the agent. */
 export function isStopped(pid: number): boolean {
   return isStoppedIn(read(`/proc/${pid}/stat`) ?? '');
 }
@@ -56,7 +52,7 @@ function isStoppedIn(stat: string): boolean {
   return state === 'T' || state === 't';
 }
 
-/** The letter after the name of the program, which may hold anything. */
+/** Returns the state letter. It follows the program name, which may contain any character. */
 function stateIn(stat: string): string {
   return stat.slice(stat.lastIndexOf(')') + 2, stat.lastIndexOf(')') + 3);
 }
@@ -65,14 +61,14 @@ function ownThreads(): readonly string[] {
   return readdirSync('/proc/self/task').map(id => `/proc/self/task/${id}`);
 }
 
-/** How long those that live now have waited for a processor since then, together, in milliseconds. */
+/** Returns the total time in milliseconds that the tasks alive in `now` have waited for a CPU since `before`. */
 export function waitedSince(before: Vitals, now: Vitals): number {
   let sumMs = 0;
   for (const [task, ms] of now.waitedForCpuMs) sumMs += Math.max(0, ms - (before.waitedForCpuMs.get(task) ?? 0));
   return sumMs;
 }
 
-/** The second number of /proc/PID/schedstat: nanoseconds spent waiting on a run queue (Documentation/scheduler/sched-stats.rst). */
+/** Returns the run queue wait time from /proc/PID/schedstat in milliseconds. The file's second number has it in nanoseconds (Documentation/scheduler/sched-stats.rst). */
 export function parseSchedstat(text: string): number {
   const waitedNs = Number(text.split(' ')[1]);
   return Number.isFinite(waitedNs) ? waitedNs / 1e6 : 0;

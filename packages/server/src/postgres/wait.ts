@@ -1,3 +1,5 @@
+// Polling and timeout helpers on the monotonic clock.
+
 import { setTimeout as delay } from 'node:timers/promises';
 
 /** Milliseconds on the monotonic clock. */
@@ -5,10 +7,7 @@ export function monotonicMs(): number {
   return performance.now();
 }
 
-/**
- * Polls until `probe` gives something other than null, every `intervalMs`, and gives that; null once `deadlineMs` have passed.
- * The probe runs at least once. An abort ends the wait with the signal's reason.
- */
+/** Calls `probe` every `intervalMs` until it returns a non-null value, and returns that value. Returns null after `timeoutMs`. The probe runs at least once. An abort rejects with the signal's reason. */
 export async function pollUntil<T>(
   probe: () => Promise<T | null>,
   options: { readonly intervalMs: number; readonly deadlineMs: number; readonly signal?: AbortSignal },
@@ -23,7 +22,7 @@ export async function pollUntil<T>(
   }
 }
 
-/** What the promise gives, or null when that takes longer. */
+/** Returns the promise's value, or null if it takes longer than `timeoutMs`. */
 export async function within<T>(promise: Promise<T>, deadlineMs: number): Promise<T | null> {
   let timer: NodeJS.Timeout | undefined;
   const late = new Promise<null>(resolve => {

@@ -1,16 +1,18 @@
+// Decides where a running standby's WAL ends. Elections compare these positions, so an end is reported only when it is certain.
+
 import type { Lsn } from '@understudy/core/cluster';
 
 export interface WalEndInputs {
   /** pg_last_wal_receive_lsn(), read before the replay position. */
   readonly receiveLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /** Timeline that is being replayed. */
+  /** The timeline that is being replayed. */
   readonly replayTimeline: number;
   /** pg_stat_wal_receiver.received_tli; null without a walreceiver. */
   readonly receivedTimeline: number | null;
-  /** The startup process waits for more WAL than there is. */
+  /** True if the startup process is waiting for more WAL. */
   readonly startupWaitsForWal: boolean;
-  /** Newest timeline with a history file in pg_wal. */
+  /** The newest timeline with a history file in pg_wal. */
   readonly newestTimeline: number;
 }
 
@@ -20,18 +22,13 @@ export interface WalEnd {
 }
 
 /**
- * Up to where a standby durably holds WAL, or null while that is not certain.
+ * Returns the position up to which a standby durably holds WAL, or null while that is uncertain.
  *
- * After a restart the received position is unset and the replayed one still climbs through WAL that was flushed, and acknowledged, before: taking
- * it for the end would understate the standby. The startup process asks for streaming only after it has read all local WAL
- * (WaitForWALToBecomeAvailable in xlogrecovery.c), so a received position that is set, or a startup process that waits, proves that
- * everything local was read. The received position itself begins anew at a segment's start then, hence the greater of the two.
+ * After a restart, the received position is unset, and replay is still working through WAL that was flushed and acknowledged earlier. The replay position would therefore understate the end. The startup process requests streaming only after it has read all local WAL (WaitForWALToBecomeAvailable in xlogrecovery.c), so a received position that is set, or a waiting startup process, proves that all of it was read. The received position then restarts at the start of a segment, so the greater of the two is used.
  *
- * A position found by replay may lie a little below the one that was received before the restart: the beginning of a record that never came to its end is
- * dropped. No commit is lost by that, since a commit is acknowledged only when its whole record is there.
+ * A position found by replay may be slightly lower than the one received before the restart, because an incomplete last record is dropped. This loses no commit, since a commit is acknowledged only when its whole record has arrived.
  *
- * The timeline needs care of its own: what was received may lie on a newer one than what was replayed. Without a walreceiver to say so, the end
- * is known once no newer history was fetched, or all is replayed.
+ * Received WAL may be on a newer timeline than replayed WAL. Without a walreceiver to report its timeline, the end is known only if no newer history was fetched, or once everything has been replayed.
  */
 export function walEnd(inputs: WalEndInputs): WalEnd | null {
   const { receiveLsn, replayLsn, replayTimeline, receivedTimeline } = inputs;

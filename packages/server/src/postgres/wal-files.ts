@@ -1,3 +1,5 @@
+// A minimal WAL reader, modelled on xlogreader.c. It is used to find the WAL end of a server that cannot be queried, and to analyze diverged WAL for a rewind.
+
 import { open, readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import { segmentName } from '@understudy/core/archive';
@@ -9,25 +11,22 @@ import { errnoOf } from './errors.ts';
 import { listHistoryFiles, readTimelineHistory } from './timeline-files.ts';
 import type { WalEnd } from './wal-end.ts';
 
-/** XLOG_BLCKSZ of every packaged PostgreSQL; a server with another one is not read. */
+/** XLOG_BLCKSZ of every packaged PostgreSQL. WAL with another page size is not read. */
 const PAGE_BYTES = 8192;
 const PAGE_HEADER_BYTES = 24;
 const FIRST_PAGE_HEADER_BYTES = 40;
 /** The high byte of XLOG_PAGE_MAGIC in all releases since 9.3. */
 const MAGIC = 0xd1;
-/** xlp_info: the page begins with the rest of a record; it begins anew where a record was given up. */
+/** Flags in xlp_info: the page starts with the continuation of a record, or it overwrites the continuation of an aborted record. */
 const CONTINUES = 0x01;
 const GIVEN_UP = 0x08;
 
 const RECORD_HEADER_BYTES = 24;
 const CRC_OFFSET = 20;
-/** XLOG_SWITCH of the resource manager XLOG: the rest of the segment holds nothing. */
+/** The XLOG_SWITCH record, after which the rest of the segment is unused. */
 const SWITCH = 0x40;
 
-/**
- * Where the WAL of a standby ends that takes none from anybody, by its files alone: the end of the last record that is whole, read from the latest restartpoint on with the checks that recovery
- * makes itself (xlogreader.c). Null where the files do not tell for certain.
- */
+/** Finds the WAL end of an isolated standby from its files alone. It reads from the latest restartpoint to the end of the last complete record, with the same checks as recovery (xlogreader.c). Returns null if the end is uncertain. */
 export async function readWalEnd(dataDirectory: string): Promise<WalEnd | null> {
   const { redoLsn, systemId } = await readControlFile(dataDirectory);
   const { newest } = await listHistoryFiles(dataDirectory);
@@ -35,48 +34,48 @@ export async function readWalEnd(dataDirectory: string): Promise<WalEnd | null> 
   const directory = join(dataDirectory, 'pg_wal');
   const segmentBytes = await segmentBytesOf(directory, await readdir(directory));
   const end = await endOfRecords(new WalPages(directory, lineage, systemId, segmentBytes), redoLsn);
-  // A restartpoint meanwhile may have removed what was still to be read.
+  // A concurrent restartpoint may have removed segments that had not been read yet.
   const isWhole = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
   return end !== null && isWhole && isOn(lineage, end) ? end : null;
 }
 
-/** Oldest first; the newest has no end. */
+/** A timeline and its ancestors, oldest first. The newest has no end. */
 type Lineage = readonly { readonly timeline: number; readonly endLsn: Lsn | null }[];
 
-/** Whether the file in which the WAL ends holds its own timeline there, and neither what was before it nor what the cluster has left behind. */
+/** True if the end position is within the range of the timeline whose file contains it: after that timeline's start, and not past the point where the cluster left it. */
 function isOn(lineage: Lineage, { timeline, lsn }: WalEnd): boolean {
   const index = lineage.findIndex(one => one.timeline === timeline);
   const [begin, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
   return lsn > begin && (end === null || lsn <= end);
 }
 
-/** Null when there is not even a first record. */
+/** Returns null if there is no valid record at `from`. */
 async function endOfRecords(pages: WalPages, from: Lsn): Promise<WalEnd | null> {
   let end: WalEnd | null = null;
   for await (const { next } of readRecords(pages, from)) end = { timeline: pages.timeline, lsn: next };
   return end;
 }
 
-/** A record whose checksum is right (XLogRecord in xlogrecord.h). */
+/** A WAL record with a valid checksum (XLogRecord in xlogrecord.h). */
 export interface WalRecord {
   readonly lsn: Lsn;
-  /** Where the one before it begins. */
+  /** The start of the previous record. */
   readonly previous: Lsn;
-  /** Where it ends. */
+  /** The end of this record. */
   readonly next: Lsn;
   readonly transaction: number;
   /** xl_rmid and xl_info. */
   readonly manager: number;
   readonly info: number;
-  /** What follows its header, up to {@link BODY_BYTES} at least. */
+  /** The bytes after the header. A long body is truncated, but not below {@link BODY_BYTES}. */
   readonly body: Buffer;
   readonly bodyBytes: number;
 }
 
-/** Enough for the names of all blocks of a record, and for all of a small one. A record may be a gigabyte long. */
+/** Enough for all block references of a record, and for the whole of a small record. A record can be a gigabyte long. */
 const BODY_BYTES = 1024;
 
-/** The records from this position on, for as long as they are whole and follow each other. */
+/** Yields the records from this position on, as long as they are complete and correctly linked. */
 export async function* readRecords(pages: WalPages, from: Lsn): AsyncGenerator<WalRecord, void> {
   let previous: Lsn | null = null;
   for (let at = from; ; ) {
@@ -89,10 +88,10 @@ export async function* readRecords(pages: WalPages, from: Lsn): AsyncGenerator<W
   }
 }
 
-/** Or one that was given up in the middle. */
+/** A record, or the position to resume at after an aborted record. */
 type RecordPlace = WalRecord | { readonly lsn: null; readonly next: Lsn };
 
-/** The record at `at`, or null when there is none that is whole and follows `previous`. */
+/** Returns the record at `at`, or null if there is no complete record that links back to `previous`. */
 async function readRecord(pages: WalPages, at: Lsn, previous: Lsn | null): Promise<RecordPlace | null> {
   let pageLsn = at - (at % BigInt(PAGE_BYTES));
   let page = await pages.read(pageLsn);
@@ -138,7 +137,7 @@ async function readRecord(pages: WalPages, at: Lsn, previous: Lsn | null): Promi
   };
 }
 
-/** Read at once: no segment is smaller, and the size of each is a power of two. */
+/** The read size. No segment is smaller, and segment sizes are powers of two. */
 const CHUNK_BYTES = 1_048_576n;
 
 interface Chunk {
@@ -147,7 +146,7 @@ interface Chunk {
   readonly bytes: Buffer;
 }
 
-/** The pages of WAL on the way to the newest timeline. */
+/** Reads WAL pages along the history that leads to the newest timeline. */
 export class WalPages {
   readonly #directory: string;
   readonly #lineage: Lineage;
@@ -163,12 +162,12 @@ export class WalPages {
     this.#segmentBytes = BigInt(segmentBytes);
   }
 
-  /** Of the file that held the last page that was read. */
+  /** The timeline of the file that contained the last page read. */
   get timeline(): number {
     return this.#timeline;
   }
 
-  /** The page that begins at `lsn`; null when there is none: what a recycled file still holds belongs elsewhere. */
+  /** Returns the page that starts at `lsn`, or null if there is none. Stale pages in a recycled file are recognized by their address. */
   async read(lsn: Lsn): Promise<Buffer | null> {
     const chunkLsn = lsn - (lsn % CHUNK_BYTES);
     if (this.#chunk?.lsn !== chunkLsn) this.#chunk = await this.#readChunk(chunkLsn);
@@ -183,7 +182,7 @@ export class WalPages {
     return page;
   }
 
-  /** From the newest timeline that has this segment, as recovery does it (XLogFileReadAnyTLI). */
+  /** Reads from the newest timeline that has this segment, as recovery does (XLogFileReadAnyTLI). */
   async #readChunk(lsn: Lsn): Promise<Chunk | null> {
     const segment = lsn / this.#segmentBytes;
     for (const [index, { timeline }] of [...this.#lineage.entries()].reverse()) {
@@ -202,13 +201,13 @@ export class WalPages {
     return pageLsn % this.#segmentBytes === 0n ? FIRST_PAGE_HEADER_BYTES : PAGE_HEADER_BYTES;
   }
 
-  /** The end of the segment in which the byte before `lsn` lies. */
+  /** Returns the end of the segment that contains the byte before `lsn`. */
   segmentEnd(lsn: Lsn): Lsn {
     return ((lsn + this.#segmentBytes - 1n) / this.#segmentBytes) * this.#segmentBytes;
   }
 }
 
-/** Null when there is no such file. */
+/** Returns null if the file does not exist. */
 async function readPart(path: string, offset: number): Promise<Buffer | null> {
   const file = await open(path, 'r').catch((error: unknown) => {
     if (errnoOf(error) === 'ENOENT') return null;

@@ -1,3 +1,5 @@
+// Tracks the clients that are connected to one proxy worker, issues their cancel keys and routes cancel requests.
+
 import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
@@ -9,10 +11,10 @@ import type { RouterFailure } from '@understudy/router/errors';
 import type { Session } from '@understudy/router/session/session';
 import type { Place } from './workers/place.ts';
 
-/** Of a server on Linux (PID_MAX_LIMIT): beyond it no client is taken for the sender of another one's notifications. */
+/** The largest PID on Linux (PID_MAX_LIMIT). Clients get higher numbers, so that none mistakes itself for the sender of another's notification. */
 const MAX_REAL_PROCESS_ID = 4_194_304;
 
-/** One client that has logged in. */
+/** A client that has logged in. */
 export interface Client {
   readonly key: BackendKey;
   readonly user: string;
@@ -25,7 +27,7 @@ export interface Client {
   readonly end: (failure: RouterFailure) => void;
 }
 
-/** The clients of one worker, by the keys with which they may be cancelled. A key tells which worker has given it out. */
+/** The clients of one worker, indexed by the process ID in their cancel key. That ID also identifies the worker that issued it. */
 export class Clients {
   readonly #clients = new Map<number, Client>();
   readonly #place: Place;
@@ -38,7 +40,7 @@ export class Clients {
     return this.#clients.size;
   }
 
-  /** Clients of all workers. */
+  /** Number of clients across all workers. */
   get total(): number {
     return this.#place.clients.total;
   }
@@ -57,7 +59,7 @@ export class Clients {
     for (const client of this.#clients.values()) client.end(failure);
   }
 
-  /** Ends those that rest: no statement is under way or waits, and no transaction is open. */
+  /** Disconnects the clients that have no running or waiting statement and no open transaction. */
   endResting(failure: RouterFailure): void {
     for (const client of this.#clients.values()) if (client.session?.activity === 'idle') client.end(failure);
   }
@@ -66,20 +68,20 @@ export class Clients {
     for (const { session } of this.#clients.values()) if (session !== null) yield session;
   }
 
-  /** Of this worker. */
+  /** Counts this worker's clients of a role. */
   countOfRole(user: string): number {
     let count = 0;
     for (const client of this.#clients.values()) if (client.user === user) count += 1;
     return count;
   }
 
-  /** Of all workers. */
+  /** Counts the clients of a role across all workers. */
   async totalOfRole(user: string): Promise<number> {
     const answers = await this.#place.ask({ kind: 'role', user });
     return answers.reduce((sum, answer) => sum + (answer.kind === 'role' ? answer.clients : 0), this.countOfRole(user));
   }
 
-  /** Protocol 3.2 has room for a key that cannot be guessed; 3.0 has four bytes. */
+  /** Creates a cancel key. Protocol 3.2 allows a secret that is long enough to be unguessable; 3.0 allows only four bytes. */
   newKey(minor: number): BackendKey {
     const { slot, slots } = this.#place;
     const draw = (): number => randomInt(Math.ceil(MAX_REAL_PROCESS_ID / slots), Math.floor(0x7fffffff / slots)) * slots + slot;
@@ -88,7 +90,7 @@ export class Clients {
     return { processId, secret: randomBytes(minor >= 2 ? 32 : 4) };
   }
 
-  /** Ends what the client with this key runs, whichever worker has it. */
+  /** Cancels the running statement of the client with this key, on whichever worker serves it. */
   async cancel(key: BackendKey): Promise<void> {
     const owner = key.processId % this.#place.slots;
     if (owner === this.#place.slot) return this.cancelOwn(key);
@@ -101,7 +103,7 @@ export class Clients {
     if (timingSafeEqual(client.key.secret, secret)) await client.session?.cancel();
   }
 
-  /** How many of this worker's clients do what. A replication connection counts as active. */
+  /** Counts this worker's clients by activity. A replication connection counts as active. */
   activities(): RouterTraffic['sessions'] {
     const count = { active: 0, idle: 0, inTransaction: 0, pinned: 0 };
     for (const { session } of this.#clients.values()) {

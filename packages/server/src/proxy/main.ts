@@ -1,3 +1,5 @@
+// Entry point of the proxy process. It serves clients itself, or runs a hub of worker threads if there are several workers. It exits when its supervisor does.
+
 import { channel } from '../store/link.ts';
 import { parentLink } from '../store/process-link.ts';
 import type { ToProxy } from './messages.ts';
@@ -6,7 +8,6 @@ import { threadProgram, WorkerHub } from './workers/hub.ts';
 import { onlyPlace } from './workers/place.ts';
 import { serveProxy } from './workers/serve.ts';
 
-/** The program of the proxy's process: the only worker itself, or the hub of several in threads. It ends when its supervisor does. */
 function main(): void {
   const link = parentLink();
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(signal, () => undefined);

@@ -1,36 +1,38 @@
+// The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their hub.
+
 import type { EventDraft, FailoverConfig } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
 import type { ServerSource } from '@understudy/router/topology/asked-topology';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 
-/** What a proxy is told first: its options, who knows the cluster, and on what to listen. */
+/** The first message to a proxy: its options, its topology source and the socket to listen on. */
 export type Begin = {
   readonly options: ProxyOptions;
-  /** The descriptor, in its own process, of a bound socket on which it listens; null: it binds the address of its options. */
+  /** Descriptor, in the proxy's process, of a bound socket to listen on. If null, the proxy binds the address in its options. */
   readonly listenFd: number | null;
 } & (
   | {
-      /** The cluster is known from the store, through the link. */
+      /** The topology comes from the store, over the IPC link. */
       readonly kind: 'begin';
       readonly failover: FailoverConfig;
       readonly viewTtlMs: number | null;
-      /** Where the members of this machine keep their things, each in a folder of its name; null: servers are reached by address alone. */
+      /** The directory with one subdirectory per member on this machine. If null, servers are reached over TCP only. */
       readonly membersDirectory: string | null;
     }
-  /** The servers themselves. */
+  /** The topology comes from polling the servers. */
   | { readonly kind: 'begin-asking'; readonly source: ServerSource }
 );
 
 export type ToProxy =
   | Begin
-  /** Other options for a proxy that runs. Where it listens, its workers and the router's role stay as they are. */
+  /** New options for a running proxy. The listen address, the number of workers and the router's role do not change. */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
-  /** What was heard through the store is all that there was at that moment, on this machine's monotonic clock (`process.hrtime`). */
+  /** All store updates up to `atNs` have been delivered. The time is on this machine's monotonic clock (`process.hrtime`). */
   | { readonly kind: 'view-confirmed'; readonly atNs: bigint }
-  /** Somebody looks at what is routed, or nobody does any more. */
+  /** Starts or stops the sampling of routed statements. */
   | { readonly kind: 'watch'; readonly active: boolean }
-  /** Take no more clients, end each of those that are there as soon as it rests, all of them after `drainMs`, and exit. */
+  /** Stop accepting clients, disconnect each one as soon as it is idle and the rest after `drainMs`, then exit. */
   | { readonly kind: 'stop'; readonly drainMs: number };
 
 export type FromProxy =
@@ -38,8 +40,8 @@ export type FromProxy =
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }
   | { readonly kind: 'event'; readonly event: EventDraft }
-  /** No client has a transaction open on the primary any more, for this switchover. */
+  /** No client has a transaction open on the primary any longer, so this switchover can proceed. */
   | { readonly kind: 'drained'; readonly intentId: string }
   | { readonly kind: 'failed'; readonly message: string }
-  /** It goes on with the options that it has. */
+  /** The proxy keeps running with its previous options. */
   | { readonly kind: 'reload-failed'; readonly message: string };

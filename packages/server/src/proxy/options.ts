@@ -1,36 +1,38 @@
+// The proxy's options and their defaults.
+
 import type { ConsistencyWish } from '@understudy/core/sql';
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
 import type { TlsMaterial } from './door/client-tls.ts';
 
-/** Whence the proxy has the SCRAM verifiers of the roles that log in to it. They must be the servers' own: it logs in to them with what clients prove. */
+/** The source of the SCRAM verifiers for client logins. They must match the servers' verifiers, because the proxy logs in to the servers with the keys from the client's login. */
 export type SecretSource =
   /** The function understudy.user_secret, which the router's role may call. */
   | { readonly kind: 'function' }
-  /** pg_authid, which the router's role may read. */
+  /** pg_authid, which the router's role must be allowed to read. */
   | { readonly kind: 'catalog' }
-  /** Roles by name with their passwords, or verifiers as pg_authid has them; nobody else may log in. */
+  /** Passwords, or verifiers in pg_authid's format, by role name. No other role may log in. */
   | { readonly kind: 'users'; readonly passwords: Readonly<Record<string, string>> };
 
-/** What a proxy must be told: of its router, and of the door that clients come in by. Times in milliseconds, sizes in bytes. */
+/** The router's options, plus those for accepting clients. Times are in milliseconds and sizes in bytes. */
 export interface ProxyOptions extends RouterOptions {
-  /** Address to listen on, and port; 0 takes a free one. */
+  /** The address and port to listen on. Port 0 picks a free one. */
   readonly host: string;
   readonly port: number;
-  /** Threads that serve clients; null: see {@link workersFor}. */
+  /** Number of threads that serve clients, or null for the default (see {@link resolveWorkerCount}). */
   readonly workers: number | null;
   readonly secrets: SecretSource;
-  /** Null answers SSLRequest with 'N'. */
+  /** If null, SSLRequest is declined with 'N'. */
   readonly tls: TlsMaterial | null;
-  /** Levels for the sessions of a role or a database that ask for none; a role's counts before a database's. */
+  /** Default consistency levels by role and by database. A role's level takes precedence. */
   readonly levels: {
     readonly roles: Readonly<Record<string, ConsistencyWish>>;
     readonly databases: Readonly<Record<string, ConsistencyWish>>;
   };
-  /** From the first byte to the end of authentication. */
+  /** Time limit from the first byte to the end of authentication. */
   readonly loginTimeoutMs: number;
-  /** The first refused login of a role from an address is answered this late, to slow guessing down; see LoginPenalties. */
+  /** Delay of the response to the first failed login of a role from an address. See `LoginThrottle`. */
   readonly failureDelayMs: number;
-  /** How long a role's secret is believed while no server can be asked for it. */
+  /** How long a cached verifier is used while no server is reachable. */
   readonly secretTtlMs: number;
   readonly maxSecrets: number;
 }
@@ -49,12 +51,12 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   maxSecrets: 10_000,
 };
 
-/** One, where nothing else is said: where router and servers share a few processors, another thread would take its time from the servers. */
+/** Returns the number of workers. The default is one, because on a machine with few cores another thread would take CPU time from the servers. */
 export function workersFor({ workers }: Pick<ProxyOptions, 'workers'>): number {
   return workers ?? 1;
 }
 
-/** What one of several workers is told: connections to servers, and waits for them, are shared out. Clients are counted together. */
+/** Returns the options for one of several workers. Limits on backend connections and queues are divided among the workers. The client limit is enforced across all of them. */
 export function shareOf(options: ProxyOptions, workers: number): ProxyOptions {
   const share = (total: number): number => Math.ceil(total / workers);
   return {

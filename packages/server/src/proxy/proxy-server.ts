@@ -1,3 +1,5 @@
+// The TCP server of one proxy worker. It accepts PostgreSQL clients, has them authenticated, and gives each a router session.
+
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { addPools, observed, type RoutableServer } from '@understudy/core/routing';
@@ -27,14 +29,14 @@ import { onlyPlace, type Place } from './workers/place.ts';
 
 const DRAIN_POLL_MS = 20;
 
-/** The wire-protocol door: accepts clients on one port and serves each from the primary and the replicas. */
+/** Accepts clients on one port and serves them from the primary and the replicas. */
 export class ProxyServer {
-  /** Read by all parts whenever they need it, and changed in place by {@link reload}. */
+  /** All components read this object on demand. {@link reload} updates it in place. */
   readonly #options: ProxyOptions;
   readonly #source: TopologySource;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #stats: StatsCounter = new StatsCounter();
-  /** For whoever looks at what is routed. */
+  /** Samples routed statements while a viewer is watching. */
   readonly statements: StatementWatch = new StatementWatch();
   readonly #place: Place;
   readonly #clients: Clients;
@@ -54,7 +56,7 @@ export class ProxyServer {
     this.#clients = new Clients(place);
   }
 
-  /** Listens; resolves with the address in use. Rejects when the port is taken or the certificate is not usable. */
+  /** Starts listening and resolves with the bound address. Rejects if the port is in use or the certificate is invalid. */
   async start(): Promise<{ readonly host: string; readonly port: number }> {
     const tables = new Tables(
       this.#sources(() => router.context),
@@ -96,10 +98,7 @@ export class ProxyServer {
     return this.#address(server);
   }
 
-  /**
-   * Takes on other options, for all clients that are there and those to come. Where it listens and its workers stay as they are; so does
-   * what a session was given when it began. Rejects, with nothing changed, when the certificate is not usable.
-   */
+  /** Applies new options to current and future clients. The listen address, the number of workers and the settings that a session received at login do not change. If the certificate is invalid, rejects and changes nothing. */
   async reload(next: ProxyOptions): Promise<void> {
     const tls = next.tls === null ? null : await ClientTls.create(next.tls);
     const { host, port, workers } = this.#options;
@@ -110,7 +109,7 @@ export class ProxyServer {
     running.router.onOptions();
   }
 
-  /** Takes no more clients, and ends each of those that are there as soon as it rests; resolves when all are gone, or the time is over. */
+  /** Stops accepting clients and disconnects each one as soon as it is idle. Resolves when none is left, or after `timeoutMs`. */
   async drain(limitMs: number): Promise<void> {
     this.#running?.server.close();
     const endMs = performance.now() + limitMs;
@@ -120,7 +119,7 @@ export class ProxyServer {
     }
   }
 
-  /** Ends all sessions and waits for their sockets. */
+  /** Terminates all sessions and waits for their sockets to close. */
   async stop(): Promise<void> {
     const running = this.#running;
     if (running === null) return;
@@ -133,7 +132,7 @@ export class ProxyServer {
     await closed;
   }
 
-  /** Clients with a transaction or a statement under way on the primary: a switchover waits for them. */
+  /** Number of clients with a transaction or statement in progress on the primary. A switchover waits for them. */
   get busyOnPrimary(): number {
     let busy = 0;
     for (const session of this.#clients.sessions()) if (session.busyOnPrimary) busy += 1;
@@ -194,11 +193,11 @@ export class ProxyServer {
     return { host: address, port };
   }
 
-  // ---- one client
+  // ---- Serving one client
 
   async #serve(socket: Socket): Promise<void> {
     const running = this.#running;
-    // Sockets that have not logged in are bounded as well: they cost memory for as long as the login may take.
+    // Unauthenticated sockets are limited too, because they hold memory until the login timeout.
     if (running === null || this.#sockets.size >= this.#options.maxClients * 2) {
       socket.destroy();
       return;
@@ -215,7 +214,7 @@ export class ProxyServer {
           return await this.#replicate(admission).catch((error: unknown) => void admission.socket.end(refusalOf(error as Error)));
         case 'cancel':
           await this.#clients.cancel(admission.key);
-          // PostgreSQL too closes the connection without an answer, once the cancel is on its way.
+          // Like PostgreSQL, close the connection without a response once the cancel has been sent.
           admission.socket.end();
           return;
         case 'closed':
@@ -239,7 +238,7 @@ export class ProxyServer {
       socket,
       user: running.router.users.of(identity, parameters.get('database') ?? identity.user, fixed, login),
       settings,
-      // What a login trigger has made of the session is on one connection only.
+      // The effects of a login trigger exist on only one connection, so the session stays on the primary.
       wishes: login.hasLoginTrigger ? { ...asked.wishes, route: 'primary' } : asked.wishes,
       token: asked.token,
       onEnd: () => this.#clients.remove(key),
@@ -253,7 +252,7 @@ export class ProxyServer {
     }
   }
 
-  /** Replication connections speak to the primary alone. */
+  /** Connects a replication client directly to the primary. */
   async #replicate(admitted: Admitted): Promise<void> {
     const { socket, identity, parameters, rest } = admitted;
     const running = this.#running;

@@ -1,11 +1,13 @@
+// The statistics that a proxy reports to its supervisor.
+
 import type { RouterTraffic } from '@understudy/core/routing';
 
-/** Counters since the start, and gauges of this moment. */
+/** Counters since the proxy started, and current gauges. */
 export interface ProxyStats extends RouterTraffic {
   readonly clients: number;
   readonly held: number;
   readonly writes: number;
-  /** Reads by the member that answered them, the primary's among them. */
+  /** Reads by the member that served them, including the primary. */
   readonly reads: Readonly<Record<string, number>>;
   readonly listening: { readonly host: string; readonly port: number } | null;
 }

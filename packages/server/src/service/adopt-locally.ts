@@ -1,3 +1,5 @@
+// Adopts a running PostgreSQL server as the primary of a new single-machine cluster. The cluster state goes into the supervisor's state file instead of etcd.
+
 import { existsSync } from 'node:fs';
 import { adoptedState, type FoundServer, inheritedSettings, judgeLocalAdoption } from '@understudy/core/adoption';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
@@ -34,15 +36,12 @@ interface Site extends Programs {
   readonly paths: ClusterPaths;
   readonly request: AdoptRequest;
   readonly dataDirectory: string;
-  /** From an adoption that was interrupted. */
+  /** The record left by an interrupted adoption, if any. */
   readonly known: AdoptionRecord | null;
   readonly connection: Connection;
 }
 
-/**
- * Writes the directory of a one-machine cluster whose primary is a server that already runs; `up` then starts it like any other. All checks come before the first write, and an
- * interrupted adoption can be repeated. Throws errors of the catalogue.
- */
+/** Creates the directory of a single-machine cluster whose primary is an already running server; `up` then starts it like any other cluster. All checks run before the first write, and an interrupted adoption can be repeated. Throws UnderstudyError. */
 export async function adoptLocally(loaded: LoadedSettings, paths: ClusterPaths, request: AdoptRequest): Promise<AdoptionReport> {
   requireNoCluster(paths);
   const known = await readAdoption(memberDirectory(paths, MEMBER));
@@ -111,7 +110,7 @@ async function perform(
   for (const folder of [paths.root, paths.run, paths.log]) makeFolder(folder);
   const lock = lockDirectory(paths.lock);
   try {
-    // Another command may have been faster.
+    // Another command may have created a cluster before the lock was taken.
     requireNoCluster(paths);
     writeMarker(paths, { ...markerOf(config.settings, provider), binDir: provider.binDirectory, port: ports.router, httpPort: ports.http });
     writeAdoptedServer(paths, server);
@@ -122,14 +121,14 @@ async function perform(
     await writeAdoption(account, options.directory, record);
     await adoptPrimary({ spec, record, connection, say: request.say });
     await disableDebianStart(record);
-    // Last, because the state is what lets `up` start.
+    // The state is written last, because `up` can start as soon as it exists.
     await EmbeddedStore.create(paths.state, state).close();
   } finally {
     lock.release();
   }
 }
 
-/** The members that `up` would create, with the running server in place of the first. */
+/** Builds the state with the members that `up` would create, with the running server as the first member. */
 async function stateOf({ loaded, config }: Site, { systemId, standing }: FoundServer, ports: Plan['ports']): Promise<ClusterState> {
   const { name, members, durability } = await firstState(loaded.settings, ports);
   const spec = { ...members[MEMBER]!, port: config.settings.memberPort };

@@ -1,3 +1,5 @@
+// Adopts a running PostgreSQL server as a member of a multi-machine cluster: inspects it, checks for problems, and applies the changes. Single-machine adoption shares the helpers in this file.
+
 import { realpath } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import {
@@ -37,15 +39,15 @@ import { markerOf } from './marker.ts';
 import { specOf } from './membership.ts';
 import type { ServiceSettings } from './settings.ts';
 
-/** The whole of one adoption, the waits for replication included. */
+/** Timeout of a whole adoption, including the waits for replication. */
 export const ADOPTION_MS = 300_000;
 
 export interface AdoptRequest {
-  /** Data directory of the running server; null: that of an adoption that was cut off. */
+  /** The data directory of the running server. Null resumes an interrupted adoption with its recorded directory. */
   readonly dataDirectory: string | null;
-  /** A superuser of the server; null: named like the account. */
+  /** A superuser of the server. Null uses the name of PostgreSQL's operating system account. */
   readonly role: string | null;
-  /** With it, by TCP at the member's address; null: by the Unix socket, as the account (`peer`). */
+  /** With a password, connects over TCP to the member's address. Null uses the Unix socket with `peer` authentication. */
   readonly password: string | null;
   readonly mode: 'adopt' | 'look';
   readonly say: (message: string) => void;
@@ -59,10 +61,7 @@ export interface AdoptionReport {
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }
 
-/**
- * Looks at a running server that Understudy did not start and, unless only that is asked for, or something speaks against it, makes it this machine's member as it is: it is
- * not restarted, and no data is copied. Asked again after it was cut off, it goes on. Throws errors of the catalogue.
- */
+/** Inspects a running external server and, unless this is a dry run or a check refuses, makes it this machine's member. The server is not restarted and no data is copied. Calling it again resumes an interrupted adoption. Throws UnderstudyError. */
 export async function adopt(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secrets);
@@ -131,7 +130,7 @@ class Adoption {
       await writeAdoption(account, options.directory, record);
       const site: AdoptionSite = { config, spec, record, found, connection, say: this.#request.say };
       if (found.standing.kind === 'replica') await adoptReplica(site, state!);
-      // What its agent has set since it leads must not be set back: acknowledgements rest on it.
+      // If the cluster already exists, do not reset the settings that the primary's agent has made since: commit acknowledgements depend on them.
       else if (!hasBegun(state)) {
         await adoptPrimary(site);
         await this.#begin(state, found.systemId, found.standing.timeline);
@@ -142,7 +141,7 @@ class Adoption {
     }
   }
 
-  /** The cluster begins in the store. */
+  /** Writes the cluster's initial state into etcd. */
   async #begin(seen: ClusterState | null, systemId: string, timeline: number): Promise<void> {
     const { paths } = this.#parts;
     const { settings, etcd, name } = this.#config;
@@ -179,7 +178,7 @@ class Adoption {
   }
 }
 
-/** How Understudy would run the server, to be compared with what was found. */
+/** Describes how Understudy would run the server, for comparison with how it runs now. */
 export async function wishOf(
   { name, settings, machineTls, applyDelayMs }: MemberConfig,
   {
@@ -204,7 +203,7 @@ export async function wishOf(
       refusal: await refusalOfBuild(provider, account, found.settings),
     },
     directory,
-    // Its own directory will be the account's; those above it are what they are.
+    // The member's directory will be owned by the account, so only the directories above it need checking.
     canEnterDirectory: await canReach(account, paths.members, 'enter'),
     hasTls: machineTls !== null,
     isDelayed: applyDelayMs > 0,
@@ -212,19 +211,19 @@ export async function wishOf(
   };
 }
 
-/** That this member leads it was judged before. */
+/** True if the store has an unreleased cluster with a primary. The adoption checks have already verified that the primary is this member. */
 function hasBegun(state: ClusterState | null): boolean {
   return state !== null && state.rule !== null && state.released === undefined;
 }
 
-/** In place of what was seen there, and of nothing else. */
+/** Writes `next` only if the store still holds `expected`. Returns true if the store holds `next` afterwards. */
 async function isPut(store: EtcdStore, seen: ClusterState | null, next: ClusterState): Promise<boolean> {
   const { revision, state } = await store.read();
   if (JSON.stringify(state) === JSON.stringify(next)) return true;
   return JSON.stringify(state) === JSON.stringify(seen) && (await store.change(revision, next)).kind === 'done';
 }
 
-/** The real path of the running server's data directory. Throws `bad-usage`, `adoption-refused`. */
+/** Returns the real path of the running server's data directory. Throws `bad-usage` or `adoption-refused`. */
 export async function directoryOf({ dataDirectory }: AdoptRequest, known: AdoptionRecord | null): Promise<string> {
   const named = dataDirectory ?? known?.dataDirectory;
   if (named === undefined)
@@ -239,7 +238,7 @@ export async function directoryOf({ dataDirectory }: AdoptRequest, known: Adopti
   return real;
 }
 
-/** How to log in to the server before it has our roles. Throws `adoption-refused`. */
+/** Returns the endpoint for logging in to the server before it has Understudy's roles. Throws `adoption-refused`. */
 export async function endpointOf(
   dataDirectory: string,
   account: Account | null,
@@ -256,7 +255,7 @@ export async function endpointOf(
   return { host: file.socketDirectory, port: file.port, user, password: '', as: account };
 }
 
-/** Runs with what the store holds at this moment; null: nothing. */
+/** Calls `use` with the store's current state, or with null if the store is empty. */
 async function withStore<T>({ etcd }: ServiceSettings, use: (state: ClusterState | null) => Promise<T>): Promise<T> {
   const store = await EtcdStore.open(etcd, null);
   try {
@@ -266,7 +265,7 @@ async function withStore<T>({ etcd }: ServiceSettings, use: (state: ClusterState
   }
 }
 
-/** In order, for people. */
+/** Describes the steps of the adoption, in order, for the user. */
 function stepsOf({ name, settings }: ServiceSettings, { standing, settings: { hba_file, config_file } }: FoundServer): readonly string[] {
   const files = [
     `Lines at the end of ${config_file} include the settings of ${name}; the file itself stays as it is.`,
@@ -286,7 +285,7 @@ function stepsOf({ name, settings }: ServiceSettings, { standing, settings: { hb
   ];
 }
 
-/** Turns a failure during an adoption into an error of the catalogue. */
+/** Converts an etcd or PostgreSQL error during adoption into an UnderstudyError. Other errors are returned unchanged. */
 export function refusalOf(error: unknown, { host, user }: Endpoint): unknown {
   if (error instanceof EtcdError) return new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
   if (!(error instanceof PostgresError)) return error;

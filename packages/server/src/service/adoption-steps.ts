@@ -1,3 +1,5 @@
+// The changes that adoption makes to a running primary or replica. The configuration files are rolled back if the server does not work with them.
+
 import { readFile } from 'node:fs/promises';
 import type { FoundServer } from '@understudy/core/adoption';
 import { type ClusterState, streamName, UnderstudyError } from '@understudy/core/cluster';
@@ -14,7 +16,7 @@ import { dropSlot, ensureSlot, listSlots } from '../postgres/slots.ts';
 import { pollUntil } from '../postgres/wait.ts';
 import type { ServiceSettings } from './settings.ts';
 
-/** All that an adoption works with. */
+/** The inputs of the adoption steps. */
 export interface AdoptionSite {
   readonly config: ServiceSettings;
   readonly spec: ServerSpec;
@@ -29,7 +31,7 @@ const LOGIN_MS = 30_000;
 const TRY_MS = 3000;
 const STREAM_MS = 60_000;
 
-/** Makes the running primary ready to be led: roles, files, and a login by which its agent will reach it. */
+/** Prepares a running primary for its agent: creates the roles, edits the configuration files and verifies that the agent can log in. */
 export async function adoptPrimary({ spec, record, connection, say }: Omit<AdoptionSite, 'config' | 'found'>): Promise<void> {
   say('Creating the roles.');
   await ensureRoles(connection, spec.credentials);
@@ -38,10 +40,7 @@ export async function adoptPrimary({ spec, record, connection, say }: Omit<Adopt
   await orElse(undo, () => requireLogin(memberEndpoint(spec)));
 }
 
-/**
- * Has the running replica stream from the primary of the cluster under its name there. The slot is made first, so that no WAL that it needs goes; when it does
- * not stream in time, its files are put back. The slot that it used before goes last.
- */
+/** Makes a running replica stream from the cluster's primary under its member name. The new slot is created first, so that no needed WAL is removed, and the previous slot is dropped last. If streaming does not start in time, the files are restored. */
 export async function adoptReplica({ config, spec, record, found, connection, say }: AdoptionSite, state: ClusterState): Promise<void> {
   const rule = state.rule!;
   const { host, port } = state.members[rule.primary]!;
@@ -69,11 +68,11 @@ export async function adoptReplica({ config, spec, record, found, connection, sa
     if (there) await dropSlot(primary, former);
     return true;
   };
-  // Its former sender takes a moment to end. What stays in use is another server's by now, and not ours to drop.
+  // The previous walsender takes a moment to exit. A slot that stays active now belongs to another server and is not dropped.
   await pollUntil(() => withConnection(leader, { deadlineMs: LOGIN_MS }, drop), { intervalMs: POLL_MS, deadlineMs: LOGIN_MS });
 }
 
-/** What has begun to go wrong is undone: the server goes on as it did before. */
+/** Runs `work`, and calls `undo` if it fails, so that the server continues as before. */
 async function orElse(undo: () => Promise<void>, work: () => Promise<void>): Promise<void> {
   try {
     await work();
@@ -83,13 +82,13 @@ async function orElse(undo: () => Promise<void>, work: () => Promise<void>): Pro
   }
 }
 
-/** Throws `adoption-failed`. */
+/** Waits until the replica streams through `slot`. Throws `adoption-failed` on timeout. */
 async function requireStream(connection: Connection, slot: string, primary: string, makeSlot: () => Promise<void>): Promise<void> {
   const streams = await pollUntil(
     async () => {
       const [rows] = await connection.query("SELECT slot_name FROM pg_catalog.pg_stat_wal_receiver WHERE status = 'streaming'");
       if (rows?.[0]?.['slot_name'] === slot) return true;
-      // The primary's agent knows of no such member yet, and drops its slot if it finds it unused.
+      // The primary's agent does not know this member yet, and drops its slot if it finds it inactive.
       await makeSlot();
       return null;
     },
@@ -101,12 +100,12 @@ async function requireStream(connection: Connection, slot: string, primary: stri
   });
 }
 
-/** As its agent will reach it. */
+/** Returns the endpoint that the member's agent will connect to. */
 function memberEndpoint({ settings, credentials }: AdoptionSite['spec']): Endpoint {
   return { host: settings.listenAddress, port: settings.port, ...asSuperuser(credentials) };
 }
 
-/** A reload takes a moment, and a replica must have replayed that the role was made. Throws `adoption-failed`. */
+/** Retries the login, because a reload takes a moment and a replica must first replay the role's creation. Throws `adoption-failed` on timeout. */
 async function requireLogin(endpoint: Endpoint): Promise<void> {
   let why = '';
   const login = (): Promise<true | null> =>
@@ -122,7 +121,7 @@ async function requireLogin(endpoint: Endpoint): Promise<void> {
     throw new UnderstudyError('adoption-failed', { why: `${endpoint.user} cannot log in: ${why}; its files were put back` });
 }
 
-/** Debian starts it with the machine no more: it would come up beside whoever leads then. */
+/** Stops Debian from starting the server at boot, when another member may be the primary. */
 export async function disableDebianStart({ startFile }: AdoptionRecord): Promise<void> {
   if (startFile === null) return;
   const text = await readFile(startFile, 'utf8');

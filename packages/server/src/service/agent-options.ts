@@ -1,3 +1,5 @@
+// Builds the options of the agent process for a member of a multi-machine cluster.
+
 import type { AgentOptions } from '../agent/messages.ts';
 import type { Provider } from '../postgres/index.ts';
 import { BINARY_COPIES, type ClusterPaths, memberDirectory } from '../supervisor/paths.ts';
@@ -5,18 +7,18 @@ import type { Secrets } from '../supervisor/secrets.ts';
 import { sourcePassword } from '../supervisor/standby-source.ts';
 import type { ServiceSettings } from './settings.ts';
 
-/** The part of a member's configuration that is about its server. */
+/** The part of a member's configuration that concerns its PostgreSQL server. */
 export type MemberConfig = Pick<ServiceSettings, 'name' | 'settings' | 'applyDelayMs' | 'machineTls'>;
 
 interface MachineParts {
   readonly paths: ClusterPaths;
   readonly secrets: Secrets;
   readonly provider: Provider;
-  /** Where PostgreSQL listens. */
+  /** The address that PostgreSQL listens on. */
   readonly listenHost: string;
 }
 
-/** What this machine's member is told, by its file and its secrets. */
+/** Combines the member's configuration file and secrets into the agent's options. */
 export function agentOptions(
   { name, settings, applyDelayMs, machineTls }: MemberConfig,
   { paths, secrets, provider, listenHost }: MachineParts,

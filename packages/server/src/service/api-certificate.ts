@@ -1,10 +1,12 @@
+// Loads the TLS certificate of a member's HTTP API and reloads it when it is renewed.
+
 import { createSecureContext } from 'node:tls';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { ApiServer, ApiTls } from '../api/index.ts';
 import { followFiles } from './follow-files.ts';
 import { readTls, type TlsFiles } from './settings.ts';
 
-/** The certificate that the API shows. Throws `bad-config`. */
+/** Reads and validates the API's certificate and key. Throws `bad-config`. */
 export function apiTls(files: TlsFiles): ApiTls {
   const { cert, key } = readTls(files);
   try {
@@ -15,7 +17,7 @@ export function apiTls(files: TlsFiles): ApiTls {
   return { cert, key };
 }
 
-/** Shows a renewed certificate to those who connect from then on. One that cannot be read, or is no certificate, is told to `warn`. Returns the end of it. */
+/** Watches the certificate files and uses a renewed certificate for new connections. An unreadable or invalid certificate is reported to `warn`. Returns a function that stops watching. */
 export function followApiCertificate(
   api: Pick<ApiServer, 'useTls'>,
   files: TlsFiles,

@@ -1,3 +1,5 @@
+// Keeps the TLS certificates of the etcd connection up to date with their files.
+
 import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
 import { followFiles } from './follow-files.ts';
@@ -5,7 +7,7 @@ import { readEtcdTls, type ServiceSettings } from './settings.ts';
 
 type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
 
-/** How to reach etcd, with its files as they are now; as they were when the settings were read, where that cannot be told. */
+/** Returns the etcd options with the current content of the certificate files. If they cannot be read, the content from when the settings were loaded is used. */
 export function etcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
   if (etcdTls === null) return etcd;
   try {
@@ -15,10 +17,7 @@ export function etcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
   }
 }
 
-/**
- * Shows renewed certificates to etcd, and trusts a renewed authority, from the next connection on. What etcd does not take is told to `warn`, and
- * all goes on as before. Returns the end of it.
- */
+/** Watches the certificate and CA files and uses renewed ones for new connections. If etcd rejects them, `warn` is called and the previous ones stay in use. Returns a function that stops watching. */
 export function followEtcdCertificate(
   store: Pick<EtcdStore, 'useTls'>,
   { etcd, etcdTls }: EtcdSettings,

@@ -1,8 +1,10 @@
+// Generates the commented configuration files that `understudy config example` prints.
+
 import { describeSettings, type SettingDescription } from '@understudy/core/schemas';
 
 type Kind = 'up' | 'member' | 'proxy';
 
-/** Settings of `up` that a member or a proxy has no use for. */
+/** Settings of `up` that do not apply to a member or a proxy. */
 const NOT_MEMBER = /^(port|replicas|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
 const NOT_PROXY =
   /^(httpHost|httpPort|memberPort|replicas|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
@@ -60,7 +62,7 @@ const PROXY = `# A view of the cluster that nobody has confirmed for this long s
 # viewTtlMs: 2000
 `;
 
-/** A commented configuration file: what must be said, then every other setting with its default. Pure. */
+/** Returns an example file with the required settings first, then every other setting with its default, commented out. */
 export function exampleFile(kind: Kind): string {
   const all = describeSettings();
   if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${commented(all)}`;

@@ -1,3 +1,5 @@
+// Decides how a member bootstraps a multi-machine cluster when etcd is empty: create the initial state, optionally with data from an archive, or wait.
+
 import { randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
@@ -26,10 +28,10 @@ interface MemberPlace extends Programs {
   readonly agent: AgentOptions;
 }
 
-/** What a member does that finds no cluster in etcd. `tell`: what it is busy with. */
+/** Returns what this member does if etcd has no cluster. `onProgress` receives descriptions of slow steps. */
 export function beginningOf(config: ServiceSettings, place: MemberPlace, tell: (what: string) => void, stop: AbortSignal): Beginning {
   const { name, restore, settings } = config;
-  // To begin anew with whoever comes first would lose what only the others hold.
+  // A former member must not create a new cluster: that would lose data that only the other members have.
   const { copy, promisedTerm } = readRemembered(place.paths, name);
   if (promisedTerm > 0 || (copy?.rule && existsSync(place.agent.directory)))
     return {
@@ -39,14 +41,14 @@ export function beginningOf(config: ServiceSettings, place: MemberPlace, tell: (
   if (restore !== null && restore.by !== name) return { kind: 'wait', why: `${restore.by} has not restored the data yet` };
   const state = async (): Promise<ClusterState> => {
     const empty = { ...initialState(settings.cluster, [], durabilityOf(settings)), ...standbyState(settings) };
-    // With a system identifier in the state, nobody makes an empty database.
+    // Once the state has a system identifier, no member runs initdb.
     const systemId = restore && (await restoreData(config, restore, place, tell, stop));
     return joined({ ...empty, id: randomUUID(), systemId, secretsGeneration: readGenerations(config.secrets).generation }, specOf(config));
   };
   return { kind: 'begin', state };
 }
 
-/** Returns the system identifier. Throws `archive-unusable`, `archive-foreign`, `moment-unreachable`. */
+/** Restores the member's data directory from the archive and returns its system identifier. Throws `archive-unusable`, `archive-foreign` or `moment-unreachable`. */
 async function restoreData(
   { settings }: ServiceSettings,
   { from, at }: NonNullable<ServiceSettings['restore']>,
@@ -56,7 +58,7 @@ async function restoreData(
 ): Promise<string> {
   await requireOwnArchive(archiveSpec(undefined, settings));
   const origin = await findOrigin({ kind: 'archive', from, moment: at });
-  // What an earlier attempt has left may be of another moment. No cluster has used it.
+  // Data left by an earlier attempt may be for another recovery target. No cluster has used it, so it is safe to remove.
   if (existsSync(paths.copying)) await removeMember(agent.directory);
   const spec = await prepareServer(agent, provider, account, null);
   if (existsSync(spec.paths.dataDirectory)) throw new UnderstudyError('restore-into-existing', { path: paths.root });

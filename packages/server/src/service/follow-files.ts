@@ -1,18 +1,20 @@
-/** As often as PostgreSQL's own certificate is looked at. */
+// Polls files that may be replaced while in use, such as certificates and secrets, and applies their new content.
+
+/** The same interval at which PostgreSQL's own certificate is checked. */
 const LOOK_INTERVAL_MS = 10_000;
 
-/** Texts of files that may be renewed while they are in use. */
+/** Callbacks for reading and applying a set of watched files. */
 export interface FollowedFiles<Texts extends object> {
-  /** As they are now. Throws where they cannot be read. */
+  /** Returns the current content. Throws if a file cannot be read. */
   read(): Texts;
-  /** Puts them to use; throws, and leaves everything as it was, where that cannot be. */
+  /** Puts new content into use. If that is not possible, it must throw and change nothing. */
   take(texts: Texts): void | Promise<void>;
-  /** Is told once why renewed files are not in use; they are tried again. */
+  /** Called once for each distinct reason why changed files are not in use. They are retried at every poll. */
   warn(why: string): void;
   readonly intervalMs?: number;
 }
 
-/** Looks at files now and then, and takes what differs from what is in use: certificates that were renewed. Returns the end of it. */
+/** Polls the files and applies their content whenever it differs from the content in use. Returns a function that stops polling. */
 export function followFiles<Texts extends object>(inUse: Texts, { read, take, warn, intervalMs }: FollowedFiles<Texts>): () => void {
   let last = JSON.stringify(inUse);
   let told = '';

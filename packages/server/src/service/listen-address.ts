@@ -1,19 +1,17 @@
+// Chooses the address that a service binds to, given the host name by which other machines reach it.
+
 import { lookup } from 'node:dns/promises';
 import { isIP } from 'node:net';
 import { isLoopback } from '../supervisor/tls.ts';
 
-/** All addresses of the machine. */
 const EVERYWHERE = '0.0.0.0';
 
-/** How a name is looked up on this machine: its addresses, none where it is unknown. */
+/** Resolves a host name to its addresses on this machine. The list is empty for an unknown name. */
 export type Resolve = (name: string) => Promise<readonly string[]>;
 
 const resolveHere: Resolve = async name => (await lookup(name, { all: true }).catch(() => [])).map(({ address }) => address);
 
-/**
- * Where a service listens that others reach under `host`. A machine's own name often means loopback to itself (Debian writes 127.0.1.1 into /etc/hosts), or
- * nothing yet (a pod that has just begun): then all of its addresses are listened on.
- */
+/** Returns the address to bind for `host`. A machine's own name often resolves to loopback (Debian writes 127.0.1.1 into /etc/hosts) or not at all (in a pod that has just started); the service then listens on all interfaces. */
 export async function listenAddress(host: string, resolve: Resolve = resolveHere): Promise<string> {
   if (isIP(host) !== 0 || isLoopback(host)) return host;
   const addresses = await resolve(host);

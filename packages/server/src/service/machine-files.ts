@@ -1,21 +1,23 @@
+// Generates the etcd, member and proxy configuration files for each machine of a multi-machine cluster.
+
 import { isIP } from 'node:net';
 import { stringify } from 'yaml';
 import { authority } from '../supervisor/ports.ts';
 
-/** What runs where: one address for each etcd node, member and proxy; one machine may have several. */
+/** The address of each etcd node, member and proxy. One machine may run several of them. */
 export interface Layout {
   readonly cluster: string;
   readonly etcd: readonly string[];
   readonly members: readonly string[];
   readonly proxies: readonly string[];
-  /** Where data goes on each machine. */
+  /** The directory for data on each machine. */
   readonly dataDirectory: string;
   readonly provider: 'embedded' | 'system';
-  /** The archive, and the moment of it, with which the cluster begins; absent: it begins empty. */
+  /** The archive and recovery target that the cluster starts from. Absent for an empty cluster. */
   readonly restore?: { readonly from: string; readonly at: string };
 }
 
-/** The configuration files of one address: name and text. Certificates, the CA and secrets lie beside them. Pure. */
+/** Returns the configuration files for one address, by file name. They expect the certificates, the CA and the secrets in the same directory. */
 export function filesOf(layout: Layout, address: string): ReadonlyMap<string, string> {
   const files = new Map<string, string>();
   const etcd = layout.etcd.indexOf(address);
@@ -27,13 +29,13 @@ export function filesOf(layout: Layout, address: string): ReadonlyMap<string, st
   return files;
 }
 
-/** All addresses, each once. */
+/** Returns the distinct addresses of the layout. */
 export function addressesOf({ etcd, members, proxies }: Layout): readonly string[] {
   return [...new Set([...etcd, ...members, ...proxies])];
 }
 
 function etcdFile(layout: Layout, address: string, name: string): string {
-  // etcd listens on addresses only, and a name may mean loopback to the machine that has it.
+  // etcd can only listen on IP addresses, and a machine's own name may resolve to loopback.
   const own = isIP(address) === 0 ? '0.0.0.0' : address;
   const trust = { 'cert-file': 'machine.crt', 'key-file': 'machine.key', 'trusted-ca-file': 'ca.crt', 'client-cert-auth': true };
   return headed(`etcd node ${name}; run it in this directory: etcd --config-file etcd.yaml`, {
@@ -46,14 +48,13 @@ function etcdFile(layout: Layout, address: string, name: string): string {
     'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${authority(each, 2380)}`).join(','),
     'initial-cluster-state': 'new',
     'initial-cluster-token': `understudy-${layout.cluster}`,
-    // A failover waits for etcd's own where the machine of its leader is the one that is lost. An election too many costs nothing: without the store nobody
-    // is demoted. Machines that are far from each other (10 ms and more) need more.
+    // If the lost machine also ran etcd's leader, a failover must wait for etcd's election, so the timeouts are short. A spurious election is harmless, because losing the store demotes no primary. Machines with 10 ms or more of latency between them need higher values.
     'heartbeat-interval': 100,
     'election-timeout': 500,
     'pre-vote': true,
     'auto-compaction-mode': 'periodic',
     'auto-compaction-retention': '1h',
-    // Off by default in a file, on by default on the command line (etcd 3.4).
+    // In etcd 3.4 this defaults to off in a configuration file, but to on for the command line.
     'enable-grpc-gateway': true,
     logger: 'zap',
     'log-level': 'warn',

@@ -1,3 +1,5 @@
+// Tracks the secrets of a running member or proxy during secret rotation.
+
 import type { Log } from '../log/log.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { type Generations, readGenerations, type Secrets, secretsInForce } from '../supervisor/secrets.ts';
@@ -5,13 +7,13 @@ import { followFiles } from './follow-files.ts';
 
 const LOOK_INTERVAL_MS = 2000;
 
-/** The secrets of a running service: its file may get a new generation at any time, and the store says which one is in use. */
+/** The secrets of a running service. Its secrets file may get a new generation at any time; the cluster state determines which generation is in use. */
 export class MachineSecrets {
   readonly #path: string;
   readonly #store: EtcdStore;
   #file: Generations;
 
-  /** Throws `state-corrupt`. */
+  /** Throws `state-corrupt` if the file cannot be read. */
   constructor(path: string, store: EtcdStore) {
     this.#path = path;
     this.#store = store;
@@ -22,22 +24,22 @@ export class MachineSecrets {
     return secretsInForce(this.#file, this.#store.current.state);
   }
 
-  /** The others of the file, the newest first. */
+  /** The file's generations other than the current one, newest first. */
   get others(): readonly Secrets[] {
     return [this.#file.newest, ...this.#file.earlier].filter(secrets => secrets !== this.current);
   }
 
-  /** Those that the cluster has left behind. */
+  /** The generations older than the current one. */
   get retired(): readonly Secrets[] {
     return this.#file.earlier.slice(this.#file.earlier.indexOf(this.current) + 1);
   }
 
-  /** The newest that this machine has. */
+  /** The number of the newest generation in this machine's file. */
   get generation(): number {
     return this.#file.generation;
   }
 
-  /** Calls `onChange` now, and whenever the file or the generation in use is another one. Returns the end of it. */
+  /** Calls `onChange` now, and whenever the file or the generation in use changes. Returns a function that stops watching. */
   follow(log: Log, onChange: () => void): () => void {
     let inUse: number | null = null;
     const unwatch = this.#store.watch({
@@ -52,7 +54,7 @@ export class MachineSecrets {
     const unfollow = followFiles(this.#file, {
       read: () => {
         const file = readGenerations(this.#path);
-        // An older file, or that of another cluster, would shut this machine out; on the primary, all the others.
+        // An older file, or that of another cluster, would lock this machine out. On the primary it would lock out all the others.
         if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
           throw new Error(`${this.#path} does not follow from the secrets that are in use`);
         return file;

@@ -2,7 +2,7 @@ import type { Settings } from '@understudy/core/cluster';
 import type { Provider } from '../postgres/provider.ts';
 import type { writeMarker } from '../supervisor/directory.ts';
 
-/** What a member's directory says of itself. */
+/** Builds the marker for the directory of a member of a multi-machine cluster. */
 export function markerOf(settings: Settings, provider: Provider): Parameters<typeof writeMarker>[1] {
   return {
     schema: 1,

@@ -1,3 +1,5 @@
+// The long-running service behind `understudy member`: one member of a multi-machine cluster, with its agent, its archiver and the HTTP API. It is the counterpart of the single-machine supervisor, with the cluster state in etcd.
+
 import { rmSync } from 'node:fs';
 import {
   type ClusterState,
@@ -46,44 +48,45 @@ import type { ServiceSettings, TlsFiles } from './settings.ts';
 /** How long PostgreSQL gets to shut down cleanly when the service stops. */
 const SHUTDOWN_DEADLINE_MS = 20_000;
 
-/** How long a handing over may take before the primary is stopped all the same. */
+/** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const HAND_OVER_MS = 15_000;
 
-/** A member that is released goes on answering for so long until the others are, and a moment more. */
+/** A released member keeps its API up for at most this long while the other members are released, plus a short grace period. */
 const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 const RELEASE_GRACE_MS = 200;
 
 const monotonicMs = (): number => performance.now();
 
+/** Returns true if the cluster is being released and all the given members have completed their release. */
 export function isReleasedBy({ released }: ClusterState, members: readonly string[]): boolean {
   return released !== undefined && members.every(id => released.done.includes(id));
 }
 
 export interface ServiceContext {
   readonly version: string;
-  /** Ends the service when it is aborted. */
+  /** Aborting this signal stops the service. */
   readonly stop: AbortSignal;
   readonly log: Log;
-  /** Says it in the log. */
+  /** Writes a message to the log at info level. */
   readonly say: (message: string) => void;
 }
 
-/** What a member's service is made of, once all of it was found in order. */
+/** The resources of a member's service, after the startup checks have passed. */
 export interface MemberParts {
   readonly paths: ClusterPaths;
   readonly secrets: MachineSecrets;
   readonly provider: Provider;
-  /** Where PostgreSQL listens. */
+  /** The address that PostgreSQL listens on. */
   readonly listenHost: string;
   readonly store: EtcdStore;
-  /** Reads the file again. */
+  /** Reads the configuration file again. */
   readonly load: () => ServiceSettings;
-  /** Throws when PostgreSQL would refuse these settings. */
+  /** Throws if PostgreSQL would reject these settings. */
   readonly check: (settings: Settings) => Promise<void>;
 }
 
-/** One machine's part of a larger cluster: the agent's process with its PostgreSQL, and the HTTP API. The rest is heard through the store. */
+/** Runs one member: the agent process with its PostgreSQL server, and the HTTP API. Everything about other machines arrives through the store. */
 export class MemberService {
   readonly #config: ServiceSettings;
   readonly #context: ServiceContext;
@@ -94,12 +97,12 @@ export class MemberService {
   readonly #operator: Operator;
   readonly #postgres: ServerSettings;
   #member: MemberProcess | null = null;
-  /** Null: the cluster has no archive. */
+  /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  /** The switchover that this member's agent was told to be drained for. */
+  /** The ID of the switchover for which the agent was last notified that all routers have drained. */
   #toldDrained: string | null = null;
   #isReleased = false;
-  /** Makes `run` come to its end. */
+  /** Makes `run` shut down and return. */
   #end: () => void = () => undefined;
 
   constructor(config: ServiceSettings, context: ServiceContext, parts: MemberParts) {
@@ -181,7 +184,7 @@ export class MemberService {
     return standbyState(this.#config.settings).standby?.source ?? null;
   }
 
-  /** A file outlives a promotion: what it says of a source then changes nothing. */
+  /** The configuration file may still name a source after the cluster was promoted. The setting is then ignored. */
   #warnOfSource({ standby, rule }: ClusterState): void {
     if (this.#sourceOfFile === null || standby || rule === null) return;
     this.#context.say(
@@ -189,7 +192,7 @@ export class MemberService {
     );
   }
 
-  /** Whoever asked for the release, by the API of this machine, is to hear that it is done. */
+  /** Keeps the API up until all members are released, so that a client that requested the release here gets its response. */
   async #whenAllReleased(): Promise<void> {
     const { store } = this.#parts;
     const end = monotonicMs() + RELEASE_WAIT_MS;
@@ -198,10 +201,7 @@ export class MemberService {
     await pause(RELEASE_GRACE_MS, this.#context.stop);
   }
 
-  /**
-   * A primary that is stopped on purpose hands over first, so that clients wait for a moment instead of an election. Whether a replica may take over
-   * is decided by its agent (in async durability none is in the cohort); where none may, it just stops.
-   */
+  /** A primary that is stopped deliberately switches over first, so that clients see a short pause instead of an election. The agents decide whether a replica is eligible (with async durability no replica is a synchronous standby). If none is, the primary just stops. */
   async #handOver(): Promise<void> {
     const { primary, members } = this.#status();
     const hasSuccessor = members.some(({ role, state }) => role === 'replica' && state === 'running');
@@ -236,7 +236,7 @@ export class MemberService {
     } else if (topic === NEWS && from !== this.#config.name) this.#events.hear(notice.content as EventDraft);
   }
 
-  /** When every router has said so, or there is none. */
+  /** Notifies the agent once every router has drained for the current switchover, or at once if there are no routers. */
   #noteDrained(state: ClusterState): void {
     const intent = drainingIntent(state);
     if (intent === null || intent.id === this.#toldDrained || !this.#routers.haveDrained(intent.id)) return;
@@ -249,7 +249,7 @@ export class MemberService {
     for (const event of eventsOfChange(before, after, cause)) this.#events.append(event);
   }
 
-  /** Hands new secrets to all that uses them on this machine. Returns the end of it. */
+  /** Takes part in secret rotation and passes new secrets to this machine's processes. Returns a function that stops both. */
   #followSecrets(apiPort: number): () => void {
     const { store, secrets } = this.#parts;
     const end = new AbortController();
@@ -307,20 +307,20 @@ export class MemberService {
     return new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent: event => void this.#events.append(event) });
   }
 
-  /** It begins when the cluster gets an archive, from whichever member's file. */
+  /** Starts the archiver once the cluster has an archive, which any member's file may configure, and sends it the current servers. */
   #tellArchiver(): void {
     if (this.#member !== null) this.#archiver ??= this.#startArchiver();
     const { state } = this.#parts.store.current;
     this.#archiver?.use({ ...archivedServers(state, this.#hearing.reports(), this.#config.name), state });
   }
 
-  /** By which the API is known; its certificate names no wildcard. */
+  /** The host name under which clients reach the API. A wildcard address would not match its certificate. */
   get #apiHost(): string {
     const { host, httpHost } = this.#config.settings;
     return isWildcard(httpHost) ? host : httpHost;
   }
 
-  /** Null: the API is plain HTTP. */
+  /** The API's certificate files, or null for plain HTTP. */
   get #apiFiles(): TlsFiles | null {
     return this.#config.httpTls === 'machine' ? this.#config.machineTls : null;
   }
@@ -353,7 +353,7 @@ export class MemberService {
     });
   }
 
-  /** Statements are routed on other machines; what is seen here is changes of the primary. */
+  /** Statements are routed on other machines, so a member traces only changes of the primary. */
   async #trace(): Promise<() => Promise<void>> {
     const settings = traceSettings(process.env);
     if (settings === null) return async () => undefined;
@@ -370,7 +370,7 @@ export class MemberService {
     return this.#hearing.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,
-      // Routers come and go with their machines, and clients have the others.
+      // Routers come and go with their machines, and clients can use the remaining ones.
       isRouterDown: false,
       endpoints: { router: this.#operator.url('router'), http: `${scheme}://${authority(this.#apiHost, settings.httpPort)}` },
       dataDirectory: paths.root,

@@ -1,3 +1,5 @@
+// Registers a member in the cluster state in etcd when its service starts, and applies the settings in its file to the state.
+
 import {
   type ClusterState,
   type MemberSpec,
@@ -16,7 +18,7 @@ import type { ServiceSettings } from './settings.ts';
 
 const RETRY_MS = 200;
 
-/** A member as its file says it. */
+/** Builds the member's spec from its configuration file. */
 export function specOf({
   name,
   settings,
@@ -31,10 +33,10 @@ export function specOf({
   return { ...newMember(name, settings.host, settings.memberPort), priority, nofailover, nosync, applyDelayMs, follows, zone, readWeight };
 }
 
-/** The state with this member in it, as its file says it; the same state when it says nothing new. Throws `too-many-members`. Pure. */
+/** Returns the state with this member added or updated, or the same object if nothing changes. Throws `too-many-members`. */
 export function joined(state: ClusterState, spec: MemberSpec): ClusterState {
   const known = state.members[spec.id];
-  // With what a later release has noted of it.
+  // Preserve any fields that a later release has stored for this member.
   const next = { ...known, ...spec, lifecycle: known?.lifecycle ?? spec.lifecycle };
   if (known && JSON.stringify(known) === JSON.stringify(next)) return state;
   if (!known && Object.keys(state.members).length > REPLICAS_MAX)
@@ -42,20 +44,20 @@ export function joined(state: ClusterState, spec: MemberSpec): ClusterState {
   return { ...state, members: { ...state.members, [spec.id]: next } };
 }
 
-/** The state in which a standby cluster has this source, as a member's file says it; no other cluster is changed by it. Pure. */
+/** Returns the state with the source of a standby cluster updated. Any other cluster's state is returned unchanged. */
 export function following(state: ClusterState, source: SourceSpec | null): ClusterState {
   const { standby } = state;
   if (!standby || source === null || JSON.stringify(standby.source) === JSON.stringify(source)) return state;
   return { ...state, standby: { ...standby, source } };
 }
 
-/** The state with the cluster's archive, as a member's file says it; the same state when it says nothing new. */
+/** Returns the state with the archive location from the settings, or the same object if nothing changes. */
 export function archiving(state: ClusterState, settings: Settings): ClusterState {
   const archive = archiveSpec(state.archive, settings);
   return archive === undefined || archive.to === state.archive?.to ? state : { ...state, archive };
 }
 
-/** Puts this machine's member on the list, or its new address; waits for the store. Returns the reason for the log, or null when nothing had to change. Throws `store-behind`. */
+/** Adds or updates this member in the store, retrying while the store is unreachable. Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts the member's persisted state. */
 export async function join(
   store: EtcdStore,
   config: ServiceSettings,

@@ -1,3 +1,5 @@
+// Opens the etcd store when a member or proxy starts, waiting until etcd is reachable and has a cluster.
+
 import type { ClusterState } from '@understudy/core/cluster';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
@@ -7,15 +9,12 @@ import type { ServiceSettings } from './settings.ts';
 
 const RETRY_MS = 500;
 
-/** What is done while etcd has no cluster. */
+/** What to do while etcd has no cluster: create its initial state, or wait. */
 export type Beginning =
   | { readonly kind: 'begin'; readonly state: () => Promise<ClusterState> }
   | { readonly kind: 'wait'; readonly why: string };
 
-/**
- * Opens the store as soon as it can be reached: a machine may come up before etcd does.
- * `onWait`: is told what is in the way, whenever that is something else. Null when it is stopped before that.
- */
+/** Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting whenever that reason changes. Returns null if `stop` is aborted first. */
 export async function openStore(
   config: Pick<ServiceSettings, 'etcd' | 'etcdTls'>,
   beginning: Beginning,
@@ -37,7 +36,7 @@ export async function openStore(
   return null;
 }
 
-/** For the log. */
+/** Formats the log message for waiting on the store. */
 export function waitingWords({ etcd }: Pick<ServiceSettings, 'etcd'>, why: string): string {
   return `Waiting for the store (${etcd.endpoints.join(', ')}): ${why}`;
 }

@@ -1,12 +1,14 @@
+// systemd socket activation for the proxy. systemd keeps the port open, so clients queue instead of being refused while the proxy restarts.
+
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { openHandle } from '../proxy/workers/bound-handle.ts';
 import { isLoopback } from '../supervisor/tls.ts';
 
-/** By which systemd says what it passes: sd_listen_fds(3). */
+/** The environment variables of socket activation; see sd_listen_fds(3). */
 const VARIABLES = ['LISTEN_PID', 'LISTEN_FDS', 'LISTEN_FDNAMES', 'LISTEN_PIDFDID'] as const;
 const FIRST_FD = 3;
 
-/** A port that somebody else holds open for us, whether we run or not. */
+/** A listening socket that systemd holds open whether or not the proxy is running. */
 export interface PassedSocket {
   readonly fd: number;
   readonly host: string;
@@ -15,16 +17,13 @@ export interface PassedSocket {
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-/** How many sockets are passed to the process with this id. Pure. */
+/** Returns the number of sockets passed to the process with this PID. */
 export function passedCount(env: Environment, pid: number): number {
   const count = env['LISTEN_FDS'] ?? '';
   return env['LISTEN_PID'] === String(pid) && /^\d{1,9}$/.test(count) ? Number(count) : 0;
 }
 
-/**
- * The socket that systemd passes to this process; null: none. Its variables are taken out of `env`, for they are not meant for children of ours. The
- * descriptor stays open as long as this process does. Throws `bad-socket`.
- */
+/** Returns the socket that systemd passed to this process, or null. Removes the activation variables from `env` so that child processes do not inherit them. The descriptor stays open for the life of the process. Throws `bad-socket`. */
 export function takePassedSocket(env: Record<string, string | undefined>, pid: number): PassedSocket | null {
   const count = passedCount(env, pid);
   for (const name of VARIABLES) delete env[name];
@@ -38,10 +37,7 @@ export function takePassedSocket(env: Record<string, string | undefined>, pid: n
   }
 }
 
-/**
- * Settings as they are with that socket: its port counts. The host stays the address by which others know this machine, unless it is one of the machine
- * itself and the socket is open to others: what they send is to be encrypted. Pure.
- */
+/** Returns the settings with the socket's port. The host stays the address under which other machines know this one, unless it is loopback while the socket accepts remote clients: the socket's address is then used, so that TLS is enabled. */
 export function listeningOn(settings: Settings, socket: PassedSocket | null): Settings {
   if (socket === null) return settings;
   const host = isLoopback(settings.host) && !isLoopback(socket.host) ? socket.host : settings.host;

@@ -1,3 +1,5 @@
+// Writes the output directory of `understudy init`: a certificate authority, and for each machine its configuration, certificate and secrets.
+
 import { createHash } from 'node:crypto';
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,14 +10,19 @@ import { addressesOf, filesOf, type Layout } from './machine-files.ts';
 
 export interface PreparedMachines {
   readonly addresses: readonly string[];
-  /** Files that somebody has edited, and which stay: what would have been written lies beside each, as `….new`. */
+  /** Files that an operator edited and that were therefore kept. The generated version is next to each, with the suffix `.new`. */
   readonly kept: readonly string[];
 }
 
 /**
- * Writes a directory for each address, and one for the authority. `new`: the directory must hold no authority yet. `renew`: authority, secrets and edited files stay,
- * and every machine gets a new certificate. `rotate`: new secrets as well, but for the superuser's password. `rotate-all`: that too.
- * `superuserRole`: of new secrets. Throws `not-our-directory`, `no-cluster`.
+ * Writes a directory for each address and one for the authority. `mode` is one of:
+ *
+ * - `new`: the directory must not contain an authority yet. `superuserRole` names the superuser in the new secrets.
+ * - `renew`: keeps the authority, the secrets and edited files, and issues a new certificate for every machine.
+ * - `rotate`: also generates new secrets, except for the superuser's password.
+ * - `rotate-all`: also generates a new superuser password.
+ *
+ * Throws `not-our-directory` or `no-cluster`.
  */
 export async function prepareMachines(
   directory: string,
@@ -29,7 +36,7 @@ export async function prepareMachines(
   if (how === 'new' && exists) throw new UnderstudyError('not-our-directory', { path: directory });
   if (how !== 'new' && !exists) throw new UnderstudyError('no-cluster', { path: directory });
   makePrivate(join(directory, 'ca'));
-  // Nothing in here is for a repository.
+  // The directory contains private keys, which must not be committed to a repository.
   writeFileSync(join(directory, '.gitignore'), '*\n');
   const authority = exists ? readPair(pair) : await createAuthority(layout.cluster, Date.now());
   if (!exists) {
@@ -57,12 +64,12 @@ export async function prepareMachines(
 
 const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.json');
 
-/** What the files in this directory were last written for; null: there are none. With another name or data directory a member would begin an empty cluster. */
+/** Returns the layout that this directory was last generated for, or null. It supplies the defaults, because a member with a different cluster name or data directory would start an empty cluster. */
 export function lastLayout(directory: string): Layout | null {
   return existsSync(layoutPath(directory)) ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as Layout) : null;
 }
 
-/** Files that we write and people edit. What we wrote is remembered by its hash, so that only what nobody has touched is written anew. */
+/** Generated files that operators may edit. Their hashes are recorded, so that only unedited files are overwritten. */
 class WrittenFiles {
   readonly #directory: string;
   readonly #record: string;
@@ -84,7 +91,7 @@ class WrittenFiles {
     else this.#hashes[name] = hashOf(text);
   }
 
-  /** Which ones were kept. */
+  /** Saves the hashes and returns the names of the edited files that were kept. */
   end(): readonly string[] {
     writeFileSync(this.#record, `${JSON.stringify(this.#hashes, null, 2)}\n`);
     return this.#kept;

@@ -1,3 +1,5 @@
+// The long-running service behind `understudy proxy` for a multi-machine cluster. It supervises the proxy process and publishes the router's status through etcd.
+
 import type { EventDraft } from '@understudy/core/cluster';
 import { onReload } from '../settings/reloads.ts';
 import { makeFolder } from '../supervisor/directory.ts';
@@ -20,18 +22,18 @@ import { pause } from '../waiting.ts';
 import { ROUTERS, type RouterWord } from './routers.ts';
 import { readTls, type ServiceSettings } from './settings.ts';
 
-/** How often a router says how it is, at least; the answer also shows how old its view of the cluster is. */
+/** How often the router publishes its report. The store's response also confirms that the router's view of the cluster is current. */
 const WORD_INTERVAL_MS = 250;
 
 export interface ProxyContext extends ServiceContext {
-  /** The port, where somebody else holds it open; null: it is ours, while we run. */
+  /** The socket from systemd socket activation, or null if the proxy binds its own port. */
   readonly socket: PassedSocket | null;
 }
 
-/** Runs one proxy on this machine until it is stopped. Any number may run; none of them keeps anything. Throws errors of the catalogue. */
+/** Runs one proxy until it is stopped. Proxies are stateless, so any number may run. Throws UnderstudyError. */
 export async function runProxy(config: ServiceSettings, context: ProxyContext, reload: () => ServiceSettings): Promise<void> {
   const paths = clusterPaths(config.settings.data);
-  // Before anything is made, or waited for.
+  // Fail on unreadable secrets before creating directories or waiting for the store.
   readSecrets(config.secrets);
   for (const folder of [paths.root, paths.run, paths.log]) makeFolder(folder);
   const lock = lockDirectory(paths.lock);
@@ -112,7 +114,7 @@ async function serve(
     say('Stopping…');
   } finally {
     unfollow();
-    // Whoever is in the middle of something is served to its end, by a view that is confirmed as before.
+    // Keep confirming the view while clients drain, so that they can finish their work.
     const speaking = setInterval(() => void speak(), WORD_INTERVAL_MS);
     await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(speaking));
   }

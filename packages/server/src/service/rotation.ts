@@ -1,3 +1,5 @@
+// Coordinates the rotation of secrets. The operator copies a new secrets file to every machine; each machine announces its newest generation through the store, and the primary's service switches the cluster over once all have it. The secrets themselves never pass through the store.
+
 import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { draft } from '../supervisor/member-process.ts';
@@ -5,14 +7,14 @@ import { pause } from '../waiting.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import type { Routers } from './routers.ts';
 
-/** The topic under which a member says which generation of secrets it has. */
+/** The notice topic under which a member announces its newest generation of secrets. */
 const SECRETS = 'secrets';
 const ROUND_MS = 1000;
 
-/** The newest generation of secrets that each has, by name. */
+/** The newest generation of secrets that each member or router has. */
 type Held = ReadonlyMap<string, number>;
 
-/** The newest generation that anybody has, and who lacks it; null: it is in use. Every member counts, also one that is away: it would come back shut out. Pure. */
+/** Returns the newest generation that any machine has, with the names of those that lack it, or null if it is already in use. Unreachable members count too, because they would otherwise be locked out when they return. */
 export function nextRotation(
   { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,
   ofMembers: Held,
@@ -32,7 +34,7 @@ interface RotationPorts {
   readonly onEvent: (event: EventDraft) => void;
 }
 
-/** A member's part, until the signal: it says when it has new secrets, and the primary's puts them in use once all machines have them. */
+/** Runs until `end` is aborted. Announces this member's new secrets and, on the primary, activates them once all machines have them. */
 export async function takePartInRotations({ self, store, secrets, routers, onEvent }: RotationPorts, end: AbortSignal): Promise<void> {
   const held = new Map<string, number>();
   const unwatch = store.watchNotices(({ topic, from, content }) => {
@@ -40,11 +42,11 @@ export async function takePartInRotations({ self, store, secrets, routers, onEve
   });
   let told = '';
   const round = async (): Promise<void> => {
-    // Again and again: a notice ends with its lease.
+    // Announce in every round, because a notice expires with its lease.
     if (secrets.generation > (store.current.state.secretsGeneration ?? 0)) await store.notify(SECRETS, self, secrets.generation);
     const { revision, state } = store.current;
     const next = nextRotation(state, held, routers.secretsGenerations);
-    // In a pause no agent would give the roles their new passwords.
+    // While the cluster is paused, no agent would set the roles' new passwords.
     if (next === null || state.rule?.primary !== self || state.paused) return;
     if (next.lacking.length > 0) {
       const message = `New secrets (generation ${next.generation}) are waiting: copy secrets.json to the machines of ${next.lacking.join(', ')}.`;
@@ -56,7 +58,7 @@ export async function takePartInRotations({ self, store, secrets, routers, onEve
       );
   };
   while (!end.aborted) {
-    // A store that does not answer is told of elsewhere.
+    // An unreachable store is reported elsewhere.
     await round().catch(() => undefined);
     await pause(ROUND_MS, end);
   }

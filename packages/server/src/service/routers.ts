@@ -1,24 +1,26 @@
+// Tracks the routers of a multi-machine cluster from the reports that they publish through the store.
+
 import { addTraffic, type RouterTraffic } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
 import type { Notice } from '../store/etcd/known.ts';
 
-/** The topic under which a router says how it is. */
+/** The notice topic under which routers publish their reports. */
 export const ROUTERS = 'routers';
-/** The topic of events: what one machine did, for the logs of all. */
+/** The notice topic under which each machine shares its events with the logs of all members. */
 export const NEWS = 'news';
 
-/** What a router says of itself, twice a second and whenever it has drained. */
+/** A router's report, published periodically and whenever it has drained. */
 export interface RouterWord {
   readonly host: string;
   readonly port: number;
-  /** The switchover for which no client has a transaction open on the primary any more. */
+  /** The ID of the switchover for which no client has an open transaction on the primary any more. */
   readonly drained: string | null;
   readonly status: RouterStatus;
-  /** The newest secrets that it has; absent where it is of an earlier release. */
+  /** The router's newest generation of secrets. Absent in reports from earlier releases. */
   readonly secretsGeneration?: number;
 }
 
-/** The routers of the cluster, as far as their processes live. */
+/** The latest report of each live router. */
 export class Routers {
   readonly #words = new Map<string, RouterWord>();
 
@@ -27,7 +29,7 @@ export class Routers {
     else this.#words.set(from, content as RouterWord);
   }
 
-  /** Whether nobody holds a transaction open on the primary for this switchover; so it is when there are no routers. */
+  /** Returns true if every router has drained for this switchover, or if there are no routers. */
   haveDrained(intentId: string): boolean {
     return [...this.#words.values()].every(({ drained }) => drained === intentId);
   }
@@ -36,13 +38,13 @@ export class Routers {
     return new Map([...this.#words].map(([name, word]) => [name, word.secretsGeneration ?? 0]));
   }
 
-  /** The first of them, by name: where to connect. */
+  /** The address of the first router by name, for connection strings. Null if there is no router. */
   get address(): { readonly host: string; readonly port: number } | null {
     const first = [...this.#words.keys()].toSorted()[0];
     return first === undefined ? null : this.#words.get(first)!;
   }
 
-  /** All of them as one. */
+  /** The statistics of all routers, summed. */
   get status(): RouterStatus {
     const reads: Record<string, number> = {};
     let traffic: RouterTraffic | undefined;

@@ -1,3 +1,5 @@
+// Startup of `understudy member`: checks the configuration, locks the directory, waits for the store and then runs the MemberService.
+
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -25,11 +27,11 @@ import { openWaitingApi } from './waiting-api.ts';
 import { openWay } from './way.ts';
 import { isReleasedBy, MemberService, type ServiceContext } from './member-service.ts';
 
-/** Runs one member on this machine until it is stopped, or has left the cluster. Throws errors of the catalogue. */
+/** Runs one member until it is stopped or removed from the cluster. Throws UnderstudyError. */
 export async function runMember(config: ServiceSettings, context: ServiceContext, load: () => ServiceSettings): Promise<void> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secrets);
-  // Before anything is changed: one that has no certificate to show does not join.
+  // Validate the API's certificate before changing anything, so that a misconfigured member does not join.
   if (config.httpTls === 'machine' && config.machineTls) apiTls(config.machineTls);
   const programs = await findPrograms(config.settings);
   const { provider, account } = programs;
@@ -70,7 +72,7 @@ export async function runMember(config: ServiceSettings, context: ServiceContext
   }
 }
 
-/** The store, as soon as it can be reached; until then the API says what is waited for. Null: the service was stopped before that. */
+/** Waits for the store, while a temporary API reports the reason for waiting. Returns null if the service is stopped first. */
 async function firstContact(
   config: ServiceSettings,
   beginning: (tell: (what: string) => void) => Beginning,
@@ -91,7 +93,7 @@ async function firstContact(
   }
 }
 
-/** A member without data would take a copy: not beside a server that runs there already, and was perhaps to be adopted. Throws `port-taken`. */
+/** A member without data would clone the primary. Refuse if its port is in use, since the server there may have been meant for adoption. Throws `port-taken`. */
 async function requireRoom(paths: ClusterPaths, { name, settings: { host, memberPort: port } }: ServiceSettings): Promise<void> {
   const directory = memberDirectory(paths, name);
   if (existsSync(join(directory, 'data')) || (await readAdoption(directory)) !== null || (await isPortFree(host, port).catch(() => true)))

@@ -1,3 +1,5 @@
+// The startup check of a proxy for external servers: can the router's role log in, do the servers belong to one cluster, and how can client passwords be verified?
+
 import { type Address, addressName, ASK_IDENTITY } from '@understudy/core/routing';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { ProxyOptions, SecretSource } from '../proxy/options.ts';
@@ -8,16 +10,16 @@ import { LoginRefused } from '@understudy/router/servers/server-login';
 import { ProtocolError } from '@understudy/wire';
 
 const OLDEST_VERSION = 14;
-/** The server starts, stops or is full: it may take the login soon. */
+/** SQLSTATEs of a server that is starting, stopping or out of resources, and may accept the login soon. */
 const NOT_NOW = /^(?:57P0\d|53\w{3})$/;
 
-/** Whether the role may call understudy.user_secret, and read pg_authid. */
+/** Checks whether the role may call understudy.user_secret, and whether it may read pg_authid. */
 const ASK_SECRETS = `SELECT
   (SELECT bool_or(pg_catalog.has_function_privilege(p.oid, 'EXECUTE') AND pg_catalog.has_schema_privilege(n.oid, 'USAGE'))
      FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'understudy' AND p.proname = 'user_secret'),
   pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT')`;
 
-/** What a server said when the router's role came to it for the first time. */
+/** The result of the router role's first connection to a server: no response, a rejected login, or the server's details. */
 export type ServerCheck =
   | { readonly server: string; readonly kind: 'silent'; readonly why: string }
   | { readonly server: string; readonly kind: 'refuses'; readonly why: string }
@@ -25,13 +27,13 @@ export type ServerCheck =
       readonly server: string;
       readonly kind: 'answers';
       readonly version: string;
-      /** Null when it will not say. */
+      /** Null if the server refused the query. */
       readonly systemIdentifier: string | null;
-      /** Where the role may look up secrets; null: nowhere. */
+      /** How the role can look up password verifiers; null if it cannot. */
       readonly secrets: 'function' | 'catalog' | null;
     };
 
-/** Goes to one server as the router's role. Never rejects. */
+/** Connects to one server as the router's role and checks it. Never rejects. */
 export async function checkServer(
   address: Address,
   { router, serverTls, connectTimeoutMs }: Pick<ProxyOptions, 'router' | 'serverTls' | 'connectTimeoutMs'>,
@@ -68,15 +70,12 @@ async function identityOf(connection: ServerConnection): Promise<string | null> 
   }
 }
 
-/** Whether a proxy can begin: with which secrets; or what it has to wait for. */
+/** Either the proxy can start, with this source of password verifiers, or it must wait. */
 export type CheckResult =
   | { readonly kind: 'ready'; readonly secrets: SecretSource; readonly silent: readonly string[] }
   | { readonly kind: 'wait'; readonly why: string };
 
-/**
- * Judges what the servers said. Those that do not answer are not waited for as long as another one does. `passwords`: the operator's own list of roles.
- * Throws `router-refused`, `no-user-secrets`, `different-clusters`, `server-too-old`. Pure.
- */
+/** Decides from the checks whether the proxy can start. One responding server is enough. `passwords` is the content of the --users file, or null. Throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`. */
 export function judgeChecks(checks: readonly ServerCheck[], role: string, passwords: Readonly<Record<string, string>> | null): CheckResult {
   const why = (kind: 'silent' | 'refuses'): string[] =>
     checks.flatMap(check => (check.kind === kind ? [`${check.server}: ${check.why}`] : []));
@@ -96,7 +95,7 @@ export function judgeChecks(checks: readonly ServerCheck[], role: string, passwo
   const silent = why('silent');
   if (passwords !== null) return { kind: 'ready', secrets: { kind: 'users', passwords }, silent };
   const kinds = answers.map(({ secrets }) => secrets);
-  // A replica that has not replayed the function yet does, soon.
+  // One server with the function is enough: a replica that lacks it will replay its creation soon.
   const kind = kinds.find(secrets => secrets === 'function') ?? kinds.find(secrets => secrets === 'catalog');
   if (!kind) throw new UnderstudyError('no-user-secrets', { role });
   return { kind: 'ready', secrets: { kind }, silent };

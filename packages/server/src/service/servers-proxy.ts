@@ -1,3 +1,5 @@
+// Runs a proxy for PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). There is no store and no child process: the proxy runs in this process, controlled through a message channel.
+
 import { MessageChannel } from 'node:worker_threads';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { type Address, addressName } from '@understudy/core/routing';
@@ -20,27 +22,24 @@ import { pause } from '../waiting.ts';
 import { checkServer, judgeChecks } from './server-check.ts';
 
 const RETRY_MS = 500;
-/** Clients are told at once; a proxy that has not ended by then ends with this process. */
+/** How long after the drain timeout to wait for the proxy. If it has not stopped by then, it ends with this process. */
 const STOP_DEADLINE_MS = 5_000;
 
-/** All that a proxy must be told that stands in front of servers which Understudy did not start. */
+/** The configuration of a proxy for external servers. */
 export interface ServersProxyConfig {
   readonly source: ServerSource;
   readonly router: ProxyOptions['router'];
-  /** Roles that may log in, with their passwords; null: as the servers have them. */
+  /** The roles that may log in, with their passwords. Null uses the servers' own roles. */
   readonly passwords: Readonly<Record<string, string>> | null;
-  /** Of them, those of routing, proxy and tls, and where to listen. */
+  /** Only the `routing`, `proxy` and `tls` settings and the listen address are used. */
   readonly settings: Settings;
-  /** The descriptor of a bound socket on which it listens instead; null: none. */
+  /** The descriptor of an already bound socket to listen on, or null to bind the port. */
   readonly listenFd: number | null;
-  /** The configuration file; null: there is none. */
+  /** The configuration file, or null if there is none. */
   readonly file: string | null;
 }
 
-/**
- * Runs a proxy in this process until it is stopped, in front of servers whose roles it asks them for. It keeps nothing, and changes nothing on them.
- * Throws errors of the catalogue; `router-refused`, `no-user-secrets`, `different-clusters` and `server-too-old` are about the servers.
- */
+/** Runs the proxy until it is stopped. It discovers the primary and the replicas by querying the servers, keeps no state and changes nothing on them. Throws UnderstudyError; `router-refused`, `no-user-secrets`, `different-clusters` and `server-too-old` concern the servers. */
 export async function runServersProxy(
   config: ServersProxyConfig,
   { stop, say }: Pick<ServiceContext, 'stop' | 'say'>,
@@ -81,7 +80,7 @@ export async function runServersProxy(
   }
 }
 
-/** One worker in this thread, or several in threads of their own. */
+/** Runs a single worker in this thread, or several in worker threads. */
 function start(begin: Begin, port: MessageChannel['port2'], onEnd: (code: number) => void): void {
   const link = portLink(port);
   const slots = workersFor(begin.options);
@@ -123,7 +122,7 @@ async function reloaded(before: ServersProxyConfig, reload: () => ServersProxyCo
   return optionsOf(config, await tlsOf(config), now);
 }
 
-/** Goes to the servers until one of them answers; null when it is stopped before that. */
+/** Checks the servers until one responds, and returns the source of password verifiers. Returns null if `stop` is aborted first. */
 async function secretsOf(config: ServersProxyConfig, stop: AbortSignal, say: (message: string) => void): Promise<SecretSource | null> {
   const options = optionsOf(config, null, { kind: 'function' });
   let said = '';
@@ -148,7 +147,7 @@ function tellOnce(message: string, before: string, say: (message: string) => voi
   return message;
 }
 
-/** Or why they are not known. */
+/** Returns the servers' addresses, or an error message if Patroni cannot be queried. */
 async function serversOf(source: ServerSource): Promise<readonly Address[] | string> {
   return source.kind === 'addresses' ? source.addresses : await membersOf(source.apis).catch((error: Error) => error.message);
 }

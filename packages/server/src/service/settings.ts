@@ -1,3 +1,5 @@
+// Loads and validates the configuration file of `understudy member` and `understudy proxy`: the settings of `up`, plus those for etcd, certificates and the member's role.
+
 import { dirname, resolve } from 'node:path';
 import { type Moment, parseMoment } from '@understudy/core/archive';
 import { APPLY_DELAY_MS_MAX, didYouMean, isMemberId, type Settings, UnderstudyError } from '@understudy/core/cluster';
@@ -9,7 +11,7 @@ import { readConfigFile, readNamedFile } from '../settings/file.ts';
 import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 
-/** One node of etcd gets this part of a lease to answer before the next one is asked. */
+/** An etcd node gets the lease duration divided by this number to respond before the next node is tried. */
 const ATTEMPTS_A_LEASE = 2;
 
 const path = z.string('must be a path').min(1, 'must not be empty');
@@ -21,7 +23,7 @@ const moment = z.string('must be a time').transform((text, context): Moment => {
   return z.NEVER;
 });
 
-/** What a machine of a larger cluster must be told beyond the settings of `up`. */
+/** The keys that a service's file has in addition to the settings of `up`. */
 const schema = z.strictObject({
   name: z
     .string('must be the name of this member or proxy, e.g. n1')
@@ -51,33 +53,33 @@ const schema = z.strictObject({
     .default(null),
 });
 
-/** Certificate files of this machine, in PEM. */
+/** This machine's certificate files, in PEM format. */
 export interface TlsFiles {
   readonly ca: string;
   readonly cert: string;
   readonly key: string;
 }
 
-/** Files of the way to etcd, in PEM; without a certificate there is a password, or nothing. */
+/** The PEM files for connecting to etcd. Without a client certificate, etcd uses a password or no authentication. */
 export interface EtcdTlsFiles {
   readonly ca: string;
   readonly cert: string | null;
   readonly key: string | null;
 }
 
-/** Everything that `member` and `proxy` are told by their file, complete and checked. Paths are absolute. */
+/** The validated configuration of a member or proxy. All paths are absolute. */
 export interface ServiceSettings {
   readonly name: string;
   readonly file: string;
   readonly secrets: string;
   readonly etcd: EtcdStoreOptions;
-  /** Where the texts of `etcd.tls` come from: they may be renewed while they are in use. */
+  /** The files behind `etcd.tls`, which may be renewed while in use. */
   readonly etcdTls: EtcdTlsFiles | null;
-  /** Between the machines, where `tls` of the settings is between clients and a router. Null: nothing there is encrypted. */
+  /** TLS between the machines (`settings.tls` is between clients and a router). Null disables encryption between machines. */
   readonly machineTls: TlsFiles | null;
-  /** Of the API: `machine` shows the certificate of `machineTls`; `off` is plain HTTP. */
+  /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
   readonly httpTls: 'off' | 'machine';
-  /** A router that has not been able to confirm its view for this long stops `strong` reads. */
+  /** A router that cannot confirm its view of the cluster for this long stops serving `strong` reads. */
   readonly viewTtlMs: number;
   readonly priority: number;
   readonly nofailover: boolean;
@@ -86,13 +88,13 @@ export interface ServiceSettings {
   readonly follows: string | null;
   readonly zone: string | null;
   readonly readWeight: number;
-  /** What a new cluster begins with, and which member fetches it; of no effect once there is a cluster. Null: nothing. */
+  /** The archive that a new cluster starts from, and the member that restores it. Ignored once the cluster exists. Null for an empty cluster. */
   readonly restore: { readonly from: string; readonly at: Moment; readonly by: string } | null;
-  /** The settings that `up` has too. */
+  /** The settings shared with `up`. */
   readonly settings: Settings;
 }
 
-/** Reads the file of a member or a proxy. Variables of the environment go before what it says. Throws `bad-config`, `unknown-key`. */
+/** Reads the configuration file of a member or proxy. Environment variables override it. Throws `bad-config` or `unknown-key`. */
 export function loadServiceSettings(cwd: string, named: string, env: Readonly<Record<string, string | undefined>>): ServiceSettings {
   const { path: file, content } = readConfigFile(cwd, named)!;
   const own: Record<string, unknown> = {};
@@ -134,12 +136,12 @@ export function loadServiceSettings(cwd: string, named: string, env: Readonly<Re
   };
 }
 
-/** The texts of this machine's certificate as they are now. Throws `bad-config`. */
+/** Returns the current content of this machine's certificate files. Throws `bad-config`. */
 export function readTls({ ca, cert, key }: TlsFiles): TlsFiles {
   return { ca: readNamedFile(ca), cert: readNamedFile(cert), key: readNamedFile(key) };
 }
 
-/** The texts for etcd as they are now. Throws `bad-config`. */
+/** Returns the current content of the certificate files for etcd. Throws `bad-config`. */
 export function readEtcdTls({ ca, cert, key }: EtcdTlsFiles): EtcdTls {
   return { ca: readNamedFile(ca), cert: optional(cert), key: optional(key) };
 }

@@ -1,10 +1,8 @@
+// The SQL that `understudy proxy --setup-sql` prints.
+
 import { ROUTER_ROLE } from '../postgres/credentials.ts';
 
-/**
- * What a superuser runs on the primary of a cluster that Understudy did not make, once, in the database that --router-database names: the router's role and
- * the function by which it looks up secrets. pg_authid can be read by superusers only, so the function runs with its owner's rights, with a fixed search_path,
- * and nobody else may call it.
- */
+/** Creates the router's role and the function with which it looks up password verifiers. A superuser runs it once on the primary of an external cluster, in the database named by --router-database. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed search_path, and only the router's role may call it. */
 export const SETUP_SQL: string = `-- The role with which the proxy asks the servers where they are. Choose a password, and give it to the proxy in UNDERSTUDY_ROUTER_PASSWORD.
 CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD 'choose-a-password';
 -- To see how far replicas are, also right after a failover.

@@ -1,3 +1,5 @@
+// Keeps a copy of the cluster state on each member's disk, from which `understudy machine recover` can refill a lost etcd.
+
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterState, MemberId } from '@understudy/core/cluster';
@@ -12,7 +14,7 @@ import { type ClusterPaths, memberDirectory } from '../supervisor/paths.ts';
 
 const pathOf = ({ root }: ClusterPaths): string => join(root, 'state-copy.json');
 
-/** Keeps the newest state on this machine's disk, for the day on which etcd is lost. Nothing waits for it. Returns the end of it. */
+/** Writes every new state to disk in the background; nothing waits for the write. Returns a function that stops watching. */
 export function keepStateCopy(paths: ClusterPaths, store: EtcdStore, log: Log): () => void {
   const outbox = new Outbox<ClusterState>(state => writeFileAtomically(null, pathOf(paths), `${JSON.stringify(state)}\n`));
   return store.watch({
@@ -22,7 +24,7 @@ export function keepStateCopy(paths: ClusterPaths, store: EtcdStore, log: Log): 
   });
 }
 
-/** A copy that cannot be read counts as none: the other members have theirs. Throws `state-corrupt` for the promise. */
+/** Reads the member's copy of the state and its promised term. An unreadable copy counts as missing, since other members have their own. Throws `state-corrupt` if the promise file is unreadable. */
 export function readRemembered(paths: ClusterPaths, id: MemberId): Remembered {
   const promisedTerm = new PromiseFile(memberDirectory(paths, id)).term;
   try {

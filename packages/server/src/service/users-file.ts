@@ -1,10 +1,12 @@
+// Reads the `--users` file of a proxy for external servers, in the format of PgBouncer's auth_file.
+
 import { readFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseVerifier } from '@understudy/wire';
 
 const MAX_FILE_BYTES = 4 * 1024 * 1024;
 
-/** Roles and their passwords from a file as PgBouncer has it (`"name" "password"`, a line each). Throws `bad-config`. */
+/** Reads roles and passwords from a file with one `"name" "password"` pair per line. Throws `bad-config`. */
 export function readUsersFile(path: string): Readonly<Record<string, string>> {
   let text: string;
   try {
@@ -20,7 +22,7 @@ export function readUsersFile(path: string): Readonly<Record<string, string>> {
 
 const LINE = /^"((?:[^"]|"")+)"\s+"((?:[^"]|"")*)"(?:\s.*)?$/;
 
-/** Or why it cannot be read. Lines that begin with `;` or `#`, and empty ones, are left out. Pure. */
+/** Returns the passwords by role, or an error message. Empty lines and lines that start with `;` or `#` are skipped. */
 export function parseUsers(text: string): Readonly<Record<string, string>> | string {
   const users: Record<string, string> = Object.create(null) as Record<string, string>;
   for (const [index, raw] of text.split('\n').entries()) {

@@ -1,3 +1,5 @@
+// A temporary HTTP API that a member serves until it has reached etcd.
+
 import { UnderstudyError } from '@understudy/core/cluster';
 import { Hono } from 'hono';
 import { type ApiServer, errorAnswer, serveApi } from '../api/index.ts';
@@ -6,15 +8,12 @@ import { listenAddress } from './listen-address.ts';
 import type { ServiceSettings } from './settings.ts';
 
 export interface WaitingApi {
-  /** What it waits for, from now on. */
+  /** Sets the reason for waiting that responses report. */
   tell(why: string): void;
   close(): Promise<void>;
 }
 
-/**
- * The API of a member that has not reached the store yet: it lives, and says what it waits for. Whoever restarts what is silent (a liveness probe) would otherwise do so for as long as etcd is away.
- * Throws `port-taken`.
- */
+/** Serves /liveness, and answers every other request with 503 and the reason for waiting. Without it, a liveness probe would keep restarting the member while etcd is down. Throws `port-taken`. */
 export async function openWaitingApi({ settings, httpTls, machineTls, etcd }: ServiceSettings): Promise<WaitingApi> {
   let why = `no response yet from ${etcd.endpoints.join(', ')}`;
   const app = new Hono();

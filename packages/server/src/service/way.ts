@@ -1,17 +1,16 @@
+// Makes a member's directory reachable for the account that runs PostgreSQL.
+
 import { chmodSync, readdirSync, statSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Account, canReach } from '../postgres/account.ts';
 
-/** What lies in a directory that is for Understudy alone: data of a machine's parts as `understudy init` names them, and what file systems put at their roots. */
+/** The entries of a directory that only Understudy uses: data directories as `understudy init` names them, the binaries, and a file system's lost+found. */
 const OURS = /^([enp]\d+|bin|lost\+found)$/;
-/** Everybody may pass through, nobody may list. */
+/** Execute permission for all: the directory can be traversed but not listed. */
 const PASS = 0o111;
 
-/**
- * Lets PostgreSQL's account pass to the cluster's directory `root`. etcd may have made the directory above it first, for itself alone. Returns what was opened.
- * Throws `data-unreachable` where a directory that is not ours is in the way.
- */
+/** Lets PostgreSQL's account traverse to the cluster directory `root`; etcd may have created the parent directory with private permissions. Returns the directories whose mode was changed. Throws `data-unreachable` if a directory that Understudy does not own blocks the path. */
 export async function openWay(account: Account | null, root: string): Promise<readonly string[]> {
   if (account === null) return [];
   const opened: string[] = [];
@@ -25,7 +24,7 @@ export async function openWay(account: Account | null, root: string): Promise<re
   return opened;
 }
 
-/** From the root of the file system down. */
+/** Returns the path and all its ancestors, starting at the file system root. */
 function wayTo(path: string): readonly string[] {
   return dirname(path) === path ? [path] : [...wayTo(dirname(path)), path];
 }

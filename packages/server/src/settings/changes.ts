@@ -1,15 +1,17 @@
+// Compares settings on reload, to determine which changes the router can apply while it runs.
+
 import type { Settings } from '@understudy/core/cluster';
 
-/** Keys of settings of the router that differ, as `proxy.poolSize`; PostgreSQL's own are the servers' business. */
+/** The keys of changed settings, such as `proxy.poolSize`. PostgreSQL's own settings are handled separately. */
 export interface SettingsChange {
-  /** The router takes them on while it runs. */
+  /** Changes that the router applies while it runs. */
   readonly atOnce: readonly string[];
-  /** A restart takes them on. */
+  /** Changes that take effect only after a restart. */
   readonly later: readonly string[];
 }
 
 const GROUPS: readonly string[] = ['proxy.', 'routing.', 'tls.'];
-/** Threads and their sockets are made when the router starts. */
+/** Not reloadable: worker threads and their sockets are created when the router starts. */
 const AT_START = 'proxy.workers';
 
 export function settingsChange(before: Settings, after: Settings): SettingsChange {
@@ -24,7 +26,7 @@ function isTakenAtOnce(key: string): boolean {
   return key === 'consistency' || (key !== AT_START && GROUPS.some(group => key.startsWith(group)));
 }
 
-/** One level of groups, as the settings have. */
+/** Flattens the settings to dotted keys. Settings have only one level of groups. */
 function flat(settings: Settings): ReadonlyMap<string, unknown> {
   return new Map(
     Object.entries(settings).flatMap(([name, value]: [string, unknown]): (readonly [string, unknown])[] =>
@@ -35,7 +37,7 @@ function flat(settings: Settings): ReadonlyMap<string, unknown> {
   );
 }
 
-/** What an operator is told of it; null when nothing has changed. */
+/** Describes the changes for the operator. Returns null if nothing changed. */
 export function describeChange({ atOnce, later }: SettingsChange): string | null {
   const sentences = [
     ...(atOnce.length > 0 ? [`The router takes on ${atOnce.join(', ')}.`] : []),

@@ -1,9 +1,11 @@
+// Reads settings from UNDERSTUDY_* environment variables.
+
 import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings } from '@understudy/core/schemas';
 
 const PREFIX = 'UNDERSTUDY_';
 
-/** Variables that are not settings: where to look, and what must not stand on a command line. */
+/** Variables that are not settings: locations, and secrets that must not appear on a command line. */
 const OTHERS: readonly string[] = [
   'UNDERSTUDY_CONFIG',
   'UNDERSTUDY_URL',
@@ -13,13 +15,13 @@ const OTHERS: readonly string[] = [
   'UNDERSTUDY_ROUTER_PASSWORD',
 ];
 
-/** The environment variable of a setting: `failover.leaseMs` is UNDERSTUDY_FAILOVER_LEASE_MS. */
+/** Returns the environment variable of a setting: `failover.leaseMs` becomes UNDERSTUDY_FAILOVER_LEASE_MS. */
 export function environmentName(key: string): string {
   const words = key.replaceAll('.', '_').replaceAll(/[A-Z]/g, letter => `_${letter}`);
   return PREFIX + words.toUpperCase();
 }
 
-/** The settings said by UNDERSTUDY_* variables, as text. An empty variable counts as not set. Throws `unknown-key`. */
+/** Returns the unparsed values of UNDERSTUDY_* variables by setting key. An empty variable counts as unset. Throws `unknown-key`. */
 export function settingsFromEnvironment(env: Readonly<Record<string, string | undefined>>): ReadonlyMap<string, string> {
   const keys = new Map(describeSettings().map(({ key }) => [environmentName(key), key]));
   const found = new Map<string, string>();

@@ -1,12 +1,14 @@
+// Reads YAML configuration files and the files that they refer to.
+
 import { readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
 
-/** Looked for in the working directory when no file is named. */
+/** The file to look for in the working directory when none is specified. */
 export const CONFIG_FILE = 'understudy.yaml';
 
-/** A configuration that somebody writes by hand is never near this. */
+/** Far larger than any hand-written configuration. */
 const MAX_FILE_BYTES = 1024 * 1024;
 
 export interface ConfigFile {
@@ -14,7 +16,7 @@ export interface ConfigFile {
   readonly content: Readonly<Record<string, unknown>>;
 }
 
-/** Reads the named file, or understudy.yaml where there is one. Throws `bad-config`. */
+/** Reads the given file, or understudy.yaml if `fileName` is null. Returns null if that default file does not exist. Throws `bad-config`. */
 export function readConfigFile(cwd: string, named: string | null): ConfigFile | null {
   const path = resolve(cwd, named ?? CONFIG_FILE);
   const text = readText(path, named !== null);
@@ -30,7 +32,7 @@ export function readConfigFile(cwd: string, named: string | null): ConfigFile | 
   return { path, content: content as Readonly<Record<string, unknown>> };
 }
 
-/** The text of a file that a configuration names. Throws `bad-config`. */
+/** Reads a file that a configuration refers to, such as a certificate. Throws `bad-config`. */
 export function readNamedFile(path: string): string {
   try {
     return readFileSync(path, 'utf8');

@@ -1,3 +1,5 @@
+// Merges flags, environment variables, the configuration file and defaults into validated settings, and records where each value came from.
+
 import { didYouMean, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings, parseSettings, type SettingsIssue } from '@understudy/core/schemas';
 import { environmentName, settingsFromEnvironment } from './environment.ts';
@@ -6,11 +8,11 @@ import { type ConfigFile, readConfigFile } from './file.ts';
 export type SettingSource = 'flag' | 'environment' | 'file';
 
 export interface SettingsInput {
-  /** What the command line said, by the key of the setting; what it did not say is not there. */
+  /** Values from the command line, by setting key. Flags that were not given are absent or undefined. */
   readonly flags: Readonly<Record<string, unknown>>;
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly cwd: string;
-  /** The command, for the messages. */
+  /** The command's name, for error messages. */
   readonly command: string;
   /** Value of --config. */
   readonly configPath: string | null;
@@ -18,12 +20,12 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /** Who said a setting. Not in it: it has its default. A port that is in it and taken is an error, a default moves on. */
+  /** The source of each explicitly set key; absent keys have their default. For example, an explicit port that is in use is an error, while a default port moves to the next free one. */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }
 
-/** Flags before environment before file before defaults. Throws `bad-option`, `unknown-key`, `bad-config`. */
+/** Loads the settings. Flags override the environment, which overrides the file, which overrides the defaults. Throws `bad-option`, `unknown-key` or `bad-config`. */
 export function loadSettings(input: SettingsInput): LoadedSettings {
   const file = readConfigFile(input.cwd, input.configPath ?? (input.env['UNDERSTUDY_CONFIG'] || null));
   const merged: Record<string, unknown> = structuredClone(file?.content ?? {});
@@ -90,9 +92,9 @@ function knownKeys(): ReadonlySet<string> {
   return new Set(describeSettings().flatMap(({ key }) => (key.includes('.') ? [key, key.split('.')[0]!] : [key])));
 }
 
-/** `httpPort` is --http-port, `tls.cert` is --tls-cert. */
+/** Returns the flag of a setting: `httpPort` becomes --http-port, and `tls.cert` becomes --tls-cert. */
 export function flagName(key: string): string {
-  // In a file `postgres` is the group of PostgreSQL's own settings.
+  // The key cannot be `postgres`, which in a file is the group of PostgreSQL's own settings.
   if (key === 'postgresMajor') return '--postgres';
   return `--${key.replaceAll('.', '-').replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)}`;
 }

@@ -1,13 +1,15 @@
+// Triggers a reload of the settings on SIGHUP and when the configuration file changes.
+
 import { type FSWatcher, watch } from 'node:fs';
 import { basename, dirname } from 'node:path';
 
-/** Editors write a file in several steps. */
+/** Editors write a file in several steps, so change events are debounced. */
 const SETTLE_MS = 200;
 
-/** Why the settings are to be read again: the file has changed, or somebody has asked for it with SIGHUP. */
+/** The trigger of a reload: the file changed, or the process received SIGHUP. */
 export type ReloadCause = 'file' | 'signal';
 
-/** Calls `reload` on SIGHUP and when the configuration file (if there is one) has changed, until the signal is aborted. */
+/** Calls `reload` on SIGHUP and whenever the configuration file (if any) changes, until `end` is aborted. */
 export function onReload(path: string | null, end: AbortSignal, reload: (cause: ReloadCause) => void): void {
   let timer: NodeJS.Timeout | undefined;
   const onFile = (name: string | null): void => {
@@ -16,7 +18,7 @@ export function onReload(path: string | null, end: AbortSignal, reload: (cause: 
     timer = setTimeout(() => reload('file'), SETTLE_MS);
   };
   const onSignal = (): void => reload('signal');
-  // At a terminal it means that the terminal is gone, which ends a program.
+  // On a terminal, SIGHUP means that the terminal was closed and should terminate the process.
   if (!process.stdin.isTTY) process.on('SIGHUP', onSignal);
   const watcher = path === null ? null : watchFolder(dirname(path), onFile);
   end.addEventListener(
@@ -30,7 +32,7 @@ export function onReload(path: string | null, end: AbortSignal, reload: (cause: 
   );
 }
 
-/** The folder, for a file that is replaced is another one. Where the system has no watches left, SIGHUP still works. */
+/** Watches the directory, because a file that is replaced gets a new inode. Returns null if the system has no watches left; SIGHUP still works then. */
 function watchFolder(folder: string, onFile: (name: string | null) => void): FSWatcher | null {
   try {
     const watcher = watch(folder, { persistent: false }, (_event, name) => onFile(name));

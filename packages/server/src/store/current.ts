@@ -1,6 +1,8 @@
+// The store interface for processes that need synchronous access to the cluster state.
+
 import type { Store, VersionedState } from '@understudy/core/cluster';
 
-/** A store that also says, without waiting, the newest state that it has heard. */
+/** A store that also exposes the latest state that it has received. */
 export interface CurrentStore extends Store {
   readonly current: VersionedState;
 }

@@ -1,10 +1,9 @@
+// Crash-safe replacement of small files, such as the cluster state and a member's promise.
+
 import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 
-/**
- * Replaces a file so that after any crash either the old or the new content is there, whole: write aside, fsync, rename,
- * fsync of the directory. Synchronous on purpose: the callers must not answer before it is done, and the files are small.
- */
+/** Replaces a file atomically, so that a crash leaves either the old or the new content: writes a temporary file, fsyncs it, renames it, and fsyncs the directory. It is synchronous on purpose, because callers must not proceed before it is done and the files are small. */
 export function writeDurably(path: string, content: string, mode = 0o600): void {
   const aside = `${path}.new`;
   try {
@@ -22,12 +21,12 @@ export function writeDurably(path: string, content: string, mode = 0o600): void 
   }
 }
 
-/** Made anew each time (O_EXCL): where PostgreSQL's account may write, it could have laid a symbolic link there. */
+/** Creates the file with O_EXCL, because PostgreSQL's system account may be able to plant a symbolic link at that path. */
 function writeAside(aside: string, content: string, mode: number): void {
   rmSync(aside, { force: true, recursive: true });
   const fd = openSync(aside, 'wx', mode);
   try {
-    // Not writeSync: on a full disk that writes a part, says how much, and does not fail.
+    // On a full disk, `writeSync` would write only part of the data without failing.
     writeFileSync(fd, content);
     fsyncSync(fd);
   } finally {

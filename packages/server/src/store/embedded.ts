@@ -1,3 +1,5 @@
+// The store of a single-machine cluster, which keeps the cluster state in a file.
+
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import {
   type ChangeResult,
@@ -14,10 +16,7 @@ import { parseClusterState } from '@understudy/core/schemas';
 import { writeDurably } from './durable-file.ts';
 import { Heard } from './heard.ts';
 
-/**
- * The store of one machine: a file that the one supervisor process writes with fsync. Compare-and-swap is trivial since
- * every change comes through this object; agents reach it over their link to the supervisor (remote.ts).
- */
+/** A store in a file that only the supervisor writes, with fsync. Compare-and-swap is trivial because every change goes through this object. Agents access it over IPC through `RemoteStore`. */
 export class EmbeddedStore implements Store {
   readonly #path: string;
   readonly #heard: Heard;
@@ -28,7 +27,7 @@ export class EmbeddedStore implements Store {
     this.#heard = new Heard(now);
   }
 
-  /** Makes the file. It must not exist. */
+  /** Creates the state file, which must not exist yet. */
   static create(path: string, state: ClusterState): EmbeddedStore {
     if (existsSync(path)) throw new UnderstudyError('not-our-directory', { path });
     const store = new EmbeddedStore(path, { revision: 1, state });
@@ -36,12 +35,12 @@ export class EmbeddedStore implements Store {
     return store;
   }
 
-  /** Reads the file. Throws `state-corrupt` or `state-newer`, and touches nothing then. */
+  /** Opens an existing state file. Throws `state-corrupt` or `state-newer` without modifying it. */
   static open(path: string): EmbeddedStore {
     return new EmbeddedStore(path, readStateFile(path));
   }
 
-  /** The present state, without waiting: the supervisor holds it. */
+  /** The current state, from memory. */
   get current(): VersionedState {
     return this.#heard.state!;
   }
@@ -75,7 +74,7 @@ export class EmbeddedStore implements Store {
     return this.#heard.watch(listener);
   }
 
-  /** From now on the file may belong to another process. */
+  /** After this call, another process may take over the file. */
   close(): Promise<void> {
     this.#closed = true;
     this.#heard.close();
@@ -86,7 +85,7 @@ export class EmbeddedStore implements Store {
     writeDurably(this.#path, `${encodeState(now)}\n`);
   }
 
-  /** A courtesy for people who must repair: whole or as it was, and nothing that a change has to wait for. */
+  /** Keeps the previous state as an aid for manual repair. This is atomic but best-effort, and changes do not wait for it. */
   #keepPrevious(before: VersionedState): void {
     if (this.#closed) return;
     const aside = `${this.#path}.previous.new`;
@@ -99,7 +98,7 @@ export class EmbeddedStore implements Store {
   }
 }
 
-/** Reads and checks a state file. */
+/** Reads and validates a state file. Throws `state-corrupt` or `state-newer`. */
 export function readStateFile(path: string): VersionedState {
   let document: unknown;
   try {

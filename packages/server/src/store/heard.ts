@@ -1,7 +1,9 @@
+// The in-memory cache and listener registry that all store implementations share.
+
 import type { MemberId, MemberReport, StoreListener, VersionedState } from '@understudy/core/cluster';
 import { tellAll } from './listeners.ts';
 
-/** The newest state and each member's newest report, as far as a store's process has heard of them, and who is told of what is new. */
+/** Holds the latest cluster state and each member's latest report, and notifies listeners of updates. */
 export class Heard {
   readonly #listeners = new Set<StoreListener>();
   readonly #reports = new Map<MemberId, MemberReport>();
@@ -11,7 +13,7 @@ export class Heard {
     this.#now = now;
   }
 
-  /** Null until there is one. */
+  /** Null until the first state has arrived. */
   get state(): VersionedState | null {
     return this.#now;
   }
@@ -20,7 +22,7 @@ export class Heard {
     return this.#reports.keys();
   }
 
-  /** Tells the listener all that is known, then what comes; returns how to stop. */
+  /** Calls the listener with everything that is cached, and then with each update. Returns a function that unsubscribes. */
   watch(listener: StoreListener): () => void {
     this.#listeners.add(listener);
     if (this.#now) listener.state(this.#now);
@@ -28,7 +30,7 @@ export class Heard {
     return () => this.#listeners.delete(listener);
   }
 
-  /** A listener may itself change the state: then all have heard the newer one already, and nothing may come out of order. */
+  /** Caches a newer state and notifies the listeners. If a listener changes the state itself, all listeners have already received the newer one, so the older one is not delivered to the rest. */
   hearState(now: VersionedState): void {
     if (now.revision <= (this.#now?.revision ?? 0)) return;
     this.#now = now;
@@ -46,7 +48,7 @@ export class Heard {
     this.#reports.delete(id);
   }
 
-  /** Nobody is told anything any more. */
+  /** Removes all listeners. */
   close(): void {
     this.#listeners.clear();
   }

@@ -1,4 +1,6 @@
-/** Tells each of them. One that throws has a defect of its own; the others still hear, and so does whoever made the change. */
+// Calls store listeners in isolation from each other's errors.
+
+/** Calls `notify` for each listener. An exception is logged, and affects neither the other listeners nor the caller that made the change. */
 export function tellAll<Listener>(listeners: Iterable<Listener>, tell: (listener: Listener) => void): void {
   for (const listener of listeners) {
     try {

@@ -1,7 +1,9 @@
+// Implements `IpcLink` on the IPC channel between a Node.js parent and child process.
+
 import type { ChildProcess } from 'node:child_process';
 import type { Link } from './link.ts';
 
-/** The parent's end of a child's IPC channel. A message to a child that is gone is dropped: its exit is an event of its own. */
+/** Returns the parent's end of the channel. Messages to a child that has exited are dropped, since its exit is handled separately. */
 export function childLink(child: ChildProcess): Link {
   return {
     send: (message, onSent) => {
@@ -12,7 +14,7 @@ export function childLink(child: ChildProcess): Link {
   };
 }
 
-/** The child's end. Throws when this process was not started by a supervisor. */
+/** Returns the child's end of the channel. Throws if this process was not started by a supervisor. */
 export function parentLink(): Link {
   if (!process.send) throw new Error('this program is started by the supervisor only');
   return {

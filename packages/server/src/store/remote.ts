@@ -1,8 +1,10 @@
+// The client side of store access over IPC. `serveStore` is the other end.
+
 import type { ChangeResult, ClusterState, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
 import type { Link, StoreMessage, StoreRequest } from './link.ts';
 import { Heard } from './heard.ts';
 
-/** Requests that may wait for an answer at once; an agent has a handful. */
+/** Maximum number of requests in flight. An agent normally has only a few. */
 const PENDING_LIMIT = 256;
 
 interface Pending {
@@ -12,7 +14,7 @@ interface Pending {
 
 type RequestBody = StoreRequest extends infer R ? (R extends StoreRequest ? Omit<R, 'id'> : never) : never;
 
-/** The supervisor's store, seen from an agent's process. When the link closes every request is rejected. */
+/** A proxy for the supervisor's store in an agent process. All requests are rejected once the link closes. */
 export class RemoteStore implements Store {
   readonly #link: Link;
   readonly #pending = new Map<number, Pending>();

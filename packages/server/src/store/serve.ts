@@ -1,7 +1,9 @@
+// The server side of store access over IPC. `RemoteStore` is the other end.
+
 import type { MemberId, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
 import type { Link, StoreMessage, StoreRequest } from './link.ts';
 
-/** Lets the process at the other end of the link use this store. Returns how to stop. */
+/** Serves the store to the process at the other end of the link. Returns a function that stops forwarding updates. */
 export function serveStore(store: Store, link: Link): () => void {
   const say = (message: StoreMessage): void => link.send(message);
   const stopWatching = store.watch(new NewsTeller(link));
@@ -16,10 +18,7 @@ export function serveStore(store: Store, link: Link): () => void {
   return stopWatching;
 }
 
-/**
- * Tells the other end the news, one batch on its way at a time. A process that does not read (stopped, or too busy) costs the newest state
- * and one report a member, however long it takes.
- */
+/** Forwards updates with one batch in flight at a time. For a process that does not read, because it is stopped or too busy, only the latest state and one report per member are buffered. */
 class NewsTeller implements StoreListener {
   readonly #link: Link;
   readonly #reports = new Map<MemberId, MemberReport>();

@@ -1,3 +1,5 @@
+// Derives the archive's entry in the cluster state and the archiver's options from the settings, and selects the servers that the archiver reads from.
+
 import { randomUUID } from 'node:crypto';
 import { resolve } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
@@ -20,17 +22,17 @@ import type { Provider } from '../postgres/provider.ts';
 import { BINARY_COPIES, type ClusterPaths } from './paths.ts';
 import type { Secrets } from './secrets.ts';
 
-/** The setting that switches an archive off. */
+/** The value of `backups.to` that disables the archive. */
 const NONE = 'none';
 
-/** Where the archive is to be, if somebody has said so: a later `up` that says nothing goes on with it. */
+/** Returns the archive for the cluster state. If the settings name none, the stored one is kept, so a later `up` without the flag continues archiving. */
 export function archiveSpec(known: ArchiveSpec | undefined, { backups: { to } }: Settings): ArchiveSpec | undefined {
   if (to === null) return known;
   const place = to === NONE ? null : to.startsWith('s3://') ? to : resolve(to);
   return known?.to === place ? known : { id: known?.id ?? randomUUID(), to: place };
 }
 
-/** Notes that something has arrived in the archive. What fails is done again with the next word of the archiver. */
+/** Records in the state that the archive has received data. If this fails, the caller retries on the archiver's next status message. */
 export async function noteBegun(store: Store, { to }: ArchiveStatus): Promise<void> {
   const { revision, state } = await store.read();
   const { archive } = state;
@@ -38,7 +40,7 @@ export async function noteBegun(store: Store, { to }: ArchiveStatus): Promise<vo
     await store.change(revision, { ...state, archive: { ...archive, begun: true } });
 }
 
-/** A cluster does not write into the archive of another. One that does not answer now is the archiver's matter. Throws `archive-foreign`. */
+/** Prevents a cluster from writing into another cluster's archive. Unreachable storage is left for the archiver to report. Throws `archive-foreign`. */
 export async function requireOwnArchive(archive: ArchiveSpec | undefined): Promise<void> {
   if (!archive?.to) return;
   const found = await openPlace(archive.to)
@@ -48,7 +50,7 @@ export async function requireOwnArchive(archive: ArchiveSpec | undefined): Promi
     throw new UnderstudyError('archive-foreign', { path: archive.to, owner: found.owner.cluster });
 }
 
-/** Null: there is no archive. `tls`: this machine's certificate, for members elsewhere. */
+/** Returns null if the cluster has no archive. `tls` is this machine's certificate, for connecting to members on other machines. */
 export function archiverOptions(
   { archive, name }: ClusterState,
   { backups }: Settings,
@@ -81,10 +83,7 @@ interface ArchiverParts {
   readonly tls: TlsSources | null;
 }
 
-/**
- * Who leads, once it is certain that it goes on doing so, and who streams from it. A delayed replica is behind on purpose: no base backup is taken there. `here`: the one member
- * of this machine; null: all are.
- */
+/** Returns the primary, once its term is established, and the streaming replicas. Delayed replicas are excluded, so that no base backup is taken from them. `localMember` is this machine's member, or null if all members are local. */
 export function archivedServers(
   { rule, members, released }: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,

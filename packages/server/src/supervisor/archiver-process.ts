@@ -1,3 +1,5 @@
+// The parent's handle on the archiver process: starts it, sends it the current servers and receives its status.
+
 import { join } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { EventDraft, Store } from '@understudy/core/cluster';
@@ -6,7 +8,7 @@ import { channel, type Link } from '../store/link.ts';
 import { noteBegun } from './archive.ts';
 import { Child } from './child.ts';
 
-/** The last WAL of a primary that was shut down has this long to reach the archive. */
+/** How long the last WAL of a stopped primary gets to reach the archive. */
 const STOP_DEADLINE_MS = 10_000;
 
 export interface ArchiverProcessOptions {
@@ -16,7 +18,7 @@ export interface ArchiverProcessOptions {
   readonly store: Store;
 }
 
-/** The archive's own process: a disk or a bucket that does not answer holds up neither the store nor an agent. */
+/** Runs the archiver in a separate process, so that an unresponsive disk or bucket blocks neither the store nor an agent. */
 export class ArchiverProcess {
   readonly #options: ArchiverProcessOptions;
   readonly #child: Child;
@@ -33,24 +35,24 @@ export class ArchiverProcess {
       entry: 'archive/main',
       logFile: join(options.logDirectory, 'archive.log'),
       onStart: link => this.#begin(link),
-      // It is started again and reads on; if that goes on, its status tells.
+      // The archiver is restarted and resumes. If it keeps failing, its status shows that.
       onExit: () => undefined,
     });
   }
 
-  /** Null before the first word of it. */
+  /** Null until the archiver has sent its first status. */
   get status(): ArchiveStatus | null {
     return this.#status;
   }
 
-  /** Where the servers are now; nothing happens when that is known. */
+  /** Sends the archiver the current servers, if they have changed. */
   use(servers: ArchivedServers): void {
     if (JSON.stringify(servers) === JSON.stringify(this.#servers)) return;
     this.#servers = servers;
     this.#control?.send({ kind: 'servers', servers } satisfies ToArchiver);
   }
 
-  /** With other passwords the process ends, and the next one reads on. */
+  /** If the replication password changed, stops the process. Its replacement resumes with the new credentials. */
   useCredentials(credentials: ArchiverOptions['credentials']): void {
     if (credentials.replication === this.#credentials.replication) return;
     this.#credentials = credentials;
@@ -64,7 +66,7 @@ export class ArchiverProcess {
 
   #begin(link: Link): void {
     const control = channel(link, 'control');
-    // Of an earlier life of the process, something may have arrived.
+    // An earlier incarnation of the process may already have archived something.
     let isNew = this.#options.archiver.isNew && this.#status?.newestAtMs == null;
     this.#control = control;
     control.onMessage(message => {

@@ -1,3 +1,7 @@
+// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and stages the data from just before it.
+//
+// WAL names only the files that a transaction removed. Each candidate is therefore restored in turn, newest first, and the restored catalog shows whether the files belonged to the table.
+
 import type { Removal } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { removalsNewestFirst } from '../archive/removals.ts';
@@ -7,7 +11,7 @@ import type { ServerSpec } from '../postgres/replication.ts';
 import { runSingleUser } from '../postgres/single-user.ts';
 import { type BringBackOptions, type BroughtBack, bringBack, dropBroughtBack, leaderOf, type SetBackPlan, replanned } from './set-back.ts';
 
-/** Each needs the data of its moment to be brought back, to see what the table was called. */
+/** Limited, because each candidate needs a full restore to learn the table's name. */
 const TRIES = 5;
 const ASK_DEADLINE_MS = 5000;
 
@@ -19,7 +23,7 @@ export interface DroppedTable {
 const STATEMENT =
   /^\s*drop\s+table\s+(?:if\s+exists\s+)?(?:("(?:[^"]|"")+"|\w+)\s*\.\s*)?("(?:[^"]|"")+"|\w+)\s*(?:cascade|restrict)?\s*;?\s*$/i;
 
-/** Reads `drop table orders`; null when it is something else. */
+/** Parses a statement such as `drop table orders`. Returns null for any other statement. */
 export function parseDropTable(text: string): DroppedTable | null {
   const match = STATEMENT.exec(text);
   if (!match) return null;
@@ -27,14 +31,14 @@ export function parseDropTable(text: string): DroppedTable | null {
   return { schema: match[1] === undefined ? null : plain(match[1]), name: plain(match[2]!) };
 }
 
-/** The moment before a table went, and the data of that moment. */
+/** The plan and the staged data for the point just before a table was dropped. */
 export interface BeforeDrop {
   readonly plan: SetBackPlan;
   readonly back: BroughtBack;
   readonly removal: Removal;
 }
 
-/** Looks through the archived WAL for the transaction that dropped the table last, and brings back what was there before it. Throws `drop-not-found` and what bringBack throws. */
+/** Finds the most recent drop of the table in the archived WAL and stages the data from just before it. Throws `drop-not-found`, and the errors of `stageRestore`. */
 export async function bringBackBeforeDrop(from: SetBackPlan, table: DroppedTable, options: BringBackOptions): Promise<BeforeDrop> {
   const { archive } = from.origin;
   const tried: string[] = [];
@@ -59,7 +63,7 @@ interface FoundTable {
   readonly oid: number;
 }
 
-/** The table of that name of which the transaction removed a file; one of a partitioned table is a file of its partitions. Null: it removed others. */
+/** Returns the named table if the transaction removed one of its files, or null if it removed only others. The files of a partitioned table are those of its partitions. */
 async function tableOf(
   { account, provider, paths }: ServerSpec,
   { files }: Removal,
@@ -88,10 +92,7 @@ async function tableOf(
   return found === undefined ? null : { database, oid: Number.parseInt(found, 10) };
 }
 
-/**
- * Whether the cluster still has the table: then it was truncated or rewritten, not dropped. The newest removals are looked at first, so nobody has dropped it since. A cluster that does not run cannot be asked, and what
- * was found is taken for the drop.
- */
+/** Returns true if the running cluster still has the table, which means that it was truncated or rewritten, not dropped. Candidates are examined newest first, so it cannot have been dropped later. If the cluster is unreachable, returns false and the candidate counts as the drop. */
 async function isThere({ state }: SetBackPlan, { credentials }: ServerSpec, { database, oid }: FoundTable): Promise<boolean> {
   const { host, port } = leaderOf(state);
   const endpoint = { host, port, ...asSuperuser(credentials), database };

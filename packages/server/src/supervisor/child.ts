@@ -1,3 +1,5 @@
+// Runs one of Understudy's programs as a child process with an IPC channel, logs its output and restarts it with backoff. Agents, the proxy and the archiver all run this way.
+
 import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
 import { createWriteStream, renameSync, statSync, type WriteStream } from 'node:fs';
 import { fileURLToPath } from 'node:url';
@@ -7,28 +9,28 @@ import { childLink } from '../store/process-link.ts';
 
 const FIRST_RESTART_MS = 100;
 const LAST_RESTART_MS = 5000;
-/** A child that lived this long is not taken for one that cannot start. */
+/** The backoff is reset after a child has run for this long. */
 const SETTLED_MS = 10_000;
-/** The log is set aside (one generation) at this size, when a child starts. */
+/** When a child starts, a log of this size is rotated. One old file is kept. */
 const LOG_LIMIT_BYTES = 8 * 1024 * 1024;
 
-/** Behind the three of every process and the channel to us. */
+/** The first descriptor after stdin, stdout, stderr and the IPC channel. */
 export const FIRST_HANDED_FD = 4;
 
 export interface ChildOptions {
   readonly name: string;
-  /** Module beside this one's folder, without its extension: `agent/main`. */
+  /** The program's path relative to the source root, without extension, such as `agent/main`. */
   readonly entry: string;
   readonly logFile: string;
-  /** Descriptors of ours that each life of the child has as well, as {@link FIRST_HANDED_FD} and those after it. */
+  /** Descriptors that every incarnation of the child inherits, numbered from {@link FIRST_INHERITED_FD}. */
   readonly handed?: readonly number[];
-  /** Called with each new life of the child: hand it its options, serve it its store. */
+  /** Called each time the child starts, to send it its options and serve it the store. */
   readonly onStart: (link: Link, pid: number) => void;
-  /** Called when a life has ended by itself, or could not begin. */
+  /** Called when the child exits unexpectedly or fails to start. */
   readonly onExit: (cause: string) => void;
 }
 
-/** A process of ours that is started again when it dies, ever more slowly if it cannot stay up. */
+/** A child process that is restarted whenever it exits, with exponential backoff if it keeps failing. */
 export class Child {
   readonly #options: ChildOptions;
   #process: ChildProcess | null = null;
@@ -45,7 +47,7 @@ export class Child {
     return this.#process?.pid ?? null;
   }
 
-  /** Lets the present process end by itself (the caller has asked it to) and kills it after the deadline. */
+  /** Disables restarts and waits for the process to exit, which the caller must have requested. Kills it after the timeout. */
   async stop(deadlineMs: number): Promise<void> {
     this.#wanted = false;
     if (this.#timer) clearTimeout(this.#timer);
@@ -74,7 +76,7 @@ export class Child {
     this.#options.onStart(childLink(child), child.pid!);
   }
 
-  /** Null when there is no process, for which the system has many reasons (no memory, too many processes): `failed` is told, now or soon. */
+  /** Returns null if the process cannot be created (out of memory, too many processes). `onFailure` is then called, synchronously or later. */
   #fork(failed: (cause: string) => void): ChildProcess | null {
     const { entry, handed = [] } = this.#options;
     const { path, execArgv } = entryPoint(entry);
@@ -93,7 +95,7 @@ export class Child {
     }
   }
 
-  /** A log that cannot be written must stop neither us nor the child: what it says is then read and dropped. */
+  /** Pipes the child's output to its log file. If the log cannot be written, the output is discarded so that neither process blocks. */
   #keepLog(child: ChildProcess): void {
     const { name, logFile } = this.#options;
     const log = openLog(logFile);
@@ -111,15 +113,12 @@ function openLog(path: string): WriteStream {
   try {
     if ((statSync(path, { throwIfNoEntry: false })?.size ?? 0) > LOG_LIMIT_BYTES) renameSync(path, `${path}.1`);
   } catch {
-    // Then it grows on.
+    // If rotation fails, the log keeps growing.
   }
   return createWriteStream(path, { flags: 'a', mode: 0o600 });
 }
 
-/**
- * The program to run: compiled beside us, or the source through tsx when we run from source ourselves (tests). Without source maps: reading them makes up
- * a fifth of what a process costs to start. A stack then shows the compiled code, with the names of the source.
- */
+/** Returns the compiled program, or its source with tsx when this process runs from source (in tests). Source maps are off because reading them takes a fifth of a process's startup time. Stack traces therefore show compiled code, with the original names. */
 function entryPoint(entry: string): { path: string; execArgv: string[] } {
   const fromSource = import.meta.url.endsWith('.ts');
   const path = fileURLToPath(programUrl(entry));

@@ -1,3 +1,5 @@
+// Imports a running external server into a new cluster (`up --from postgres://…`): inspects it, chooses a physical or logical copy, and reports progress.
+
 import { addressText, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import type { CloneProgress } from '../postgres/clone.ts';
 import type { Endpoint } from '../postgres/connection.ts';
@@ -11,16 +13,16 @@ import type { ServerSpec } from '../postgres/replication.ts';
 import { type CopyPaths, forgetFollowing, noteFollowing, wishIn } from './following-file.ts';
 import type { ProgressEvent, ProgressListener } from './progress.ts';
 
-/** A server that a new cluster is copied from, as it was found. */
+/** The inspected server that a new cluster is copied from. */
 export interface CopiedServer extends ForeignServer {
   readonly endpoint: Endpoint;
-  /** For people: `127.0.0.1:5432`. */
+  /** The address for messages, such as `127.0.0.1:5432`. */
   readonly title: string;
-  /** Why its files are not copied, and the directory of pg_dump; absent: they are. */
+  /** Present for a logical copy: why a physical copy is not possible, and the directory of pg_dump. */
   readonly logical?: { readonly because: string; readonly dumpPrograms: string };
 }
 
-/** Before anything is made: the server answers, and can be copied to this machine. Throws `server-uncopyable`. */
+/** Checks, before anything is created, that the server responds and that this machine has its locales. Throws `server-uncopyable`. */
 export async function findServer(endpoint: Endpoint): Promise<CopiedServer> {
   const title = addressText(endpoint);
   const server = await told(title, () => lookAtServer(endpoint));
@@ -32,7 +34,7 @@ export async function findServer(endpoint: Endpoint): Promise<CopiedServer> {
   return { ...server, endpoint, title };
 }
 
-/** By its files where versions and rights allow, else logically. Before anything is made. Throws `server-uncopyable`. */
+/** Chooses a physical copy if versions and privileges allow it, and a logical copy otherwise. Changes nothing. Throws `server-uncopyable`. */
 export async function chooseWay(
   server: CopiedServer,
   isFollowed: boolean,
@@ -77,7 +79,7 @@ interface CopyContext {
   readonly signal?: AbortSignal;
 }
 
-/** Makes the member's data directory. Throws `server-uncopyable`, and the signal's reason. */
+/** Creates the member's data directory from the server. Throws `server-uncopyable`, or the signal's reason if it is aborted. */
 export async function copyInto(spec: ServerSpec, server: CopiedServer, context: CopyContext): Promise<void> {
   const { endpoint, logical, preparedTransactions, title } = server;
   const { progress, paths, isFollowed, signal = new AbortController().signal } = context;
@@ -117,11 +119,11 @@ export async function copyInto(spec: ServerSpec, server: CopiedServer, context: 
     return copyLogically(spec, endpoint, { ...both, dumpPrograms: logical.dumpPrograms, onBytes, onNote });
   };
   say('begin');
-  // Whoever waits for the cluster hears that it goes on, also while a lot of data is synced.
+  // Keep reporting progress to the waiting command, even during a long fsync.
   const beating = setInterval(() => say('progress'), BEAT_MS);
   try {
     const sessionsLeft = await told(title, copy);
-    // A logical copy has built its indexes here.
+    // A logical copy builds its indexes on this machine, so collations cannot differ.
     const order = logical ? null : tellOrder(server, await libcVersion());
     say('done', { message: [tellCopied(title, sessionsLeft), order].filter(text => text !== null).join('. ') });
   } catch (error) {
@@ -133,7 +135,7 @@ export async function copyInto(spec: ServerSpec, server: CopiedServer, context: 
   }
 }
 
-/** `sessionsLeft`: of the server; null: it was not followed. Pure. */
+/** Describes the finished import. `sessionsLeft` is the number of sessions still connected to the source, or null if it was not followed. */
 export function tellCopied(title: string, sessionsLeft: number | null): string {
   if (sessionsLeft === null) return `${title} is copied. What is written there from now on is not in this cluster`;
   const everything = `everything that was written to ${title} is here`;
@@ -142,7 +144,7 @@ export function tellCopied(title: string, sessionsLeft: number | null): string {
   return `${everything}. ${sessions} still connected to it: what they write from now on is not in this cluster`;
 }
 
-/** An index that is sorted by other rules misses rows that are there. `here`: the version of this machine's glibc; null: it has none. Null: nothing is to be told. Pure. */
+/** Returns a warning if the source sorts text with a different C library, because indexes built under other collation rules can miss rows; otherwise null. `localVersion` is this machine's glibc version, or null without glibc. */
 export function tellOrder(
   { sortsByLibc, libcVersion: there }: Pick<CopiedServer, 'sortsByLibc' | 'libcVersion'>,
   here: string | null,

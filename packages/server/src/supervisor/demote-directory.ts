@@ -1,3 +1,5 @@
+// Demotes a stopped single-machine cluster by editing its state file.
+
 import { standbySlotName, sourceText, UnderstudyError } from '@understudy/core/cluster';
 import { demotedState } from '@understudy/core/failover';
 import { EmbeddedStore } from '../store/embedded.ts';
@@ -10,10 +12,7 @@ import { readSecrets } from './secrets.ts';
 import { demotionRefusal } from './standby-operations.ts';
 import { examineSource, sourceOf } from './standby-source.ts';
 
-/**
- * Makes a cluster that does not run a standby of the source, in its files: what was its primary never takes a write again under its old term. The source must
- * answer, as for one that runs. Returns what was done, in words. Throws `demotion-refused`, `source-unusable`, `already-running`, `no-cluster`.
- */
+/** Makes a stopped cluster a standby of the source, so that its former primary never accepts a write under its old term again. The source must be reachable, as for a running cluster. Returns a message for the user. Throws `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`. */
 export async function demoteDirectory(directory: string, standbyOf: string): Promise<string> {
   const source = sourceOf(standbyOf);
   const paths = clusterPaths(directory);

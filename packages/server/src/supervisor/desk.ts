@@ -1,3 +1,5 @@
+// The primitives from which operations such as switchover and restart are built. An operation only changes the cluster state; the agents act on the change, and the operation waits for the result.
+
 import { type ClusterState, type MemberId, type MemberSpec, UnderstudyError } from '@understudy/core/cluster';
 import type { HeardReports } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
@@ -6,7 +8,7 @@ import type { CurrentStore } from '../store/current.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import type { EventLog } from './event-log.ts';
 
-/** A change of the store that others get ahead of is tried again so many times. */
+/** How often a state update is attempted when it loses the compare-and-swap. */
 export const CHANGE_ATTEMPTS = 20;
 const POLL_MS = 20;
 
@@ -14,11 +16,11 @@ export interface DeskPorts {
   readonly store: CurrentStore;
   readonly events: EventLog;
   readonly status: () => StatusDocument;
-  /** The newest reports of the members that were heard of lately. */
+  /** The latest report of each member that has reported recently. */
   readonly heard: () => HeardReports;
 }
 
-/** With what each operation works: the state of the cluster and what its members say, changes of the state, and waiting for what comes of them. */
+/** The context of an operation: reads the cluster state and member reports, updates the state by compare-and-swap, and waits for a condition. */
 export class Desk {
   readonly #ports: DeskPorts;
 
@@ -38,7 +40,7 @@ export class Desk {
     return this.#ports.status();
   }
 
-  /** Puts `next` of the present state into the store, again where others got ahead; nothing is done where it is the same. Throws `store-unreachable`, and what `next` throws. */
+  /** Applies `next` to the current state and stores the result, retrying on conflict. Does nothing if `next` returns its argument. Throws `store-unreachable`, `timed-out` after too many conflicts, and any error from `next`. */
   async change(next: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
     const { store, events } = this.#ports;
     for (let attempt = 0; attempt < CHANGE_ATTEMPTS; attempt++) {
@@ -55,7 +57,7 @@ export class Desk {
     throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
   }
 
-  /** Waits for the condition. Throws `timed-out` after the limit. */
+  /** Polls until the condition holds. After `limitMs`, calls `onTimeout` and throws `timed-out`. */
   async until(condition: () => boolean, what: string, limitMs: number, onLate?: () => Promise<void>): Promise<void> {
     const end = performance.now() + limitMs;
     while (!condition()) {
@@ -63,7 +65,7 @@ export class Desk {
         await onLate?.();
         throw new UnderstudyError('timed-out', { what, limitMs });
       }
-      // A wait for something that may never come does not keep a supervisor that has stopped from ending.
+      // The timer is unref'd, so that a pending wait does not keep a stopped supervisor's process alive.
       await new Promise(resolve => setTimeout(resolve, POLL_MS).unref());
     }
   }
@@ -73,7 +75,7 @@ export class Desk {
   }
 }
 
-/** Throws `unknown-member`. */
+/** Returns the member's spec. Throws `unknown-member`. */
 export function requireMember({ members }: ClusterState, id: MemberId): MemberSpec {
   const spec = members[id];
   if (!spec) throw new UnderstudyError('unknown-member', { id, members: Object.keys(members).join(', ') });

@@ -1,3 +1,5 @@
+// Inspects and creates a cluster's directory. A marker file identifies the directory as Understudy's, so that no command modifies or deletes foreign data.
+
 import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, statfsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
@@ -5,17 +7,17 @@ import * as z from 'zod';
 import { writeDurably } from '../store/durable-file.ts';
 import type { ClusterPaths } from './paths.ts';
 
-/** What a data directory says of itself. Its presence marks the directory as ours. */
+/** The content of the marker file, whose presence identifies a directory as Understudy's. */
 export interface Marker {
   readonly schema: 1;
   readonly cluster: string;
   readonly createdAtMs: number;
   readonly provider: Settings['provider'];
-  /** Directory of the system's programs. Absent: where the system puts them. */
+  /** The directory of the system's PostgreSQL binaries. Absent for the default location. */
   readonly binDir?: string | undefined;
   /** PostgreSQL's major version. */
   readonly major: number;
-  /** Ports used last, taken again when they are free. */
+  /** The ports used last time, which are reused if they are free. */
   readonly port: number;
   readonly httpPort: number;
 }
@@ -31,12 +33,12 @@ const schema: z.ZodType<Marker> = z.strictObject({
   httpPort: z.number().int(),
 });
 
-/** Room that a fresh member takes, with its first WAL segments. */
+/** The disk space of a new member, including its first WAL segments. */
 const MEMBER_BYTES = 150 * 1024 * 1024;
 
 export type DirectoryContent = { readonly kind: 'new' } | { readonly kind: 'ours'; readonly marker: Marker };
 
-/** Looks at a directory and touches nothing. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt`, `state-newer`. */
+/** Classifies a directory without modifying it. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or `state-newer`. */
 export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
   if (!existsSync(paths.root)) return { kind: 'new' };
   let entries: string[];
@@ -45,7 +47,7 @@ export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
   } catch (error) {
     throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause: error });
   }
-  // What is made before the lock is taken and the marker is written.
+  // These two are created before the lock is taken and the marker is written.
   if (entries.every(name => name === 'log' || name === 'run')) return { kind: 'new' };
   if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
   if (!existsSync(paths.marker)) throw new UnderstudyError('not-our-directory', { path: paths.root });
@@ -63,7 +65,7 @@ function readMarker(path: string): Marker {
   }
 }
 
-/** Throws `disk-full` when this many fresh members would not fit. */
+/** Throws `disk-full` if this many new members, each with `dataBytes` of data, would not fit. */
 export function requireSpace(root: string, members: number, dataBytes: number = 0): void {
   let existing = root;
   while (!existsSync(existing)) existing = dirname(existing);
@@ -77,7 +79,7 @@ function megabytes(bytes: number): string {
   return `${Math.round(bytes / 1_048_576)} MB`;
 }
 
-/** Makes a folder, and those above it, unless it is there. PostgreSQL's account must be able to pass through, not to list, whatever the umask is. */
+/** Creates a directory and its missing parents with mode 0711, regardless of the umask, so that PostgreSQL's account can traverse but not list them. */
 export function makeFolder(path: string): void {
   if (existsSync(path)) return;
   makeFolder(dirname(path));
@@ -89,18 +91,18 @@ export function writeMarker(paths: ClusterPaths, marker: Marker): void {
   writeDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 
-/** Whether any member has a complete data directory: then a missing state file is a loss, not a beginning. */
+/** Returns true if any member has a complete data directory. A missing state file then means that the state was lost, not that the cluster is new. */
 export function hasMemberData(paths: ClusterPaths): boolean {
   return existsSync(paths.members) && readdirSync(paths.members).some(id => existsSync(join(paths.members, id, 'data', 'PG_VERSION')));
 }
 
-/** Whether there is a cluster with data. What a copy has made so far that was interrupted is none. */
+/** Returns true if the directory holds a cluster with data. The leftovers of an interrupted copy do not count. */
 export function hasCluster(paths: ClusterPaths): boolean {
   if (existsSync(paths.adopted)) return true;
   return hasMemberData(paths) && (existsSync(paths.state) || !existsSync(paths.copying));
 }
 
-/** Throws `wrong-pg-version` when a member's data was made by another major version than the provider's. */
+/** Throws `wrong-pg-version` if a member's data directory has a different major version than the binaries. */
 export function requireVersion(paths: ClusterPaths, major: number, offered: string): void {
   if (!existsSync(paths.members)) return;
   for (const id of readdirSync(paths.members)) {

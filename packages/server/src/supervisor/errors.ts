@@ -1,7 +1,9 @@
+// Converts the low-level errors of the PostgreSQL layer into the user-facing errors of the error catalog.
+
 import { type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import { inWords, PostgresError, type PostgresErrorCode } from '../postgres/errors.ts';
 
-/** The catalogue's name for what went wrong with a server. Those left out keep their own words. */
+/** The user-facing code for each PostgresError code. Errors that are not listed keep their own message. */
 const CATALOGUE: Partial<Record<PostgresErrorCode, ErrorCode>> = {
   'binaries-not-found': 'no-binaries',
   'binaries-unusable': 'no-binaries',
@@ -12,7 +14,7 @@ const CATALOGUE: Partial<Record<PostgresErrorCode, ErrorCode>> = {
   'data-directory-foreign': 'not-our-directory',
 };
 
-/** Puts an error of the PostgreSQL adapter into the user's catalogue; any other passes as it is. */
+/** Converts a PostgresError with a listed code into an UnderstudyError. Any other error is returned unchanged. */
 export function toUserError(error: unknown, details: Readonly<Record<string, string | number>>): unknown {
   if (!(error instanceof PostgresError)) return error;
   const code = CATALOGUE[error.code];
@@ -20,7 +22,7 @@ export function toUserError(error: unknown, details: Readonly<Record<string, str
   return new UnderstudyError(code, { platform: `${process.platform}-${process.arch}`, why: inWords(error), ...details }, { cause: error });
 }
 
-/** What went wrong with a backup, in the user's catalogue. */
+/** Converts a PostgresError from creating, verifying or restoring a backup into an UnderstudyError. Any other error is returned unchanged. */
 export function toBackupError(error: unknown, path: string): unknown {
   if (!(error instanceof PostgresError)) return error;
   const why = inWords(error);

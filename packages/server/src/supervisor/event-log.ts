@@ -1,23 +1,25 @@
+// The log of cluster events behind `understudy events` and the API's event stream.
+
 import { appendFileSync, readFileSync, renameSync, statSync } from 'node:fs';
 import { type ClusterEvent, type ClusterState, type EventDraft, eventsOfChange } from '@understudy/core/cluster';
 import { tellAll } from '../store/listeners.ts';
 
-/** Events kept in memory for `understudy events` and for clients that resume. */
+/** The number of events kept in memory for `understudy events` and for clients that resume a stream. */
 const MEMORY_LIMIT = 2000;
-/** The file is set aside (one generation) at this size. */
+/** The file is rotated at this size. One old file is kept. */
 const FILE_LIMIT_BYTES = 8 * 1024 * 1024;
 
-/** The cluster's events: numbered, kept in a bounded ring and in a file, and told to whoever listens. */
+/** Numbers the cluster's events, keeps them in a bounded buffer and in a file, and notifies subscribers. */
 export class EventLog {
   readonly #path: string;
   readonly #share: (event: EventDraft) => void;
   readonly #listeners = new Set<(event: ClusterEvent) => void>();
   readonly #ring: ClusterEvent[];
   #nextId: number;
-  /** The file may end within a line: a crash or a full disk cut it off. */
+  /** True if the file may end in a partial line, after a crash or a full disk. */
   #cutOff: boolean;
 
-  /** `share` is given what happened here, for the logs of other machines. */
+  /** `share` receives every local event, to forward it to the logs of other machines. */
   constructor(path: string, share: (event: EventDraft) => void = () => undefined) {
     this.#share = share;
     const text = textOf(path);
@@ -32,7 +34,7 @@ export class EventLog {
     return this.hear(draft);
   }
 
-  /** Something that happened elsewhere. */
+  /** Appends an event without sharing it. Used for events that come from other machines. */
   hear(draft: EventDraft): ClusterEvent {
     const event: ClusterEvent = { id: this.#nextId++, ...draft };
     this.#ring.push(event);
@@ -42,7 +44,7 @@ export class EventLog {
     return event;
   }
 
-  /** Tells a change of the store that an operator made. */
+  /** Appends the events that describe an operator's change of the cluster state. */
   appendChange(before: ClusterState, after: ClusterState, reason: string): void {
     for (const event of eventsOfChange(before, after, { by: null, atMs: Date.now(), reason, inputs: {} })) this.append(event);
   }
@@ -57,7 +59,7 @@ export class EventLog {
     return () => this.#listeners.delete(listener);
   }
 
-  /** A log that cannot be written must not stop a failover: the ring still has the event. */
+  /** A write error must not interrupt a failover, so it is only printed. The event is still in memory. */
   #write(event: ClusterEvent): void {
     try {
       if ((statSync(this.#path, { throwIfNoEntry: false })?.size ?? 0) > FILE_LIMIT_BYTES) renameSync(this.#path, setAside(this.#path));
@@ -71,12 +73,12 @@ export class EventLog {
   }
 }
 
-/** The one older generation. */
+/** The path of the rotated file. */
 function setAside(path: string): string {
   return `${path}.1`;
 }
 
-/** A log that cannot be read must not stop a cluster from starting. */
+/** An unreadable log must not prevent the cluster from starting. */
 function textOf(path: string): string {
   try {
     return readFileSync(path, 'utf8');
@@ -92,7 +94,7 @@ function eventsIn(text: string): readonly ClusterEvent[] {
     .flatMap(line => eventOf(line) ?? []);
 }
 
-/** Null for a line that was cut off. */
+/** Returns null for a truncated or invalid line. */
 function eventOf(line: string): ClusterEvent | null {
   try {
     const event = JSON.parse(line) as Partial<ClusterEvent> | null;

@@ -1,3 +1,5 @@
+// The crash-safe swap of the members' data at the end of a point-in-time restore. A marker file is written before the swap and removed after it; if the marker exists at the next start, the swap is rolled back.
+
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
@@ -8,16 +10,13 @@ import type { ClusterPaths } from './paths.ts';
 
 type Exchanged = Pick<ClusterPaths, 'exchange' | 'members' | 'state'>;
 
-/** A member's directory that is to be the only one. */
+/** The member directory that replaces all existing ones. */
 export interface NextMember {
   readonly id: MemberId;
   readonly directory: string;
 }
 
-/**
- * Puts one directory in the place of those of all members, which go to `kept` with the state. The cluster's directory must be locked. Until `completeExchange`, undoExchange puts everything back, also after
- * the process was killed.
- */
+/** Moves all member directories and a copy of the state to `backupDirectory`, and moves `next` into their place. The cluster directory must be locked. Until `commitSwap`, `rollBackSwap` can undo this, even after a crash. */
 export function beginExchange({ exchange, members, state }: Exchanged, next: NextMember, kept: string): void {
   makeFolder(kept);
   writeDurably(join(kept, 'state.json'), readFileSync(state, 'utf8'));
@@ -27,14 +26,14 @@ export function beginExchange({ exchange, members, state }: Exchanged, next: Nex
   renameSync(next.directory, join(members, next.id));
 }
 
-/** From now on it stands. */
+/** Makes the swap permanent. */
 export async function completeExchange({ exchange }: Pick<ClusterPaths, 'exchange'>): Promise<void> {
   rmSync(exchange);
-  // A note that came back after a power cut would undo what was written since.
+  // If the marker reappeared after a power failure, the rollback would discard everything written since.
   await syncDirectory(join(exchange, '..'));
 }
 
-/** Everything is as it was before an exchange that was not completed, and the other data is gone. Nothing happens when there was none. The cluster's directory must be locked. */
+/** Restores the members and the state from before an uncommitted swap, and deletes the swapped-in data. Does nothing if there is no such swap. The cluster directory must be locked. */
 export function undoExchange({ exchange, members, state }: Exchanged): void {
   if (!existsSync(exchange)) return;
   const kept = readFileSync(exchange, 'utf8');

@@ -1,3 +1,5 @@
+// The file through which `understudy switch` communicates with an import that follows its source server. The import has no API yet, so the command removes or renames the file to request the switch.
+
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import type { FollowWish } from '../postgres/follow-source.ts';
 import type { ClusterPaths } from './paths.ts';
@@ -6,13 +8,13 @@ export type CopyPaths = Pick<ClusterPaths, 'following'>;
 
 const asItIs = ({ following }: CopyPaths): string => `${following}.as-it-is`;
 
-/** What somebody wants of a copy that follows its server: the file is there, has another name, or is gone. */
+/** Returns the current request: keep following if the file exists, switch with possible data loss if it was renamed, and switch normally if it was removed. */
 export function wishIn(paths: CopyPaths): FollowWish {
   if (existsSync(paths.following)) return 'follow';
   return existsSync(asItIs(paths)) ? 'switch-as-it-is' : 'switch';
 }
 
-/** Says whom the copy follows, and why the last switch was refused. Whole at once: `switch` waits for this file. */
+/** Records the followed server and why the last switch was refused. The write is atomic, because `switch` polls this file. */
 export function noteFollowing({ following }: CopyPaths, server: string, why: string): void {
   writeFileSync(`${following}.new`, `${server}\n${why}\n`, { mode: 0o600 });
   renameSync(`${following}.new`, following);
@@ -28,7 +30,7 @@ export function wishSwitch(paths: CopyPaths, wish: Exclude<FollowWish, 'follow'>
   else renameSync(paths.following, asItIs(paths));
 }
 
-/** Nothing follows any more. */
+/** Removes both files once the import no longer follows. */
 export function forgetFollowing(paths: CopyPaths): void {
   rmSync(paths.following, { force: true });
   rmSync(asItIs(paths), { force: true });

@@ -1,3 +1,5 @@
+// Collects the members' reports in a supervisor or member service, and derives the topology and the status document from them.
+
 import type { MemberId, MemberReport, Settings } from '@understudy/core/cluster';
 import { LagClock, type Topology, topologyOf } from '@understudy/core/routing';
 import type { StatusDocument } from '../api/types.ts';
@@ -8,7 +10,7 @@ import type { AgedReport, StatusInputs } from './status-inputs.ts';
 
 const monotonicMs = (): number => performance.now();
 
-/** What this process knows of the cluster: the state, the newest report of each member with the moment when it came, and what follows from both. */
+/** This process's view of the cluster: the state, and the latest report of each member with the time when it arrived. */
 export class Hearing {
   readonly #store: CurrentStore;
   readonly #unreachableMs: number;
@@ -26,7 +28,7 @@ export class Hearing {
     sampleLag(this.#lag, this.#store.current.state.rule, report, atMs);
   }
 
-  /** The member's agent has ended: what it said is the last that is known, and nobody stands for it any more. */
+  /** Marks the member's last report as no longer backed by a running agent. */
   noteEnd(id: MemberId): void {
     const heard = this.#heard.get(id);
     if (heard) this.#heard.set(id, { ...heard, agentEnded: true });
@@ -40,20 +42,20 @@ export class Hearing {
     return new Map([...this.#heard].map(([id, { report }]) => [id, report]));
   }
 
-  /** Of those who said something lately, and whose agents have not ended since. */
+  /** Returns the reports that are recent and whose agents have not exited since. */
   recent(): ReadonlyMap<MemberId, MemberReport> {
     const sinceMs = monotonicMs() - this.#unreachableMs;
     const recent = [...this.#heard].filter(([, { report, atMs, agentEnded }]) => !agentEnded && atMs + (report.restMs ?? 0) >= sinceMs);
     return new Map(recent.map(([id, { report }]) => [id, report]));
   }
 
-  /** Status only says that a switchover drains, not until when: routers count that by themselves. */
+  /** The topology shows only that a switchover is draining, not its deadline, which each router tracks itself. */
   topology(): Topology {
     const { state } = this.#store.current;
     return topologyOf(state, this.reports(), state.intent ? { intentId: state.intent.id, untilMs: 0 } : null);
   }
 
-  /** `own`: what only this process can tell. */
+  /** Builds the status document. `local` holds the inputs that only this process knows. */
   status(
     own: Pick<StatusInputs, 'agentPids' | 'router' | 'isRouterDown' | 'endpoints' | 'dataDirectory' | 'archive' | 'hearing'>,
   ): StatusDocument {

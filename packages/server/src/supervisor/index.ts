@@ -1,3 +1,5 @@
+// The entry points for running a node: a single-machine cluster (the supervisor), or a member or proxy of a multi-machine cluster.
+
 import { existsSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import type { LoadedSettings } from '../settings/load.ts';
@@ -10,10 +12,7 @@ export type { Origin } from './origin.ts';
 export type { ProgressListener } from './progress.ts';
 export type { Supervisor } from './supervisor.ts';
 
-/**
- * Starts (or takes up) the cluster of this directory in this process; resolves when the API and the proxy listen. Use `whenHealthy` to wait
- * for its members. Throws errors of the catalogue, and has touched nothing then.
- */
+/** Creates or resumes the cluster in `directory` in this process, and resolves once the API and the proxy listen. Use `whenHealthy` to wait for the members. Throws UnderstudyError; invalid input changes nothing on disk. */
 export async function startSupervisor(
   loaded: LoadedSettings,
   directory: string,
@@ -35,7 +34,7 @@ export async function startSupervisor(
   return supervisor;
 }
 
-/** The built page: in its own package in a checkout, beside the compiled server when published (prepack.mjs). */
+/** Returns the directory of the built dashboard: its own package in a checkout, or next to the compiled server in the published package (see prepack.mjs). */
 export function dashboardDirectory(): string {
   const ofCheckout = fileURLToPath(new URL('../../../dashboard/dist', import.meta.url));
   return existsSync(ofCheckout) ? ofCheckout : fileURLToPath(new URL('../dashboard', import.meta.url));

@@ -1,3 +1,5 @@
+// Collects the resource usage behind warnings and metrics: server load, disk space, certificate expiry and the health of etcd.
+
 import { X509Certificate } from 'node:crypto';
 import { readFile, statfs } from 'node:fs/promises';
 import { basename } from 'node:path';
@@ -7,27 +9,27 @@ import type { Endpoint } from '../postgres/connection.ts';
 import { readLoad, type ServerLoad } from '../postgres/server-load.ts';
 import type { NodeStatus } from '../store/etcd/nodes.ts';
 
-/** Several that scrape at the same time are told the same: the size of a database is a question to the disk. */
+/** Concurrent scrapers share one result, because computing a database's size reads from disk. */
 const KEPT_MS = 10_000;
 
-/** What a cluster depends on besides its servers. */
+/** Access to what a cluster depends on besides its PostgreSQL servers. */
 export interface Dependencies {
-  /** Files with the certificates that this machine shows and trusts. They may come and go. */
+  /** Returns the files of the certificates that this machine presents or trusts. The files need not exist. */
   readonly certificates: () => readonly string[];
-  /** The nodes of etcd; none where the store is a file. */
+  /** Returns the status of the etcd nodes; empty if the store is a file. */
   readonly etcd: () => Promise<readonly NodeStatus[]>;
 }
 
 interface LoadPorts extends Dependencies {
-  /** Members that run, and how they are asked as superuser. */
+  /** Returns the running members with their superuser endpoints. */
   readonly servers: () => readonly (readonly [MemberId, Endpoint])[];
   /** Major version of PostgreSQL. */
   readonly major: number;
-  /** Where the disk is looked at. */
+  /** The directory whose file system is measured. */
   readonly directory: string;
 }
 
-/** How much there is on the servers and their disk, asked for when somebody wants to know, and not before. */
+/** Measures the load of the servers and their disk on demand, and caches the result briefly. */
 export class Loads {
   readonly #ports: LoadPorts;
   #last: { readonly atMs: number; readonly load: Promise<ClusterLoad> } | null = null;
@@ -36,7 +38,7 @@ export class Loads {
     this.#ports = ports;
   }
 
-  /** A server that does not answer is left out. */
+  /** Returns the cached or newly measured load. Servers that do not respond are omitted. */
   read(nowMs: number): Promise<ClusterLoad> {
     if (this.#last === null || nowMs - this.#last.atMs > KEPT_MS) this.#last = { atMs: nowMs, load: this.#read() };
     return this.#last.load;
@@ -63,7 +65,7 @@ export class Loads {
   }
 }
 
-/** Null for a file that is not there or holds no certificate: whoever needs it says so. */
+/** Returns null if the file is missing or is not a certificate. The code that uses the file reports that. */
 async function lifeOf(path: string): Promise<CertificateLife | null> {
   try {
     return { file: basename(path), endsAtMs: Date.parse(new X509Certificate(await readFile(path)).validTo) };

@@ -1,21 +1,23 @@
+// A PID-file lock that gives one process exclusive use of a cluster directory. The file records the holder's PID and start time, so that a lock left by a dead process can be taken over safely.
+
 import { linkSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
 
-/** Holds a cluster's directory for one supervisor. */
+/** A held lock on a cluster directory. */
 export interface DirectoryLock {
   release(): void;
 }
 
 const ATTEMPTS = 5;
 
-/** Takes the lock, or throws `already-running`. A lock whose process is gone is taken over. */
+/** Takes the lock, or throws `already-running`. A lock whose process has exited is taken over. */
 export function lockDirectory(path: string): DirectoryLock {
   const own = `${process.pid} ${statOf(process.pid)?.startTicks ?? ''}\n`;
   const aside = `${path}.${process.pid}`;
   writeFileSync(aside, own, { mode: 0o600 });
   try {
     for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
-      // A link appears with its content: nobody ever reads a lock that does not say yet whose it is.
+      // A hard link appears atomically with its content, so no process ever reads an empty lock file.
       if (tryLink(aside, path) || succeed(path, aside)) return { release: () => release(path, own) };
       const holder = lockHolder(path);
       if (holder !== null) throw new UnderstudyError('already-running', { pid: holder });
@@ -27,9 +29,9 @@ export function lockDirectory(path: string): DirectoryLock {
 }
 
 /**
- * Takes over from a holder that is gone. Many may find the same lock stale, so whoever replaces it must first be its one successor: a file named after the
- * dead holder, which only one can make. A successor that died before it was done has a successor of its own. Holding it, the lock is looked at
- * again: it can only still be the stale one if nobody has come before.
+ * Takes over the lock of a dead holder. Several processes may find the same stale lock, so each first tries to create a claim file named after the dead holder, which only one can do. If a claimant died midway, its claim is claimed in turn.
+ *
+ * The winner then reads the lock again and replaces it only if it is still the stale one, which proves that no other process took over first.
  */
 function succeed(path: string, aside: string): boolean {
   const stale = textOf(path);
@@ -57,7 +59,7 @@ function replace(path: string, stale: string, aside: string, claims: readonly st
   return isStale;
 }
 
-/** The live process that holds the lock, or null. The start time guards against a process id that was given out again. */
+/** Returns the PID of the live process that holds the lock, or null. The recorded start time guards against PID reuse. */
 export function lockHolder(path: string): number | null {
   return livePid(textOf(path) ?? '');
 }
@@ -70,7 +72,7 @@ function livePid(text: string): number | null {
   return ticks && now && now !== ticks ? null : pid;
 }
 
-/** A zombie counts as dead: in a container nobody may ever collect it. */
+/** Returns true if the process exists. A zombie counts as dead, because in a container it may never be reaped. */
 export function isAlive(pid: number): boolean {
   try {
     process.kill(pid, 0);
@@ -102,7 +104,7 @@ function textOf(path: string): string | null {
   }
 }
 
-/** Fields 3 (state) and 22 (start time, in ticks) of /proc/PID/stat (proc_pid_stat(5)); the name before them may hold anything. Null where there is no /proc. */
+/** Reads fields 3 (state) and 22 (start time in ticks) of /proc/PID/stat; see proc_pid_stat(5). The command name before them may contain any character. Returns null if the file cannot be read, as on systems without /proc. */
 function statOf(pid: number): { state: string; startTicks: string } | null {
   const stat = textOf(`/proc/${pid}/stat`);
   if (stat === null) return null;

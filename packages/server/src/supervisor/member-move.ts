@@ -1,3 +1,5 @@
+// Implements `understudy move`: replaces a member with one on another machine, with a switchover first if needed.
+
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Move, type MoveStep, nextMoveStep } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
@@ -5,10 +7,7 @@ import type { Desk } from './desk.ts';
 import type { PrimaryChange } from './primary-change.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/**
- * Has one member take the place of another, each step decided anew from what is seen (`nextMoveStep`): begun again after it was cut off it goes on where it
- * stopped. Throws `move-refused`, `timed-out`, and what a switchover and a removal throw.
- */
+/** Runs the move. Each step is computed from the current state by `nextMoveStep`, so an interrupted move resumes where it stopped. Throws `move-refused`, `timed-out`, and the errors of a switchover or a removal. */
 export async function moveMember(desk: Desk, primaryChange: PrimaryChange, move: Move, timeoutMs: number): Promise<OperationResult> {
   const endMs = performance.now() + timeoutMs;
   for (;;) {
@@ -35,7 +34,7 @@ export async function moveMember(desk: Desk, primaryChange: PrimaryChange, move:
   }
 }
 
-/** A step that is to be waited for is only told when the time is over. */
+/** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
 async function nextStep(desk: Desk, move: Move, endMs: number): Promise<MoveStep> {
   let step = nextMoveStep(desk.state, desk.heard, move);
   const isReady = (): boolean => (step = nextMoveStep(desk.state, desk.heard, move)).kind !== 'wait';

@@ -1,3 +1,5 @@
+// The parent's handle on a member's agent process: starts it, serves it the store over IPC and forwards control messages.
+
 import { join } from 'node:path';
 import type { EventDraft, MemberSpec, PostgresSettings, Store } from '@understudy/core/cluster';
 import type { AgentOptions, FromAgent, ToAgent } from '../agent/messages.ts';
@@ -8,18 +10,18 @@ import { Child } from './child.ts';
 export interface MemberProcessOptions {
   readonly spec: MemberSpec;
   readonly agent: AgentOptions;
-  /** Settings of PostgreSQL that apply unless the operator sets them. */
+  /** PostgreSQL settings that apply unless the operator overrides them. */
   readonly inherited?: PostgresSettings | undefined;
   readonly store: Store;
   readonly logDirectory: string;
   readonly onEvent: (event: EventDraft) => void;
-  /** Its server goes on without it. */
+  /** Called when the member was released and its server runs on without the agent. */
   readonly onReleased: () => void;
-  /** The agent has ended by itself. */
+  /** Called when the agent exits unexpectedly. */
   readonly onEnded: () => void;
 }
 
-/** The agent process of one member: started again when it dies; PostgreSQL outlives it and is adopted. */
+/** The agent process of one member, restarted whenever it dies. PostgreSQL outlives the agent, and the next agent adopts it. */
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
   readonly #child: Child;
@@ -46,37 +48,37 @@ export class MemberProcess {
     return this.#child.pid;
   }
 
-  /** No router has a transaction open on the primary any more, for this switchover. */
+  /** Notifies the agent that no router has an open transaction on the primary for this switchover. */
   drained(intentId: string): void {
     this.#control?.send({ kind: 'drained', intentId } satisfies ToAgent);
   }
 
-  /** Has the agent, and those that are started after it, take on these settings of PostgreSQL. */
+  /** Applies these PostgreSQL settings to the running agent and to any restarted one. */
   useSettings(settings: PostgresSettings): void {
     const postgres = { ...this.#options.inherited, ...settings };
     this.#agent = { ...this.#agent, postgres };
     this.#control?.send({ kind: 'settings', postgres } satisfies ToAgent);
   }
 
-  /** The same for the passwords of the cluster's own roles. */
+  /** Applies new passwords for Understudy's roles to the running agent and to any restarted one. */
   useCredentials(credentials: AgentOptions['credentials']): void {
     this.#agent = { ...this.#agent, credentials };
     this.#control?.send({ kind: 'credentials', credentials } satisfies ToAgent);
   }
 
-  /** The agent decides nothing more; PostgreSQL goes on until `stop`. */
+  /** Stops the agent from making further decisions. PostgreSQL keeps running until `stop`. */
   retire(): void {
     this.#control?.send({ kind: 'retire' } satisfies ToAgent);
   }
 
-  /** Shuts PostgreSQL down cleanly and ends the agent. */
+  /** Shuts PostgreSQL down cleanly and stops the agent. */
   async stop(deadlineMs: number): Promise<void> {
     this.#control?.send({ kind: 'stop', deadlineMs } satisfies ToAgent);
-    // The agent fences at its deadline; only an agent that is itself stuck is killed, after that.
+    // The agent fences its server when the timeout expires. The extra time ensures that only a stuck agent is killed.
     await this.#child.stop(deadlineMs + 5000);
   }
 
-  /** Ends the agent, and leaves PostgreSQL running. */
+  /** Kills the agent and leaves PostgreSQL running. */
   async abandon(): Promise<void> {
     await this.#child.stop(0);
   }
@@ -97,7 +99,7 @@ export class MemberProcess {
         case 'failed':
           onEvent(draft('alarm', spec.id, said.message));
           return;
-        // That a member has left is seen in the state.
+        // A member's departure is detected from the cluster state.
         case 'left':
         case 'stopped':
           return;
@@ -111,6 +113,7 @@ export class MemberProcess {
   }
 }
 
+/** Creates an event with the current time, no term and no inputs. */
 export function draft(kind: EventDraft['kind'], member: EventDraft['member'], message: string): EventDraft {
   return { kind, member, message, term: null, atMs: Date.now(), inputs: {} };
 }

@@ -1,23 +1,25 @@
+// Constructors for member specs and for the state of a new cluster.
+
 import type { ClusterState, Durability, MemberId, MemberSpec } from '@understudy/core/cluster';
 import type { Settings } from '@understudy/core/cluster';
 
-/** What an operator may say of a member when it is made. */
+/** The options that an operator can set when adding a member. */
 export type MemberWish = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
 
 const PLAIN_MEMBER: MemberWish = { applyDelayMs: 0, follows: null };
 
-/** A delayed replica is there for what was deleted by mistake: it takes reads only where somebody says so. */
+/** A delayed replica exists to recover from mistakes, so it serves reads only if configured to. */
 export function defaultReadWeight(applyDelayMs: number): number {
   return applyDelayMs > 0 ? 0 : 100;
 }
 
-/** A member as `up` and `replica add` make it. */
+/** Creates the spec of a member with the defaults of `up` and `replica add`. */
 export function newMember(id: MemberId, host: string, port: number, wish: MemberWish = PLAIN_MEMBER): MemberSpec {
   const readWeight = defaultReadWeight(wish.applyDelayMs);
   return { id, host, port, priority: 100, nofailover: false, nosync: false, ...wish, zone: null, readWeight, lifecycle: 'member' };
 }
 
-/** n1, n2, …: one above the highest number ever used among the present members, so that a name is not given to another soon after. */
+/** Returns the next ID (n1, n2, …): one above the highest among the current members, so that gaps left by removed members are not refilled. */
 export function nextMemberId(state: ClusterState): MemberId {
   const numbers = Object.keys(state.members).map(id => Number(/^n(\d+)$/.exec(id)?.[1] ?? 0));
   return `n${Math.max(0, ...numbers) + 1}`;
@@ -28,7 +30,7 @@ export function durabilityOf(settings: Settings): Durability {
   return { mode, acks, whenAlone, acksFrom, maxLossBytes };
 }
 
-/** A cluster before its first member exists. */
+/** Returns the state of a cluster that has no data and no primary yet. */
 export function initialState(name: string, members: readonly MemberSpec[], durability: Durability): ClusterState {
   return {
     schema: 1,

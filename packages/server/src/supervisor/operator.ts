@@ -1,3 +1,5 @@
+// Implements the interface behind the HTTP API: serves status and events, and dispatches each requested operation to the module that runs it. The supervisor and the member service both use it.
+
 import {
   type ClusterEvent,
   type ClusterState,
@@ -33,15 +35,15 @@ import { WaysIn } from './ways-in.ts';
 export interface OperatorPorts extends DeskPorts {
   readonly secrets: () => Secrets;
   readonly settings: Settings;
-  /** Major version of the programs. */
+  /** The major version of the PostgreSQL binaries. */
   readonly major: number;
-  /** Of the data on this machine. */
+  /** The cluster directory on this machine. */
   readonly directory: string;
-  /** This machine's certificate, where servers are on others; null: nothing there is encrypted. */
+  /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
   readonly machineTls: TlsSources | null;
-  /** What is looked at besides the servers when somebody asks how full and how old everything is. */
+  /** Access to certificates and etcd, for load reports. */
   readonly dependencies: Dependencies;
-  /** Where clients connect. */
+  /** Returns the address that clients connect to. */
   readonly router: () => { readonly host: string; readonly port: number };
   readonly newMembers: NewMembers;
   readonly topology: () => Topology;
@@ -49,7 +51,7 @@ export interface OperatorPorts extends DeskPorts {
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
 }
 
-/** What an operator asks for, put into the store; what becomes of it is decided by the agents, and waited for here. */
+/** Executes an operator's requests. Each is written to the store, carried out by the agents and awaited here. */
 export class Operator implements ClusterFacade {
   readonly tour: Tour;
   readonly adopted: AdoptedServer | null;
@@ -97,7 +99,7 @@ export class Operator implements ClusterFacade {
     return this.#samples.all;
   }
 
-  /** Looks no more. */
+  /** Stops sampling the status. */
   close(): void {
     this.#samples.stop();
   }
@@ -199,7 +201,7 @@ export class Operator implements ClusterFacade {
     if (why !== null) throw new UnderstudyError('demotion-refused', { why });
   }
 
-  /** By the eyes of this machine: the leader's own may see more, but what does not fit is seen from everywhere. */
+  /** Checks the source from this machine. The standby leader's machine may reach more servers, but an incompatibility is visible from anywhere. */
   async #examine(source: SourceSpec, slot: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#ports;
     const { systemId } = this.state();
@@ -207,7 +209,7 @@ export class Operator implements ClusterFacade {
     await examineSource(source, { password, tls: machineTls, needs: { systemId, major, limits: null, slot } });
   }
 
-  /** What is about a primary is nothing for a cluster without one. */
+  /** Refuses operations that need a primary, since a standby cluster has none. */
   #refuseInStandby({ kind }: OperationRequest): void {
     const { standby } = this.state();
     if (standby && ABOUT_A_PRIMARY.has(kind))
@@ -233,7 +235,7 @@ export class Operator implements ClusterFacade {
   }
 }
 
-/** A release that no member has done is taken back, too. */
+/** Returns the state without the pause. Also cancels a release that no member has carried out yet. */
 function resumed(state: ClusterState): ClusterState {
   return { ...state, paused: null, released: state.released?.done.length === 0 ? undefined : state.released };
 }

@@ -1,3 +1,5 @@
+// The origin of a new cluster's data: a backup, a running server or an archive. Validates the origin first, and then creates the first member's data directory from it.
+
 import { type Moment, momentText, type RecoveryFault, type RecoveryPlan, type RecoveryResult } from '@understudy/core/archive';
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
@@ -16,26 +18,26 @@ import { toBackupError } from './errors.ts';
 import type { CopyPaths } from './following-file.ts';
 import type { ProgressListener } from './progress.ts';
 
-/** Within this time the archive of a running cluster has everything, also when nothing happens there. */
+/** A running cluster archives everything within this time, even when it is idle. */
 const SOON_MS = 15_000;
 const LOOK_AGAIN_MS = 500;
 
-/** What a new cluster begins with. */
+/** The source of a new cluster's initial data. */
 export type Origin =
-  /** A directory that `backup create` made. */
+  /** A directory written by `backup create`. */
   | { readonly kind: 'backup'; readonly directory: string }
-  /** A running server that Understudy did not make, as it is now or, if it is followed, when `switch` is run. */
+  /** A running external server, as it is now or, if followed, as it is when `switch` is run. */
   | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly isFollowed: boolean }
-  /** A moment of an archive: a directory, or `s3://bucket/prefix`. */
+  /** A recovery target in an archive, which is a directory or `s3://bucket/prefix`. */
   | { readonly kind: 'archive'; readonly from: string; readonly moment: Moment };
 
-/** An origin that was found to be there, before anything is made. */
+/** An origin that has been validated, before anything is created. */
 export type FoundOrigin =
   | { readonly kind: 'backup'; readonly directory: string }
   | { readonly kind: 'server'; readonly server: CopiedServer; readonly isFollowed: boolean }
   | { readonly kind: 'archive'; readonly archive: Archive; readonly moment: Moment; readonly plan: RecoveryPlan };
 
-/** Throws `bad-backup`, `server-uncopyable`, `archive-unusable`, `moment-unreachable`. */
+/** Validates the origin and, for an archive, plans the recovery. Throws `bad-backup`, `server-uncopyable`, `archive-unusable` or `moment-unreachable`. */
 export async function findOrigin(origin: Origin): Promise<FoundOrigin> {
   if (origin.kind === 'server') return { ...origin, server: await findServer(origin.endpoint) };
   if (origin.kind === 'backup') {
@@ -57,7 +59,7 @@ export async function findOrigin(origin: Origin): Promise<FoundOrigin> {
   });
 }
 
-/** A moment that has just gone by is in the archive of a running cluster soon: it is waited for. */
+/** Plans the recovery. If the target is only seconds old, waits for a running cluster to archive it. */
 async function planSoon(archive: Archive, moment: Moment): Promise<RecoveryResult> {
   for (const end = performance.now() + SOON_MS; ; ) {
     const result = await archive.plan(moment);
@@ -67,7 +69,7 @@ async function planSoon(archive: Archive, moment: Moment): Promise<RecoveryResul
   }
 }
 
-/** Where it comes from, for people: without secrets. */
+/** Returns the origin's location for messages, without secrets. */
 export function titleOf(origin: FoundOrigin): string {
   switch (origin.kind) {
     case 'backup':
@@ -83,15 +85,15 @@ export function titleOf(origin: FoundOrigin): string {
 
 export interface RestoreContext {
   readonly progress: ProgressListener;
-  /** The least timeline on which data from an archive may go on; null: any. */
+  /** The lowest timeline on which data restored from an archive may continue; null for any. */
   readonly timeline: number | null;
   readonly paths: CopyPaths;
-  /** What is done to data from an archive; absent: what makes it that of another cluster. */
+  /** The SQL to run on data restored from an archive. By default, the statements that turn it into a separate cluster. */
   readonly statements?: readonly string[];
   readonly signal?: AbortSignal;
 }
 
-/** Makes the member's data directory. Gives where the data ends, of an archive. Throws errors of the catalogue. */
+/** Creates the member's data directory from the origin. Returns where recovery ended for an archive, and null otherwise. Throws UnderstudyError. */
 export async function restoreOrigin(spec: ServerSpec, origin: FoundOrigin, context: RestoreContext): Promise<Recovered | null> {
   const { progress, timeline, statements, signal } = context;
   if (origin.kind === 'backup') {
@@ -159,7 +161,7 @@ function tellFault(fault: RecoveryFault): string {
   }
 }
 
-/** One sentence without its dot. */
+/** Describes where recovery ended, as a sentence without the final period. */
 export function tellRecovered({ lastCommit, stoppedBefore }: Recovered): string {
   const last =
     lastCommit === null ? 'nothing was committed after the base backup' : `the last transaction in it was committed at ${lastCommit}`;

@@ -1,3 +1,5 @@
+// Stops PostgreSQL servers that are still running without their supervisor or agent.
+
 import { existsSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { dataDirectoryOf } from '../postgres/adoption/record.ts';
@@ -9,10 +11,7 @@ import { clusterPaths } from './paths.ts';
 
 const POLL_MS = 20;
 
-/**
- * Stops PostgreSQL servers of this cluster that outlived their supervisor or agent: a fast shutdown, the deadline shared by all. Returns how
- * many postmasters there were. What does not stop in time is left to the next `up`, which adopts it.
- */
+/** Stops this cluster's orphaned servers with a fast shutdown and one timeout for all. Returns the number of postmasters found. A server that does not stop in time is adopted by the next `up`. */
 export async function stopOrphans(directory: string, deadlineMs = 30_000): Promise<number> {
   const { members } = clusterPaths(directory);
   return existsSync(members)
@@ -23,12 +22,12 @@ export async function stopOrphans(directory: string, deadlineMs = 30_000): Promi
     : 0;
 }
 
-/** The same for the members in these directories. */
+/** Like `stopOrphans`, for the members in the given directories. */
 export async function stopServers(memberDirectories: readonly string[], deadlineMs: number): Promise<number> {
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
     const paths = { ...memberPaths(directory), dataDirectory: await dataDirectoryOf(directory) };
-    // A copy may have followed its server in the other one.
+    // An import that follows its source runs a server in the unfinished data directory.
     const processes = (await Promise.all([paths.dataDirectory, unfinishedDirectory(paths)].map(serverProcesses))).flat();
     const pids = new Set(processes.map(p => p.pid));
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
@@ -43,7 +42,7 @@ function interrupt(pid: number): void {
   try {
     process.kill(pid, 'SIGINT');
   } catch (error) {
-    // It ended by itself in the meantime.
+    // ESRCH: the process has already exited.
     if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
   }
 }

@@ -1,41 +1,43 @@
+// The layout of a cluster's directory.
+
 import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 
-/** Where copies of the embedded binaries go that PostgreSQL's account can reach, when the checkout is closed to it. */
+/** Where the embedded binaries are copied if PostgreSQL's account cannot access their original location. */
 export const BINARY_COPIES = '/var/lib/understudy/bin';
 
-/** Where the parts of one cluster's data directory lie. */
+/** The paths within one cluster's directory. */
 export interface ClusterPaths {
   readonly root: string;
-  /** Marks the directory as ours, and says by what it was made. */
+  /** Identifies the directory as Understudy's, and records the binaries and ports used. */
   readonly marker: string;
   readonly state: string;
   readonly secrets: string;
-  /** There if the cluster was built around a running server (see adopted-server.ts). */
+  /** Exists if the cluster was built around an adopted server. */
   readonly adopted: string;
   readonly events: string;
   readonly run: string;
-  /** What a command needs to reach the running supervisor (mode 0600: it holds the token). */
+  /** Holds what a command needs to reach the running supervisor. Has mode 0600 because it contains the token. */
   readonly runtime: string;
   readonly lock: string;
-  /** There until the data of a new cluster is complete that comes from elsewhere; says from where. */
+  /** Exists while a new cluster's data is being copied or restored, and names its origin. */
   readonly copying: string;
-  /** There while the copy of a server follows it (see following-file.ts). */
+  /** Exists while an import follows its source server (see follow-file.ts). */
   readonly following: string;
-  /** Held by the command that restores earlier data. */
+  /** The lock held by a running `restore` command. */
   readonly restoring: string;
-  /** There while the members' data is exchanged for earlier data (see exchange.ts). */
+  /** Exists while the members' data is being swapped for restored data (see swap.ts). */
   readonly exchange: string;
-  /** There when a cluster that is being stopped is to start again (see start-again.ts). */
+  /** Exists if the cluster should restart after it has stopped (see restart-request.ts). */
   readonly startAgain: string;
   readonly log: string;
   readonly members: string;
-  /** What was there before the cluster was set back. */
+  /** Holds the data from before each restore. */
   readonly kept: string;
-  /** Earlier data that is made beside the members, to take their place or to prove that it can be made. */
+  /** Where restored data is staged before it replaces the members' data. Backups are test-restored in `restoreVerification`. */
   readonly broughtBack: string;
   readonly proof: string;
-  /** The generated authority and the router's certificate, with their keys. */
+  /** The generated certificate authority and the router's certificate, with their keys. */
   readonly tls: string;
 }
 
@@ -64,7 +66,7 @@ export function clusterPaths(root: string): ClusterPaths {
   };
 }
 
-/** A member's own directory: PostgreSQL's data in `data`, the agent's durable words beside it. */
+/** Returns a member's directory, which holds PostgreSQL's data in `data` and the agent's persistent files next to it. */
 export function memberDirectory(paths: ClusterPaths, id: MemberId): string {
   return join(paths.members, id);
 }

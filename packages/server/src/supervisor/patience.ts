@@ -1,16 +1,15 @@
+// A timeout for waiting until a cluster is healthy, which expires only when the cluster stops making progress.
+
 import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
 
-/** How long a cluster that is not healthy yet is waited for when nothing about it gets better. */
+/** How long to wait for a cluster that is not healthy and makes no progress. */
 export const STALL_LIMIT_MS = 120_000;
 
-/** A stage on the way into the cluster, and how much of it is done. Later stages are greater. */
+/** A member's startup stage and its progress within that stage. Later stages have higher numbers. */
 type Way = readonly [stage: number, done: number];
 
-/**
- * Says whether a cluster that is to become healthy still gets there. There is no limit for a copy or a recovery that gets on, however long it takes. What begins again and again, such as a server that
- * crashes at each start, never gets further than before, and so is no progress.
- */
+/** Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Progress is measured against each member's furthest point, so a server in a crash loop makes none. */
 export class Patience {
   readonly #limitMs: number;
   readonly #furthest = new Map<MemberId, Way>();
@@ -21,7 +20,7 @@ export class Patience {
     this.#betterAtMs = nowMs;
   }
 
-  /** Takes a look. True: nothing has got better for too long. */
+  /** Records the members' progress. Returns true if none has advanced within the timeout. */
   isOver({ members }: Pick<StatusDocument, 'members'>, nowMs: number): boolean {
     for (const member of members) {
       const way = wayOf(member);
@@ -34,7 +33,7 @@ export class Patience {
   }
 }
 
-/** What is told when patience is over. The cluster goes on meanwhile. Null: its supervisor has not told a status. */
+/** Creates the error for a stalled cluster, which keeps running. `status` is null if the supervisor did not respond. */
 export function notHealthyYet(status: StatusDocument | null, waitedMs: number): UnderstudyError {
   const summary = status?.summary ?? 'its supervisor does not answer.';
   return new UnderstudyError('not-healthy-yet', { waited: formatDuration(waitedMs), summary });
@@ -51,7 +50,7 @@ function wayOf({ state, role, inCohort, copied, replaying, lagBytes }: MemberSta
     case 'rewinding':
       return [2, 0];
     case 'starting':
-      // The names of WAL files grow; the first eight digits are the timeline.
+      // WAL file names increase with the position; their first eight digits are the timeline.
       return [3, Number.parseInt(replaying?.slice(8) ?? '0', 16)];
     case 'running':
       return role === 'primary' || inCohort ? [5, 0] : [4, -(lagBytes ?? Number.MAX_SAFE_INTEGER)];

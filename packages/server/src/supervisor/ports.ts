@@ -1,23 +1,25 @@
+// Chooses free TCP ports for the router, the API and the members.
+
 import { createServer } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
 
-/** How many ports after the wished one are tried. */
+/** How many ports above the requested one are tried. */
 const TRIES = 200;
 
-/** A port that was wished for: said by the user (taken is an error) or our default (taken moves on). */
+/** A requested port. If it is in use, an explicit port is an error, while a default moves to the next free one. */
 export interface PortWish {
   readonly port: number;
   readonly explicit: boolean;
-  /** The flag that sets it, for the message. */
+  /** The flag that sets the port, for error messages. */
   readonly flag: string;
 }
 
-/** The part of a URL that says where: an IPv6 address needs brackets. */
+/** Formats `host:port` for a URL, with brackets around an IPv6 address. */
 export function authority(host: string, port: number): string {
   return `${host.includes(':') ? `[${host}]` : host}:${port}`;
 }
 
-/** Whether a TCP port can be listened on now. Rejects when that is not a matter of the port being taken. */
+/** Returns true if the port can be bound now. Rejects on any error other than EADDRINUSE. */
 export function isPortFree(host: string, port: number): Promise<boolean> {
   return new Promise((resolve, reject) => {
     const probe = createServer();
@@ -26,7 +28,7 @@ export function isPortFree(host: string, port: number): Promise<boolean> {
   });
 }
 
-/** The wished port, or the next free one after a default. Throws `port-taken`, `no-free-port`, or `bad-option` where this address cannot be listened on. */
+/** Returns the requested port or, for a default, the next free one. Throws `port-taken`, `no-free-port`, or `bad-option` if the address cannot be bound. */
 export async function choosePort(host: string, wish: PortWish, taken: ReadonlySet<number>): Promise<number> {
   if (wish.explicit) {
     if (taken.has(wish.port) || !(await isOffered(host, wish.port, wish.flag))) {

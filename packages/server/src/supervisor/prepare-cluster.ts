@@ -1,3 +1,5 @@
+// Prepares the directory of a single-machine cluster before the supervisor starts: validates the settings, takes the lock, cleans up after crashes, and creates or loads the state and the secrets.
+
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { SUPERUSER } from '../postgres/credentials.ts';
@@ -41,7 +43,7 @@ import { dropBroughtBack } from './set-back.ts';
 import { forgetStartAgain } from './start-again.ts';
 import { refreshedStandby, requireSource, standbyOf, standbyState } from './standby-source.ts';
 
-/** A cluster's directory, checked and locked, and what it needs to run. */
+/** A validated and locked cluster directory, with everything needed to run the cluster. */
 export interface PreparedCluster {
   readonly paths: ClusterPaths;
   readonly lock: DirectoryLock;
@@ -51,23 +53,19 @@ export interface PreparedCluster {
   readonly account: Account | null;
   readonly ports: { readonly router: number; readonly http: number };
   readonly created: boolean;
-  /** Where the data of a new cluster ends that came from an archive. */
+  /** Where recovery ended, for a new cluster restored from an archive; otherwise null. */
   readonly restored: Recovered | null;
 }
 
 export interface Beginning {
-  /** What a new cluster begins with; null: nothing. */
+  /** The source of a new cluster's initial data; null for an empty cluster. */
   readonly origin: Origin | null;
   readonly progress: ProgressListener;
-  /** Ends the copying of a server, which may take hours. */
+  /** Aborts the import of a server, which may take hours. */
   readonly signal?: AbortSignal;
 }
 
-/**
- * Takes up an existing cluster or makes the files of a new one. All checks of a new one come before the first write, so that bad input touches
- * nothing; what exists is read only under the lock, since until then another supervisor may still change it. A new one's first member is made from the backup, if
- * there is one. Throws errors of the catalogue.
- */
+/** Resumes an existing cluster or creates the files of a new one. For a new cluster all checks run before the first write, so invalid input changes nothing. Existing state is read only under the lock, because another supervisor could still change it before. If there is an origin, the first member's data is created from it. Throws UnderstudyError. */
 export async function prepareCluster(
   loaded: LoadedSettings,
   directory: string,
@@ -100,7 +98,7 @@ export async function prepareCluster(
   for (const folder of [paths.root, paths.run, paths.log]) makeFolder(folder);
   const lock = lockDirectory(paths.lock);
   try {
-    // Of a supervisor that was killed, and of a restore.
+    // Clean up after a killed supervisor or an interrupted restore.
     forgetFollowing(paths);
     forgetStartAgain(paths);
     undoExchange(paths);
@@ -127,7 +125,7 @@ async function takeUp(
   if (created && hasMemberData(paths)) throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const known = created ? null : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
   const ports = await choosePorts(loaded, marker);
-  // From now on a start without this origin would make an empty cluster.
+  // From here on, a start without this origin would create an empty cluster. The marker prevents that.
   if (created && origin !== null) writeDurably(paths.copying, `${titleOf(origin)}\n`);
   writeMarker(paths, {
     schema: 1,
@@ -156,12 +154,12 @@ async function takeUp(
   return { store, secrets, ports, created, restored };
 }
 
-/** What an interrupted copy has left. */
+/** Removes the member directories that an interrupted copy left behind. */
 async function removeMembers({ members }: ClusterPaths): Promise<void> {
   if (existsSync(members)) for (const id of readdirSync(members)) await removeMember(join(members, id));
 }
 
-/** The member that comes first gets the data; the cluster then begins with whoever has some. */
+/** Creates the directory of the first member, which receives the data. The cluster then bootstraps from the member that has data. */
 async function specOfFirst(
   state: ClusterState,
   { postgres: operator }: Settings,
@@ -176,13 +174,13 @@ async function specOfFirst(
   return { provider, account, paths: memberPaths(directory), settings, credentials: { superuser, superuserRole, replication, router } };
 }
 
-/** PostgreSQL would not start with what it refuses here. Throws `bad-config`. */
+/** Throws `bad-config` if PostgreSQL rejects the `postgres` settings, since it would not start with them. */
 export async function requireSettings({ provider, account }: Programs, settings: Settings, file: string | null): Promise<void> {
   const why = await refusalOfSettings(provider, account, settings.postgres);
   if (why !== null) throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${why}` });
 }
 
-/** The ports of the router and the API: as given, or as last time, or the next free ones. Throws `port-taken`. */
+/** Chooses the ports of the router and the API: as configured, else as last time, else the next free ones. Throws `port-taken`. */
 export async function choosePorts({ settings, sources }: LoadedSettings, marker: Marker | null): Promise<PreparedCluster['ports']> {
   const wish = (key: 'port' | 'httpPort', last: number | undefined, flag: string) => {
     const explicit = sources.has(key);
@@ -193,7 +191,7 @@ export async function choosePorts({ settings, sources }: LoadedSettings, marker:
   return { router, http };
 }
 
-/** The state of a new cluster, with a free port for each member. */
+/** Builds the state of a new single-machine cluster, with a free port for each member. */
 export async function firstState(settings: Settings, ports: PreparedCluster['ports']): Promise<ClusterState> {
   const taken = new Set([ports.router, ports.http]);
   const members: MemberSpec[] = [];
@@ -205,7 +203,7 @@ export async function firstState(settings: Settings, ports: PreparedCluster['por
   return initialState(settings.cluster, members, durabilityOf(settings));
 }
 
-/** Settings said again for an existing cluster take effect. */
+/** Applies explicitly given durability, archive and standby settings to an existing cluster's state. */
 async function refresh(store: EmbeddedStore, loaded: LoadedSettings, path: string): Promise<void> {
   const { settings, sources } = loaded;
   const { revision, state } = store.current;

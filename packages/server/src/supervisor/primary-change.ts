@@ -1,3 +1,5 @@
+// Implements `switchover` and `failover`: writes the operator's intent to the store and waits for the agents to carry it out.
+
 import { randomUUID } from 'node:crypto';
 import { type ClusterEvent, type ClusterState, type Intent, UnderstudyError } from '@understudy/core/cluster';
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
@@ -10,14 +12,14 @@ const CHECKPOINT_DEADLINE_MS = 60_000;
 
 type ChangeRequest = Extract<OperationRequest, { kind: 'switchover' | 'failover' }>;
 
-/** An operator's wish (intent) that the agents fulfil: it is put into the store, and what becomes of it is waited for here. */
+/** Requests a change of the primary and waits for its outcome. */
 export class PrimaryChange {
   readonly #desk: Desk;
   readonly #events: EventLog;
   readonly #primary: () => Endpoint | null;
   readonly #unlogged: UnloggedTables;
 
-  /** `primary`: how the running primary is asked as superuser; null: there is none. */
+  /** `primary` returns the superuser endpoint of the running primary, or null if there is none. */
   constructor(desk: Desk, events: EventLog, primary: () => Endpoint | null) {
     this.#desk = desk;
     this.#events = events;
@@ -25,7 +27,7 @@ export class PrimaryChange {
     this.#unlogged = new UnloggedTables(desk, events, primary);
   }
 
-  /** Another member becomes the primary. Throws `intent-refused`, `intent-pending`, `cluster-paused`, `timed-out`. */
+  /** Makes another member the primary. Throws `intent-refused`, `intent-pending`, `cluster-paused` or `timed-out`. */
   async run(request: ChangeRequest, timeoutMs: number): Promise<OperationResult> {
     const order = (): Promise<OperationResult> => this.#order(request, timeoutMs);
     return request.kind === 'switchover' ? await this.#unlogged.keepDuring(request.to, order) : await order();
@@ -54,7 +56,7 @@ export class PrimaryChange {
       },
       `An operator asked for a ${request.kind}${request.to ? ` to ${request.to}` : ''}.`,
     );
-    // That the wish is gone says nothing: the event, which comes a moment later from the agent that did it, says what became of it and why.
+    // The intent's removal from the state does not show the outcome. That is in an event, which the acting agent sends a moment later.
     let outcome: ClusterEvent | undefined;
     const hasNewTerm = ({ intent, rule }: ClusterState): boolean => intent?.id !== id && (rule?.term ?? 0) > fromTerm;
     await desk.until(
@@ -69,22 +71,20 @@ export class PrimaryChange {
     return { message: `${primary} is the primary of term ${term}.`, member: primary, term };
   }
 
+  /** Returns the event that reports the intent as done or refused, if there is one yet. */
   outcomeOf(intentId: string): ClusterEvent | undefined {
     const ends = ({ kind }: ClusterEvent): boolean => kind === 'intent-done' || kind === 'intent-refused';
     return this.#events.after(0, Number.MAX_SAFE_INTEGER).findLast(event => ends(event) && event.inputs['intent'] === intentId);
   }
 
-  /**
-   * A checkpoint while clients still work leaves little for the one at shutdown, which they have to wait for. It only saves time: where it fails,
-   * the switchover says by itself what is wrong.
-   */
+  /** Runs a checkpoint while clients are still served, which shortens the shutdown checkpoint that they must wait for. Errors are ignored: this only saves time, and the switchover reports its own problems. */
   async shortenShutdown(): Promise<void> {
     const endpoint = this.#primary();
     if (endpoint === null || this.#desk.state.paused) return;
     await withConnection(endpoint, { deadlineMs: CHECKPOINT_DEADLINE_MS }, c => c.query('CHECKPOINT')).catch(() => undefined);
   }
 
-  /** A wish that nobody has begun to fulfil is taken back when its time is over; one under way is left to end. */
+  /** Withdraws a timed-out intent, unless its election has already begun. */
   async withdraw(id: string): Promise<void> {
     await this.#desk.change(state => {
       const begun = state.proposal !== null && state.proposal.term > (state.rule?.term ?? 0);

@@ -1,3 +1,5 @@
+// Finds the PostgreSQL binaries and the account to run them with, and installs them from conda-forge if configured.
+
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Settings } from '@understudy/core/cluster';
@@ -10,34 +12,34 @@ import { toUserError } from './errors.ts';
 import { BINARY_COPIES } from './paths.ts';
 import type { ProgressListener } from './progress.ts';
 
-/** What PostgreSQL runs with here. */
+/** The binaries and the operating system account that PostgreSQL runs with. */
 export interface Programs {
   readonly account: Account | null;
   readonly provider: Provider;
 }
 
-/** How often whoever waits hears that an installation goes on. */
+/** How often progress is reported during an installation. */
 const BEAT_MS = 10_000;
 
-/** The settings that say which programs are meant. */
+/** The settings that select the binaries. */
 type Wish = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
 
-/** Of conda-forge's PostgreSQL; the embedded one says its own. */
+/** The default for conda-forge. The embedded provider has its own. */
 const DEFAULT_MAJOR = 18;
 
-/** The programs that have made a cluster's data. */
+/** Returns the settings of the binaries that created the cluster's data. */
 export function madeBy({ provider, binDir, major }: Marker): Wish {
   return { provider, binDir: binDir ?? null, postgresMajor: major };
 }
 
-/** A cluster goes on with the programs that it was made with, unless others are named. */
+/** Returns the settings with the binaries that the cluster was created with, unless others are configured explicitly. */
 export function settingsOfPrograms({ settings, sources }: LoadedSettings, marker: Marker): Settings {
   const made = madeBy(marker);
   const isNamed = sources.has('provider') || sources.has('binDir');
   return { ...settings, ...(isNamed ? {} : made), postgresMajor: settings.postgresMajor ?? made.postgresMajor };
 }
 
-/** Account and programs that PostgreSQL runs with here. Where they are installed first, that is told. Throws errors of the catalogue. */
+/** Finds the account and the binaries, and reports progress if they must be installed first. Throws UnderstudyError. */
 export async function findPrograms(settings: Wish, progress: ProgressListener = () => undefined): Promise<Programs> {
   let beating: NodeJS.Timeout | null = null;
   try {
@@ -60,7 +62,7 @@ export async function findPrograms(settings: Wish, progress: ProgressListener = 
   }
 }
 
-/** Whether `findPrograms` would have to install PostgreSQL first, and by what. */
+/** If `findInstallation` would first have to install PostgreSQL from conda-forge, returns the version and the installer (null if none is found). Otherwise returns null. */
 export function missingConda(
   { provider, postgresMajor }: Wish,
   account: Account | null,
@@ -81,7 +83,7 @@ async function findProvider({ provider, binDir, postgresMajor }: Wish, account: 
   }
 }
 
-/** The newest PostgreSQL, or that of one major version, where Debian, or an installation from source, puts it. */
+/** Finds the newest PostgreSQL, or the given major version, in Debian's locations or those of a source installation. */
 function systemBinDirectory(major: number | null): string {
   const candidates = (major === null ? [19, 18, 17, 16, 15, 14] : [major]).map(major => `/usr/lib/postgresql/${major}/bin`);
   return [...candidates, '/usr/local/pgsql/bin', '/usr/bin'].find(path => existsSync(join(path, 'postgres'))) ?? '/usr/lib/postgresql';

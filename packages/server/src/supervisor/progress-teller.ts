@@ -1,7 +1,9 @@
+// Derives the progress events that `up` displays from the members' reports.
+
 import type { MemberId, MemberReport } from '@understudy/core/cluster';
 import type { ProgressEvent, ProgressListener, ProgressStep } from './progress.ts';
 
-/** Draws the steps of `up` from the members' reports. */
+/** Tracks each member's current startup step, and emits an event when it begins, advances or ends. */
 export class ProgressTeller {
   readonly #listener: ProgressListener;
   readonly #steps = new Map<MemberId, ProgressStep>();
@@ -53,7 +55,7 @@ function stepOf({ operation, server }: MemberReport): ProgressStep | null {
   return null;
 }
 
-/** With nothing under way any more, and still no data directory, or no server after a start. */
+/** A step has failed if no operation is running any more and there is still no data directory or, after a start, no running server. */
 function cameToNothing(step: ProgressStep, { operation, server }: MemberReport): boolean {
   return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
 }

@@ -1,10 +1,12 @@
+// Maps the cluster's settings to the options of the proxy.
+
 import type { Settings } from '@understudy/core/cluster';
 import { OWN_DATABASE, ROUTER_ROLE } from '../postgres/credentials.ts';
 import type { TlsMaterial } from '../proxy/door/client-tls.ts';
 import type { ServerTls } from '@understudy/router/servers/server-tls';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
 
-/** The proxy's options as the cluster's settings say them. */
+/** Builds the proxy's options. `tls` is for clients and `serverTls` for connections to the servers; null disables each. */
 export function proxyOptions(
   settings: Settings,
   port: number,

@@ -1,3 +1,5 @@
+// The parent's handle on the proxy process: starts it, serves it the store over IPC, forwards reloads and receives its statistics.
+
 import { join } from 'node:path';
 import { type EventDraft, type FailoverConfig, type Store, UnderstudyError } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
@@ -16,11 +18,11 @@ const STOP_DEADLINE_MS = 5000;
 export interface ProxyProcessOptions {
   readonly proxy: ProxyOptions;
   readonly failover: FailoverConfig;
-  /** How long the router's view counts without a confirmation; null: the store cannot be lost. */
+  /** How long the router's view of the cluster stays valid without confirmation. Null if the store is local and cannot be lost. */
   readonly viewTtlMs: number | null;
-  /** Where the members of this machine keep their things; null: servers are reached by address alone. */
+  /** The directory of this machine's members, for Unix socket connections. Null to connect by address only. */
   readonly membersDirectory: string | null;
-  /** A bound socket of this process on which the proxy listens, in each of its lives; null: it binds its port itself. */
+  /** A bound socket of this process that every incarnation of the proxy listens on. Null if the proxy binds its own port. */
   readonly listenFd: number | null;
   readonly store: Store;
   readonly logDirectory: string;
@@ -28,12 +30,12 @@ export interface ProxyProcessOptions {
   readonly onDrained: (intentId: string) => void;
 }
 
-/** The proxy's own process, so that a busy proxy never delays an agent. */
+/** Runs the proxy in a separate process, so that a busy proxy never delays an agent. */
 export class ProxyProcess {
   readonly #options: ProxyProcessOptions;
   readonly #child: Child;
   #proxy: ProxyOptions;
-  /** Resolves when it first listens; rejects with `supervisor-failed` when it cannot, ends or is stopped before that. */
+  /** Resolves when the proxy first listens. Rejects with `supervisor-failed` if it fails, exits or is stopped before that. */
   readonly listening: Promise<void>;
   #settleListening: { resolve: () => void; reject: (error: Error) => void } | null = null;
   #control: Link | null = null;
@@ -63,7 +65,7 @@ export class ProxyProcess {
     });
   }
 
-  /** Whether its present life takes clients. */
+  /** True if the current proxy process accepts clients. */
   get isListening(): boolean {
     return this.#isListening;
   }
@@ -75,25 +77,25 @@ export class ProxyProcess {
     return { clients, reads, writes, held, pid, traffic };
   }
 
-  /** The store has confirmed all that the router has heard, as of so many milliseconds ago. */
+  /** Notifies the router that the store confirmed its view `ageMs` milliseconds ago. */
   confirmView(ageMs: number): void {
     const atNs = process.hrtime.bigint() - BigInt(Math.round(ageMs * 1e6));
     this.#control?.send({ kind: 'view-confirmed', atNs } satisfies ToProxy);
   }
 
-  /** Other options for the proxy that runs and, when it is started again, for the next one. What only a start can change stays. */
+  /** Applies new options to the running proxy and to any restarted one. The address, the number of workers and the router's login are kept. */
   reload(options: ProxyOptions): void {
     this.#proxy = { ...options, host: this.#proxy.host, port: this.#proxy.port, workers: this.#proxy.workers, router: this.#proxy.router };
     this.#control?.send({ kind: 'reload', options: this.#proxy } satisfies ToProxy);
   }
 
-  /** The router's role has the first of these passwords from now on, or on some servers one of the others. */
+  /** Sets the password of the router's role. Some servers may still, or already, expect one of `otherPasswords`. */
   usePasswords(password: string, otherPasswords: readonly string[]): void {
     this.#proxy = { ...this.#proxy, router: { ...this.#proxy.router, password, otherPasswords } };
     this.reload(this.#proxy);
   }
 
-  /** Samples of what is routed, until the returned function is called. The router makes them only while somebody looks. */
+  /** Sends samples of routed statements to the listener until the returned function is called. The router samples only while there is a listener. */
   watchStatements(listener: (sample: StatementSample) => void): () => void {
     this.#watchers.add(listener);
     if (this.#watchers.size === 1) this.#control?.send({ kind: 'watch', active: true } satisfies ToProxy);
@@ -103,7 +105,7 @@ export class ProxyProcess {
     };
   }
 
-  /** Clients get `drainMs` to end what they have begun. */
+  /** Stops the proxy, giving clients `drainMs` to finish their work. */
   async stop(drainMs = 0): Promise<void> {
     this.#giveUpListening('the router was stopped');
     this.#control?.send({ kind: 'stop', drainMs } satisfies ToProxy);
@@ -116,7 +118,7 @@ export class ProxyProcess {
     const control = channel(link, 'control');
     this.#control = control;
     control.onMessage(message => this.#hear(message as FromProxy));
-    // First of all: it tells the proxy how to take the rest.
+    // This must be the first message, because the proxy needs it to process the others.
     control.send({ kind: 'begin', options: this.#proxy, listenFd, failover, viewTtlMs, membersDirectory } satisfies ToProxy);
     serveStore(store, channel(link, 'store'));
     if (this.#watchers.size > 0) control.send({ kind: 'watch', active: true } satisfies ToProxy);

@@ -1,3 +1,5 @@
+// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL.
+
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { releaseRefusal } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
@@ -6,7 +8,7 @@ import type { Desk } from './desk.ts';
 import type { ClusterPaths } from './paths.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/** Why the cluster cannot be released in this state; null when it can. `kept`: the only member that will remain; null: all will. */
+/** Returns the error that prevents a release in this state, or null. `keptMember` is the only member that will remain, or null if all remain. */
 export function refusalOfRelease(desk: Desk, state: ClusterState, kept: MemberId | null): UnderstudyError | null {
   if (state.paused) return new UnderstudyError('cluster-paused');
   if (state.intent) return new UnderstudyError('intent-pending', { kind: state.intent.kind });
@@ -17,7 +19,7 @@ export function refusalOfRelease(desk: Desk, state: ClusterState, kept: MemberId
   return why === null ? null : new UnderstudyError('release-refused', { why });
 }
 
-/** Turns every member into a plain server. Asked again, it waits for the rest. Throws the refusal, or `timed-out`. */
+/** Turns every member into a plain server. If a release is already in progress, waits for the remaining members. Throws the refusal, or `timed-out`. */
 export async function releaseMembers(desk: Desk, timeoutMs: number): Promise<OperationResult> {
   await desk.change(state => {
     if (state.released) return state;
@@ -32,10 +34,7 @@ export async function releaseMembers(desk: Desk, timeoutMs: number): Promise<Ope
   );
 }
 
-/**
- * Gives the user back the one server that there was. The replicas are removed first: nothing would ever start them again, and their slots would fill its disk.
- * Throws as releaseMembers does.
- */
+/** Returns an adopted server to the user. The replicas are removed first: nothing would restart them, and their slots would fill the server's disk. Throws like `releaseMembers`. */
 export async function releaseAdoptedServer(
   desk: Desk,
   paths: ClusterPaths,

@@ -1,3 +1,5 @@
+// Implements `replica add` and `replica remove`.
+
 import { type ClusterState, type MemberId, type MemberSpec, REPLICAS_MAX, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { followersMoved } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
@@ -5,10 +7,10 @@ import { CHANGE_ATTEMPTS, type Desk, requireMember } from './desk.ts';
 import { type MemberWish, newMember, nextMemberId } from './members.ts';
 import { choosePort } from './ports.ts';
 
-/** Where a new member goes: on this machine, past the ports that are taken; or on a machine of its own, which a person must start. */
+/** Where new members run: on this machine, avoiding the ports in use, or on other machines, where an operator must start them. */
 export type NewMembers = { readonly where: 'here'; readonly takenPorts: () => readonly number[] } | { readonly where: 'elsewhere' };
 
-/** Adds a member and waits until it runs as a replica. Throws `member-elsewhere`, `too-many-members`, `cluster-paused`, `timed-out`. */
+/** Adds a member and waits until it runs as a replica. Throws `member-elsewhere`, `too-many-members`, `cluster-paused` or `timed-out`. */
 export async function addReplica(
   desk: Desk,
   newMembers: NewMembers,
@@ -24,7 +26,7 @@ export async function addReplica(
   return { message: `${id} follows ${wish.follows ?? 'the primary'} on port ${port}.`, member: id, term: desk.status.term };
 }
 
-/** Puts a new member into the state. Another one that joins at the same moment may take the port that was found free: then the next is tried. */
+/** Adds a new member to the state. If a concurrent addition takes the chosen port, retries with another one. */
 async function join(desk: Desk, takenPorts: () => readonly number[], settings: Settings, wish: MemberWish): Promise<MemberSpec> {
   const portsOf = (state: ClusterState): readonly number[] => Object.values(state.members).map(m => m.port);
   for (let attempt = 0; attempt < CHANGE_ATTEMPTS; attempt++) {
@@ -42,11 +44,11 @@ async function join(desk: Desk, takenPorts: () => readonly number[], settings: S
   throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
 }
 
-/** `successor`: who takes its place, for those that stream from it, too. Throws `unknown-member`, `remove-primary`, `cluster-paused`, `timed-out`. */
+/** Marks a member as leaving and waits until the agents have removed it. Its cascading replicas are moved to `successor`, if given. Throws `unknown-member`, `remove-primary`, `cluster-paused` or `timed-out`. */
 export async function removeReplica(desk: Desk, id: MemberId, successor: MemberId | null, timeoutMs: number): Promise<OperationResult> {
   await desk.change(state => {
     const spec = requireMember(state, id);
-    // The leader of a standby cluster is followed by another one, and then leaves like any member.
+    // A standby leader can be removed: another member succeeds it, and it then leaves like any replica.
     const isFollowed = state.standby && Object.values(state.members).some(each => each.id !== id && each.lifecycle === 'member');
     if (state.rule?.primary === id && !isFollowed) throw new UnderstudyError('remove-primary', { id });
     if (state.paused) throw new UnderstudyError('cluster-paused');

@@ -1,3 +1,5 @@
+// Implements `restart` and `upgrade`: restarts the servers one at a time, the primary last and after a switchover.
+
 import { randomUUID } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
@@ -15,10 +17,7 @@ import type { OperationResult, RestartRequest } from '../api/facade.ts';
 import type { Desk } from './desk.ts';
 import type { PrimaryChange } from './primary-change.ts';
 
-/**
- * Restarts servers one after the other, each step decided anew from what is seen (`nextRestartStep`): begun again after it was cut off, by another process
- * too, it goes on where it stopped.
- */
+/** Runs a rolling restart. Each step is computed from the current state by `nextRestartStep`, so an interrupted restart resumes where it stopped, even in another process. */
 export class RollingRestart {
   readonly #desk: Desk;
   readonly #primaryChange: PrimaryChange;
@@ -29,14 +28,14 @@ export class RollingRestart {
     this.#primaryChange = primaryChange;
   }
 
-  /** What it would do now. Throws `different-major`. */
+  /** Returns the steps that `run` would take now. Throws `different-major` or `cluster-paused`. */
   foresee(request: RestartRequest): readonly RestartStep[] {
     const desk = this.#desk;
     this.#requirePossible(request);
     return foreseenSteps(restartViewOf(desk.state, desk.heard, scopeOf(request, desk.state, desk.heard)));
   }
 
-  /** Does it, one at a time. Throws `restart-refused`, `different-major`, `intent-pending`, `timed-out` and what a switchover throws. */
+  /** Runs the restart. Throws `restart-refused`, `different-major`, `intent-pending`, `timed-out`, and the errors of a switchover. */
   async run(request: RestartRequest, timeoutMs: number): Promise<OperationResult> {
     if (this.#isRunning) throw new UnderstudyError('intent-pending', { kind: 'restart' });
     this.#isRunning = true;
@@ -56,13 +55,13 @@ export class RollingRestart {
     if (other) throw new UnderstudyError('different-major', { member: other.id, running: other.running, installed: other.installed });
   }
 
-  /** What was installed a moment ago some agents may not have seen: the primary would go before replicas that are due as well, or nobody at all. */
+  /** Gives all agents time to report newly installed binaries. Otherwise the primary could be restarted before replicas that also need it, or no server at all. */
   async #hearOfInstalled(request: RestartRequest): Promise<void> {
     await setTimeout(PROGRAMS_TOLD_MS);
     this.#requirePossible(request);
   }
 
-  /** A restart of all is noted in the store: what is left of it could not be told otherwise. */
+  /** Records a restart of all servers in the store, because its remaining work could not be derived otherwise after an interruption. */
   async #begin(request: RestartRequest): Promise<RestartScope> {
     const desk = this.#desk;
     const scope = scopeOf(request, desk.state, desk.heard);
@@ -107,7 +106,7 @@ export class RollingRestart {
     }
   }
 
-  /** A step that is to be waited for is only told when the time is over. */
+  /** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
   async #nextStep(scope: RestartScope, endMs: number): Promise<RestartStep> {
     const desk = this.#desk;
     const look = (): RestartStep => nextRestartStep(restartViewOf(desk.state, desk.heard, scope));
@@ -122,7 +121,7 @@ export class RollingRestart {
     await this.#desk.change(state => (isOurs(state) ? { ...state, restarting: undefined } : state), 'The rolling restart is complete.');
   }
 
-  /** Asks the member's agent by way of the store, and waits for what becomes of it. An election that came in between leaves the rest to the next step. */
+  /** Asks the member's agent, through the store, to restart its server, and waits for the outcome. If an election intervenes, the next step decides how to continue. */
   async #restart(member: MemberId, limitMs: number): Promise<void> {
     const desk = this.#desk;
     const startedAtMs = desk.heard.get(member)?.startedAtMs ?? null;
@@ -156,7 +155,7 @@ export class RollingRestart {
   }
 }
 
-/** One that was begun is gone on with. */
+/** Determines which servers the request covers. A restart of all servers that is already in progress is continued. */
 function scopeOf(request: RestartRequest, state: ClusterState, heard: HeardReports): RestartScope {
   if (request.kind === 'upgrade') return { kind: 'upgrade' };
   const { which } = request;

@@ -1,3 +1,5 @@
+// Applies reloaded settings and certificates to a running proxy.
+
 import type { EventDraft, Settings } from '@understudy/core/cluster';
 import { describeChange, settingsChange } from '../settings/changes.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
@@ -8,17 +10,17 @@ import type { ServerTls } from '@understudy/router/servers/server-tls';
 import { tlsMaterial } from './tls.ts';
 
 export interface RouterSettingsRequest {
-  /** In force now. */
+  /** The settings currently in effect. */
   readonly settings: Settings;
   readonly port: number;
   readonly routerPassword: string;
   readonly tlsDirectory: string;
-  /** By what it knows the servers; read again each time. Null: it speaks to them in the clear. */
+  /** Reads the certificates for connecting to the servers; called at every reload. Returns null for unencrypted connections. */
   readonly serverTls: () => ServerTls | null;
   readonly onEvent: (event: EventDraft) => void;
 }
 
-/** The settings of a router that runs, and how it comes by others. */
+/** Tracks the settings of a running router and reloads them. */
 export class RouterSettings {
   readonly #request: RouterSettingsRequest;
   #settings: Settings;
@@ -29,7 +31,7 @@ export class RouterSettings {
     this.#settings = request.settings;
   }
 
-  /** Has the router take on what can be taken on while it runs; one at a time. What is wrong with the settings becomes an event. */
+  /** Applies the settings that can change at runtime. Reloads run one at a time, and invalid settings are reported as an event. */
   reload(proxy: ProxyProcess, load: () => Settings, cause: ReloadCause): Promise<void> {
     this.#last = this.#last
       .then(() => this.#reload(proxy, load(), cause))
@@ -42,7 +44,7 @@ export class RouterSettings {
   async #reload(proxy: ProxyProcess, settings: Settings, cause: ReloadCause): Promise<void> {
     const { port, routerPassword, tlsDirectory, serverTls, onEvent } = this.#request;
     const told = describeChange(settingsChange(this.#settings, settings));
-    // The files that settings name may be others though the settings are the same: whoever asks wants them read again.
+    // SIGHUP reloads even unchanged settings, because the certificate files that they name may have changed.
     if (told === null && cause === 'file') return;
     proxy.reload(proxyOptions(settings, port, routerPassword, await tlsMaterial(settings, tlsDirectory, Date.now()), serverTls()));
     this.#settings = settings;

@@ -1,13 +1,15 @@
+// The runtime file, through which CLI commands find the address and the token of the running supervisor or member service.
+
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { writeDurably } from '../store/durable-file.ts';
 
-/** How a command reaches the running supervisor. */
+/** What a command needs to reach the running supervisor. */
 export interface RuntimeInfo {
   readonly pid: number;
   readonly http: {
     readonly host: string;
     readonly port: number;
-    /** The certificate of its authority, a file; not there: it is plain HTTP. */
+    /** The path of the CA certificate for HTTPS. Absent for plain HTTP. */
     readonly ca?: string;
   };
   readonly router: { readonly host: string; readonly port: number };
@@ -19,7 +21,7 @@ export function writeRuntime(path: string, info: RuntimeInfo): void {
   writeDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
 }
 
-/** Null when there is none, or it cannot be read. */
+/** Returns null if the file is missing or unreadable. */
 export function readRuntime(path: string): RuntimeInfo | null {
   if (!existsSync(path)) return null;
   try {

@@ -1,3 +1,5 @@
+// Generates, reads and rotates secrets.json, which holds the passwords of Understudy's roles and the API token.
+
 import { randomBytes } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
@@ -5,7 +7,7 @@ import * as z from 'zod';
 import { SUPERUSER } from '../postgres/credentials.ts';
 import { writeDurably } from '../store/durable-file.ts';
 
-/** Generated passwords of the three roles, the superuser's name, and the token for operations. Kept in one file of mode 0600. */
+/** The generated passwords of the three roles, the superuser's name and the API token. Stored in one file with mode 0600. */
 export interface Secrets {
   readonly superuser: string;
   readonly superuserRole: string;
@@ -14,15 +16,15 @@ export interface Secrets {
   readonly token: string;
 }
 
-/** Needs no quotes in SQL, in pg_hba.conf and in a URL. */
+/** Matches role names that need no quoting in SQL, pg_hba.conf or a URL. */
 export const ROLE_NAME: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
 
-/** A file of secrets that may have been rotated. */
+/** The content of a secrets file, which may have been rotated. */
 export interface Generations {
-  /** How often: the number of `newest`. */
+  /** The generation number of `newest`, which equals the number of rotations. */
   readonly generation: number;
   readonly newest: Secrets;
-  /** Those before it, the latest first: the cluster may not have left them yet. */
+  /** Previous generations, newest first. The cluster may still be using one of them. */
   readonly earlier: readonly Secrets[];
 }
 
@@ -40,12 +42,12 @@ const schema = ofOne.extend({
   earlier: z.array(ofOne).max(EARLIER_KEPT).default([]),
 });
 
-/** Letters and digits only, so that a URL needs no escapes. 144 bits. */
+/** Generates 144 random bits as letters and digits, so that a URL needs no escaping. */
 function password(): string {
   return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
 }
 
-/** `roles`: of the cluster whose data this one is to have; its token is its own all the same. */
+/** Creates the secrets file. `roles` supplies the passwords of the cluster whose data this one will have; the token is always new. */
 export function createSecrets(path: string, superuserRole: string = SUPERUSER, roles: Omit<Secrets, 'token'> | null = null): Secrets {
   const own = roles ?? { superuser: password(), superuserRole, replication: password(), router: password() };
   const secrets: Secrets = {
@@ -59,7 +61,7 @@ export function createSecrets(path: string, superuserRole: string = SUPERUSER, r
   return secrets;
 }
 
-/** Gives the file a new generation. `own` leaves the superuser's password as it is: applications may log in with it. Throws `state-corrupt`. */
+/** Adds a new generation to the file. `own` keeps the superuser's password, which applications may be using. Throws `state-corrupt`. */
 export function rotateSecrets(path: string, which: 'own' | 'all' = 'own'): void {
   const { generation, newest, earlier } = readGenerations(path);
   const superuser = which === 'all' ? password() : newest.superuser;
@@ -68,7 +70,7 @@ export function rotateSecrets(path: string, which: 'own' | 'all' = 'own'): void 
   writeDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
 }
 
-/** Those of the generation that the cluster uses; the newest where the file does not have that one. Pure. */
+/** Returns the generation that the cluster uses, or the newest if the file does not have that generation. */
 export function secretsInForce(
   { generation, newest, earlier }: Generations,
   { secretsGeneration = 0 }: Pick<ClusterState, 'secretsGeneration'>,
@@ -76,19 +78,19 @@ export function secretsInForce(
   return earlier[generation - secretsGeneration - 1] ?? newest;
 }
 
-/** The newest. Throws as readGenerations does. */
+/** Returns the newest generation. Throws like `readSecretGenerations`. */
 export function readSecrets(path: string): Secrets {
   return readGenerations(path).newest;
 }
 
-/** Throws `state-corrupt` when the file is missing or unreadable. */
+/** Reads all generations. Throws `state-corrupt` if the file is missing or unreadable. */
 export function readGenerations(path: string): Generations {
   try {
     if (!existsSync(path)) throw new Error('it is missing');
     const { generation, earlier, ...newest } = schema.parse(JSON.parse(readFileSync(path, 'utf8')));
     return { generation, newest, earlier };
   } catch (error) {
-    // The words of JSON.parse quote the file.
+    // JSON.parse's error message quotes the file, which would leak secrets.
     throw new UnderstudyError('state-corrupt', {
       path,
       why: error instanceof SyntaxError ? 'it is not valid JSON' : (error as Error).message,

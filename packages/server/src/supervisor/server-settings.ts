@@ -1,14 +1,16 @@
+// Applies reloaded PostgreSQL settings to the agents on this machine.
+
 import type { EventDraft, PostgresSettings, Settings } from '@understudy/core/cluster';
 import { draft, type MemberProcess } from './member-process.ts';
 
 export interface ServerSettingsPorts {
-  /** Throws when PostgreSQL would refuse them. */
+  /** Throws if PostgreSQL would reject the settings. */
   readonly check: (settings: Settings) => Promise<void>;
   readonly members: () => readonly MemberProcess[];
   readonly onEvent: (event: EventDraft) => void;
 }
 
-/** PostgreSQL's settings of the servers that run here, and how they come by others. */
+/** Tracks the PostgreSQL settings of this machine's servers and reloads them. */
 export class ServerSettings {
   readonly #ports: ServerSettingsPorts;
   #current: PostgresSettings;
@@ -23,7 +25,7 @@ export class ServerSettings {
     return this.#current;
   }
 
-  /** Has the agents take on what has changed; one at a time. What is wrong with it becomes an event. */
+  /** Sends changed settings to the agents. Reloads run one at a time, and invalid settings are reported as an event. */
   reload(load: () => Settings): Promise<void> {
     this.#last = this.#last
       .then(() => this.#reload(load()))

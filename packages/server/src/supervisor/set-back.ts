@@ -1,3 +1,7 @@
+// In-place point-in-time restore of a single-machine cluster.
+//
+// `planRestore` chooses the base backup and the WAL. `stageRestore` recovers the data next to the cluster, which keeps running. After the user has confirmed and the cluster has stopped, `swapInRestore` replaces the members' data and keeps the previous data. The restored cluster continues on a timeline that has never been used.
+
 import { copyFileSync, existsSync, readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -23,25 +27,25 @@ import { findPrograms, madeBy } from './programs.ts';
 import type { ProgressListener } from './progress.ts';
 import { readSecrets } from './secrets.ts';
 
-/** Timelines that are left out before that of the restored data, for failovers of the cluster while that is brought back. */
+/** The number of timelines skipped before the restored data's timeline, reserved for failovers of the running cluster while the restore is staged. */
 const TIMELINES_LEFT = 10;
 
-/** A cluster that is to go back to an earlier moment of its archive. */
+/** A plan for restoring a cluster to a recovery target in its archive. */
 export interface SetBackPlan {
   readonly paths: ClusterPaths;
   readonly state: ClusterState;
   readonly origin: Extract<FoundOrigin, { kind: 'archive' }>;
 }
 
-/** The earlier data, complete, beside that of the cluster. */
+/** Completely recovered data, staged next to the cluster's current data. */
 export interface BroughtBack {
   readonly spec: ServerSpec;
   readonly recovered: Recovered;
-  /** WAL that was written after the moment, as far as it is archived. */
+  /** The amount of archived WAL after the recovery target. */
   readonly undoneBytes: number;
 }
 
-/** Looks for the way to the moment, and touches nothing. Throws `no-cluster`, `no-archive`, `archive-unusable`, `moment-unreachable`. */
+/** Plans the recovery to the target without changing anything. Throws `no-cluster`, `no-archive`, `archive-unusable` or `moment-unreachable`. */
 export async function planSetBack(paths: ClusterPaths, moment: Moment): Promise<SetBackPlan> {
   if (!existsSync(paths.marker) || !existsSync(paths.state)) throw new UnderstudyError('no-cluster', { path: paths.root });
   const { state } = EmbeddedStore.open(paths.state).current;
@@ -50,29 +54,25 @@ export async function planSetBack(paths: ClusterPaths, moment: Moment): Promise<
   return { paths, state, origin: origin as SetBackPlan['origin'] };
 }
 
-/** The way to the newest state. What was committed until this moment is waited for; a cluster that does not run has nothing more to bring. Throws as planSetBack does. */
+/** Plans the recovery to the latest state, waiting for everything committed so far to be archived. For a stopped cluster it uses the end of the archive. Throws like `planRestore`. */
 export async function planNow(paths: ClusterPaths): Promise<SetBackPlan> {
   const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
   return await planSetBack(paths, now).catch(() => planSetBack(paths, { kind: 'newest' }));
 }
 
-/** The way to another moment of the same archive. Throws as planSetBack does. */
+/** Plans the recovery to another target in the same archive. Throws like `planRestore`. */
 export async function replanned({ paths, state, origin }: SetBackPlan, moment: Moment): Promise<SetBackPlan> {
   const found = await findOrigin({ kind: 'archive', from: state.archive?.to ?? origin.archive.place.title, moment });
   return { paths, state, origin: found as SetBackPlan['origin'] };
 }
 
-/** How earlier data is brought back. */
 export interface BringBackOptions {
   readonly settings: Settings;
   readonly progress: ProgressListener;
   readonly signal: AbortSignal;
 }
 
-/**
- * Makes the earlier data beside the cluster, which goes on meanwhile. Roles keep the passwords that they had at the moment, but for our own. Needs the lock of lockRestore. Throws errors of the catalogue; nothing
- * is left then.
- */
+/** Recovers the data next to the cluster, which keeps running. Roles keep their passwords as of the target, except for Understudy's own. The caller must hold the lock of `lockRestore`. Throws UnderstudyError, and removes the staged data in that case. */
 export async function bringBack(plan: SetBackPlan, { settings, progress, signal }: BringBackOptions): Promise<BroughtBack> {
   const { paths, state, origin } = plan;
   const content = inspectDirectory(paths);
@@ -80,7 +80,7 @@ export async function bringBack(plan: SetBackPlan, { settings, progress, signal 
   const programs = await findPrograms(marker === null ? settings : madeBy(marker));
   requireVersion(paths, programs.provider.version.major, programs.provider.version.text);
   await dropBroughtBack(paths);
-  // The cluster writes to the same disk meanwhile.
+  // Check the space first, because the running cluster writes to the same disk.
   requireSpace(paths.root, 1, await bytesOfCopy(origin.archive, origin.plan));
   const directory = asideOf(plan);
   makeFolder(directory);
@@ -100,14 +100,14 @@ export async function bringBack(plan: SetBackPlan, { settings, progress, signal 
   }
 }
 
-/** Removes earlier data that is not wanted after all, or that a restore has left which was killed. */
+/** Removes staged data that is no longer wanted, or that a killed restore left behind. */
 export async function dropBroughtBack({ broughtBack }: ClusterPaths): Promise<void> {
   if (!existsSync(broughtBack)) return;
   for (const id of readdirSync(broughtBack)) await removeMember(join(broughtBack, id));
   await rm(broughtBack, { recursive: true, force: true });
 }
 
-/** One restore at a time: they share the place for the earlier data. Throws `restore-running`. */
+/** Allows one restore at a time, since restores share the staging directory. Throws `restore-running`. */
 export function lockRestore({ restoring, root }: ClusterPaths): DirectoryLock {
   try {
     return lockDirectory(restoring);
@@ -117,10 +117,10 @@ export function lockRestore({ restoring, root }: ClusterPaths): DirectoryLock {
   }
 }
 
-/** Tries what a swap will write, while the cluster still runs: disks are often full when somebody wants to go back. Throws `set-back-failed`. */
+/** Tries the writes that the swap needs while the cluster is still running, because disks are often full when a restore is needed. Throws `set-back-failed`. */
 export async function trySwap({ paths, origin }: SetBackPlan, { recovered }: BroughtBack): Promise<void> {
   await toldAsFailure(paths, async () => {
-    // It is no lie, should nothing follow: the cluster is on an earlier timeline now.
+    // This record is harmless if the swap never happens, because the cluster stays on an earlier timeline.
     await origin.archive.noteSetBack({ timeline: recovered.timeline, atMs: Date.now() });
     const trial = join(paths.kept, 'trial');
     makeFolder(trial);
@@ -130,8 +130,9 @@ export async function trySwap({ paths, origin }: SetBackPlan, { recovered }: Bro
 }
 
 /**
- * Puts the earlier data in the place of the present, which is kept: returns where. The cluster must be stopped. It then begins with that data, in its first term; its other members copy it. Throws
- * `already-running`, `set-back-failed`, and `set-back-overtaken` when the cluster has gone on to later timelines than were left out: then everything is as it was.
+ * Replaces the current data with the staged data, and returns the directory in which the current data is kept. The cluster must be stopped. It restarts in its first term, and the other members clone the restored one.
+ *
+ * Throws `already-running`, `set-back-failed`, or `set-back-overtaken` if the cluster has used up the reserved timelines. Nothing is changed in those cases.
  */
 export async function swapIn(plan: SetBackPlan, { recovered, spec }: BroughtBack): Promise<string> {
   const { paths, origin } = plan;
@@ -144,7 +145,7 @@ export async function swapIn(plan: SetBackPlan, { recovered, spec }: BroughtBack
     const kept = join(paths.kept, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
     return await toldAsFailure(paths, async () => {
       await origin.archive.noteSetBack({ timeline: recovered.timeline, atMs });
-      // The data goes back, not who may connect; and the base backup may be of a replica.
+      // Keep the current configuration files: the restore must not change who may connect, and the base backup may come from a replica.
       const { dataDirectory } = memberPaths(memberDirectory(paths, leaderOf(state).id));
       await copySettingsFiles(spec.account, dataDirectory, spec.paths.dataDirectory);
       beginExchange(paths, { id: leaderOf(plan.state).id, directory: asideOf(plan) }, kept);
@@ -172,7 +173,7 @@ async function toldAsFailure<T>({ root }: ClusterPaths, work: () => Promise<T>):
 
 const asideOf = ({ paths, state }: SetBackPlan): string => join(paths.broughtBack, leaderOf(state).id);
 
-/** The member that the earlier data is for. */
+/** Returns the member that receives the restored data: the primary, or the first member if there is none. */
 export function leaderOf({ rule, members }: ClusterState): ClusterState['members'][string] {
   const found = members[rule?.primary ?? ''] ?? Object.values(members)[0];
   if (!found) throw new RangeError('a cluster has members');

@@ -1,3 +1,5 @@
+// Implements `promote` and `demote`, which turn a standby cluster into a writable one and back.
+
 import { type ClusterState, type SourceSpec, standbySlotName, sourceText, UnderstudyError } from '@understudy/core/cluster';
 import {
   demotedState,
@@ -14,12 +16,12 @@ import { gapSentence, lossSentences } from '../api/promotion-words.ts';
 import type { StatusDocument } from '../api/types.ts';
 import type { Desk } from './desk.ts';
 
-/** The proof that nothing is missing may take a look at the source and a restartpoint; what was sent may still be on its way. */
+/** Proving that no WAL is missing may need an observation of the source and a restartpoint, and WAL may still be in transit. */
 const JUDGE_LIMIT_MS = 15_000;
 
 type Ready = Extract<PromotionVerdict, { kind: 'ready' }>;
 
-/** Whether a promotion would be done now. Throws `promotion-refused`, `cluster-paused`. What is only not there yet counts as a refusal. */
+/** Checks that the cluster can be promoted now. A check that is still pending counts as a refusal. Throws `promotion-refused` or `cluster-paused`. */
 export function requirePromotion(state: ClusterState, heard: HeardReports, wish: PromotionWish): Ready {
   if (state.paused) throw new UnderstudyError('cluster-paused');
   const verdict = judgePromotion(state, heard, wish);
@@ -28,7 +30,7 @@ export function requirePromotion(state: ClusterState, heard: HeardReports, wish:
   throw new UnderstudyError('promotion-refused', { why: verdict.why.replace(/\.$/, ''), remedy });
 }
 
-/** Makes a standby cluster take writes: waits until it is shown that nothing is missing, unless the operator does without. */
+/** Promotes a standby cluster so that it accepts writes. First waits for proof that no WAL is missing, unless the operator has waived it. */
 export async function promote(desk: Desk, wish: PromotionWish, timeoutMs: number): Promise<OperationResult> {
   const source = desk.state.standby?.source;
   const askedAtMs = performance.now();
@@ -38,7 +40,7 @@ export async function promote(desk: Desk, wish: PromotionWish, timeoutMs: number
     const { kind } = judgePromotion(state, heard, wish);
     return kind === 'ready' || (kind === 'refused' && hasLookedSince(state, before, heard, performance.now() - askedAtMs));
   };
-  // Late is judged below.
+  // After a timeout, requirePromotion below reports the reason.
   await desk.until(isJudged, 'A verdict', Math.min(timeoutMs, JUDGE_LIMIT_MS)).catch(() => undefined);
   const { gap, loss } = requirePromotion(desk.state, desk.heard, wish);
   const told = [gapSentence(gap), ...lossSentences(loss, source ? sourceText(source) : 'the source')];
@@ -54,7 +56,7 @@ export async function promote(desk: Desk, wish: PromotionWish, timeoutMs: number
   return { message: [`${primary} is the primary of term ${term}, on timeline ${timeline}.`, ...told].join('\n'), member: primary, term };
 }
 
-/** Why a cluster cannot become a standby of that source now; null when it can. */
+/** Returns why the cluster cannot become a standby of this source now, or null if it can. */
 export function demotionRefusal(state: ClusterState, source: SourceSpec): string | null {
   if (state.standby) return `it is already a standby of ${sourceText(state.standby.source)}`;
   if (state.rule === null || !state.rule.established || state.systemId === null) return 'its primary is not established';
@@ -65,7 +67,7 @@ export function demotionRefusal(state: ClusterState, source: SourceSpec): string
   return own ? `${own.host}:${own.port} is its own member ${own.id}` : null;
 }
 
-/** Makes a cluster that takes writes the standby of another: its primary shuts down cleanly, and follows. `examine` throws `source-unusable` unless the source answers and fits. */
+/** Makes a writable cluster a standby of another: its primary shuts down cleanly and then follows the source. `checkSource` must throw `source-unusable` unless the source is reachable and compatible. */
 export async function demote(
   desk: Desk,
   source: SourceSpec,

@@ -1,3 +1,5 @@
+// Reads the settings that describe a standby cluster's source, and checks that the source is reachable and compatible.
+
 import { readFileSync } from 'node:fs';
 import {
   addressText,
@@ -22,7 +24,7 @@ import { readSecrets, type Secrets } from './secrets.ts';
 
 const LOOK_DEADLINE_MS = 5000;
 
-/** The cluster that a new one is to follow, with the roles of its data; both null for an ordinary cluster. Throws `bad-option`, `state-corrupt`. */
+/** Returns the source that a new standby cluster follows, and the secrets of the roles in its data. Both are null for an ordinary cluster. Throws `bad-option` or `state-corrupt`. */
 export function standbyOf({ standby }: Settings): { readonly source: SourceSpec | null; readonly secrets: Secrets | null } {
   if (standby.of === null) return { source: null, secrets: null };
   if (standby.secrets === null)
@@ -34,19 +36,19 @@ export function standbyOf({ standby }: Settings): { readonly source: SourceSpec 
   return { source: sourceOf(standby.of), secrets: readSecrets(standby.secrets) };
 }
 
-/** What a new cluster's state says of its source; nothing for an ordinary one. */
+/** Returns the `standby` field of a new cluster's state, or an empty object for an ordinary cluster. */
 export function standbyState({ standby }: Settings): Pick<ClusterState, 'standby'> {
   return standby.of === null ? {} : { standby: { source: sourceOf(standby.of), sinceMs: Date.now() } };
 }
 
-/** Throws `bad-option` for a text that the settings would refuse. */
+/** Parses the value of --standby-of. Throws `bad-option`. */
 export function sourceOf(text: string): SourceSpec {
   const result = parseSource(text);
   if (!result.ok) throw new UnderstudyError('bad-option', { option: '--standby-of', why: result.why, command: 'up' });
   return result.source;
 }
 
-/** The password of a role of its own at the source; nothing where the source is asked as its members are. Throws `bad-config`. */
+/** Reads the password of a dedicated replication role at the source. Returns an empty object if the cluster's own replication password is used. Throws `bad-config`. */
 export function sourcePassword({ standby }: Settings): Pick<Credentials, 'source'> {
   if (standby.passwordFile === null) return {};
   try {
@@ -56,7 +58,7 @@ export function sourcePassword({ standby }: Settings): Pick<Credentials, 'source
   }
 }
 
-/** Before anything is made: the source answers, and can be followed by this machine's programs. Throws `source-unusable` and what standbyOf throws. */
+/** Checks, before anything is created, that the source responds and that this machine's binaries can follow it. Throws `source-unusable`, and the errors of `readStandbySettings`. */
 export async function requireSource(settings: Settings, provider: Provider, origin: Origin | null): Promise<void> {
   if (origin !== null)
     throw new UnderstudyError('bad-option', {
@@ -77,12 +79,12 @@ export async function requireSource(settings: Settings, provider: Provider, orig
 
 interface Examination {
   readonly password: string;
-  /** How members of this cluster are reached, where the source says nothing of it. */
+  /** The TLS files used between this cluster's members. They apply if the source specifies none. */
   readonly tls: TlsSources | null;
   readonly needs: SourceNeeds;
 }
 
-/** Throws `source-unusable` unless a server of the source answers and fits. */
+/** Throws `source-unusable` unless at least one server of the source responds and none is incompatible. */
 export async function examineSource(source: SourceSpec, { password, tls, needs }: Examination): Promise<void> {
   const faults = await Promise.all(
     source.hosts.map(async (address): Promise<SourceFault | null> => {
@@ -101,10 +103,7 @@ export async function examineSource(source: SourceSpec, { password, tls, needs }
   if (named) throw new UnderstudyError('source-unusable', { why: `${addressText(named)}: ${named.why}` });
 }
 
-/**
- * What an existing cluster makes of the setting: the source's servers may be said anew, and nothing else. A cluster that was promoted keeps its file, and is
- * never made a standby by it. Throws `not-a-standby` when the command line asks for that.
- */
+/** Applies `standby.of` to an existing cluster, where it can only update the source's addresses. A promoted cluster may still have the setting in its file and is never demoted by it. Throws `not-a-standby` if a flag sets it for such a cluster. */
 export function refreshedStandby(
   { standby }: ClusterState,
   settings: Settings,

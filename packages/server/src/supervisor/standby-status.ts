@@ -1,10 +1,12 @@
+// The parts of the status document that are specific to a standby cluster: its source, its lag and its verdict.
+
 import { addressText, type Lsn, lagBytes, type MemberReport, type Rule, type StandbyOf, sourceText } from '@understudy/core/cluster';
 import { type HeardReports, newestOfSource } from '@understudy/core/failover';
 import type { LagClock } from '@understudy/core/routing';
 import type { MemberStatus, StandbyStatus, StatusDocument } from '../api/types.ts';
 import { lagMs, replayedOf, type StatusInputs } from './status-inputs.ts';
 
-/** The furthest position of the source that any member tells of, and how long ago it was seen there. */
+/** Returns the furthest WAL position of the source that any member reports, and the age of that observation. Null if no member has seen the source. */
 export function seenOfSource({ reports }: StatusInputs): { readonly lsn: Lsn; readonly ageMs: number } | null {
   const heard: HeardReports = new Map(
     [...reports].map(([id, { report, ageMs }]) => {
@@ -41,7 +43,7 @@ function streamsFrom(report: MemberReport | undefined): string | null {
   return addressText(server.followsAt);
 }
 
-/** A standby cluster is well when its leader streams from the source, and all others from it. */
+/** A standby cluster is healthy if its leader streams from the source and all other members stream too. */
 export function standbyVerdict({ reports }: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {
   const leader = members.find(({ standbyLeader }) => standbyLeader);
   if (!leader || leader.role !== 'replica' || leader.state !== 'running') return members.some(isReading) ? 'degraded' : 'no-primary';
@@ -52,7 +54,7 @@ export function standbyVerdict({ reports }: StatusInputs, members: readonly Memb
   return members.every(member => isReading(member) && streams(member)) ? 'healthy' : 'degraded';
 }
 
-/** All of it runs, and its leader only lacks the source: more does not come by waiting, and it may have to be promoted. */
+/** Returns true if all members run and the leader only lacks its source. Waiting longer would not help, and the operator may need to promote the cluster. */
 export function isCutOffStandby({ standby, members, alarms }: StatusDocument): boolean {
   if (!standby || standby.streamsFrom !== null || !alarms.some(({ code }) => code === 'source-unreachable')) return false;
   return members.every(member => isReading(member) && (member.standbyLeader || member.detail === null));
@@ -73,7 +75,7 @@ export function standbySummary(inputs: StatusInputs, standby: StandbyOf, members
   return `Standby of ${source}: ${leader} is the standby leader and ${state}${lag}; writes go to the source${told}.`;
 }
 
-/** Takes a sample of where the newest commits are, for lag in time: the primary's position, or that of a standby cluster's source. */
+/** Samples the newest WAL position, of the primary or of a standby cluster's source, so that lag can be expressed as time. */
 export function sampleLag(clock: LagClock, rule: Rule | null, { id, server, source }: MemberReport, nowMs: number): void {
   if (id !== rule?.primary) return;
   if (server.kind === 'primary') clock.sample(server.flushLsn, nowMs);

@@ -1,3 +1,5 @@
+// Computes the status document of `understudy status` and the API from the cluster state and the members' reports. All functions are pure.
+
 import {
   type ClusterState,
   formatDuration,
@@ -54,7 +56,7 @@ function alarmsOf({ reports }: StatusInputs, member: MemberId): StatusDocument['
   ];
 }
 
-/** Nothing that this member tells of the others is news any more, and it can take part in no election. */
+/** True if this member has lost contact with etcd. Its information about other members is then stale, and it cannot take part in an election. */
 function isDeaf({ hearing, unreachableMs: limitMs }: StatusInputs): boolean {
   return hearing !== null && hearing.silentMs > limitMs;
 }
@@ -74,7 +76,7 @@ function verdictOf(inputs: StatusInputs, members: readonly MemberStatus[]): Stat
   return complete && (!wantsProtection || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
 }
 
-/** A replica that no commit waits for must at least stream: that it runs says nothing of whether anything reaches it. */
+/** A replica that is not a synchronous standby must at least be streaming, because a running server may not be receiving any WAL. */
 function isWell({ state, reports }: StatusInputs, member: MemberStatus): boolean {
   if (reports.get(member.id)?.report.diskFullForMs !== undefined) return false;
   if (member.role === 'primary') return member.state === 'running';
@@ -148,18 +150,18 @@ function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberI
   };
 }
 
-/** How far a copy or a recovery has come. */
+/** Returns the progress of a clone or a recovery. */
 function stepOf({ operation, server }: MemberReport): Pick<MemberStatus, 'copied' | 'replaying'> {
   if (operation?.kind === 'cloning') return { copied: { bytes: operation.bytesDone, totalBytes: operation.bytesTotal } };
   return server.kind === 'starting' && server.replaying !== undefined ? { replaying: server.replaying } : {};
 }
 
-/** What runs, and what a restart would change. */
+/** Returns the running version, and what a restart would change. */
 function restartOf(report: MemberReport | undefined): Pick<MemberStatus, 'version' | 'installedVersion' | 'pendingRestart'> {
   const { serverVersion = null, installedVersion = null, pendingRestart = [] } = report ?? {};
   return {
     ...(serverVersion === null ? {} : { version: versionText(serverVersion) }),
-    // While nothing runs there is nothing that another version would replace.
+    // Show the installed version only if a running server has a different one.
     ...(installedVersion === null || serverVersion === null || installedVersion === serverVersion
       ? {}
       : { installedVersion: versionText(installedVersion) }),
@@ -167,7 +169,7 @@ function restartOf(report: MemberReport | undefined): Pick<MemberStatus, 'versio
   };
 }
 
-/** 180004 is 18.4. */
+/** Formats a server_version_num: 180004 becomes 18.4. */
 function versionText(version: number): string {
   return `${majorOf(version)}.${version % 10_000}`;
 }
@@ -187,7 +189,7 @@ function lagOf(inputs: StatusInputs, id: MemberId, server: ServerReport | undefi
   return { bytes: lagBytes(primary, replayed), ms: lagMs(inputs, id, replayed) };
 }
 
-/** What the primary's walsender says of the replica. */
+/** Returns the replica's lag at each replication stage, as reported by the primary's walsender. */
 function stagesOf(inputs: StatusInputs, id: MemberId): LagStages | null {
   const primary = primaryServer(inputs);
   const sender = primary?.senders.find(({ applicationName }) => parseStreamName(applicationName)?.id === id);
@@ -203,7 +205,7 @@ function stagesOf(inputs: StatusInputs, id: MemberId): LagStages | null {
   };
 }
 
-/** What the primary of the rule has said of itself last. */
+/** Returns the latest server report of the current primary, or null if it is not running as a primary. */
 function primaryServer({ state, reports }: StatusInputs): PrimaryServer | null {
   const server = state.rule ? reports.get(state.rule.primary)?.report.server : undefined;
   return server?.kind === 'primary' ? server : null;
@@ -273,12 +275,12 @@ function megabytes(bytes: number): string {
   return `${(bytes / 1_048_576).toFixed(1)} MB`;
 }
 
-/** For how long a member may be silent. */
+/** Returns how long a member may go without reporting before it is shown as unreachable. */
 export function unreachableMs({ failover }: Settings): number {
   return Math.max(2000, failover.leaseMs * 2);
 }
 
-/** What an alarm means, and what to do about it. */
+/** Returns an alarm's explanation and remedy. */
 function describeAlarm(code: string): string {
   const text = ALARMS[code as AlarmCode];
   return text ? `${text.sentence} ${text.remedy}` : code;

@@ -1,3 +1,5 @@
+// The supervisor behind `understudy up`: runs a whole cluster on one machine. It holds the store, serves the HTTP API, and keeps the agents, the proxy and the archiver running as child processes.
+
 import { rm } from 'node:fs/promises';
 import {
   type ClusterState,
@@ -38,18 +40,15 @@ import { isCutOffStandby } from './standby-status.ts';
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_DEADLINE_MS = 20_000;
-/** A new cluster's first member has the machine to itself until it is heard of, or for this long: the others have nothing to do before. */
+/** In a new cluster only the first member starts, until it reports or this time has passed. The others have nothing to do before then. */
 const FIRST_ALONE_MS = 2000;
 
-/** Whoever waits for the cluster hears this often what it waits for. */
+/** How often the waiting command is sent the reason for waiting. */
 const TELL_WAITING_MS = 5000;
-/**
- * An agent that ends is started again from here, so nobody depends on its heartbeat alone. With this, a primary that hangs at rest is still replaced within three seconds (G5).
- * No failover waits for a replica's round: a new term wakes it, and so does a primary that is overdue.
- */
+/** The agents' intervals in idle mode. The supervisor sees an agent's exit directly, so nothing depends on heartbeats alone. With these values a primary that hangs while idle is still replaced within three seconds (G5). No failover waits for a replica's interval, because a new term or an overdue primary wakes the replica. */
 const REST_MS = { primary: 1000, replica: 2000 };
 
-/** After a release, the API stays up this long to answer the request for it. */
+/** After a release, the API stays up this long to send the response to the release request. */
 const RELEASE_GRACE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
@@ -60,7 +59,7 @@ export interface SupervisorOptions {
   readonly dashboardDirectory: string | null;
 }
 
-/** One machine's cluster: the store, one agent process a member, the proxy's process, the API. */
+/** Runs a single-machine cluster: the store, one agent process per member, the proxy process and the API. */
 export class Supervisor {
   /** Resolves with an exit code when everything has stopped. */
   readonly whenStopped: Promise<number>;
@@ -71,11 +70,11 @@ export class Supervisor {
   readonly #events: EventLog;
   readonly #hearing: Hearing;
   readonly #members = new Map<MemberId, MemberProcess>();
-  /** Members that are being taken down: their names may not be used again before that is done. */
+  /** Members that are being removed. Their IDs must not be reused until the removal completes. */
   readonly #removals = new Map<MemberId, Promise<void>>();
   readonly #progress: ProgressTeller;
   #proxy: ProxyProcess | null = null;
-  /** Null: there is no archive. */
+  /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
   readonly #routerSettings: RouterSettings;
   readonly #postgres: ServerSettings;
@@ -127,7 +126,7 @@ export class Supervisor {
     });
   }
 
-  /** Starts everything; resolves when API and proxy listen. Members come up by themselves. */
+  /** Starts all processes and resolves when the API and the proxy listen. The members start in the background. */
   async start(): Promise<void> {
     const { store, created, restored } = this.#cluster;
     this.#say(
@@ -172,13 +171,13 @@ export class Supervisor {
     });
   }
 
-  /** Router and servers take on other settings, as far as they can without a restart, and tell so. No client is disconnected. */
+  /** Applies the settings that the router and the servers can change without a restart, and reports the result as events. No client is disconnected. */
   async reload(load: () => Settings, cause: ReloadCause): Promise<void> {
     await this.#postgres.reload(load);
     if (this.#proxy !== null) await this.#routerSettings.reload(this.#proxy, load, cause);
   }
 
-  /** Waits until the cluster is healthy, for as long as it gets closer to that. Throws `not-healthy-yet`. */
+  /** Waits until the cluster is healthy, for as long as it makes progress. Throws `not-healthy-yet`. */
   async whenHealthy(stallLimitMs: number = STALL_LIMIT_MS): Promise<StatusDocument> {
     const patience = new Patience(monotonicMs(), stallLimitMs);
     let toldAtMs = monotonicMs();
@@ -199,10 +198,7 @@ export class Supervisor {
     }
   }
 
-  /**
-   * Ends everything in the order in which nothing is lost: clients first, then the primary, so that its replicas get all of its WAL, then these.
-   * Never rejects: what went wrong is in the exit code of `whenStopped`.
-   */
+  /** Stops everything in an order that loses nothing: the proxy first, then the primary, so that the replicas receive all its WAL, then the replicas. Never rejects; a failure shows in the exit code of `whenStopped`. */
   stop(): Promise<void> {
     this.#stopping ??= this.#stop().then(
       () => this.#markStopped(0),
@@ -221,7 +217,7 @@ export class Supervisor {
     try {
       await this.#proxy?.stop();
       await this.#stopMembers();
-      // It has been sent all that the primary wrote.
+      // By now the archiver has been sent all of the primary's WAL.
       await this.#archiver?.stop();
       this.#unwatch?.();
       this.facade.close();
@@ -236,18 +232,18 @@ export class Supervisor {
   async #stopMembers(): Promise<void> {
     const { store, paths } = this.#cluster;
     if (store.current.state.released?.done.length) {
-      // The server is the user's again, and keeps running.
+      // The server was returned to the user and must keep running.
       await Promise.all([...[...this.#members.values()].map(member => member.abandon()), ...this.#removals.values()]);
       return;
     }
     const primary = store.current.state.rule?.primary;
     const leader = primary === undefined ? undefined : this.#members.get(primary);
-    // Or they would replace a primary that takes its time to stop.
+    // Otherwise the agents would fail over from a primary that is slow to stop.
     for (const member of this.#members.values()) member.retire();
     await leader?.stop(SHUTDOWN_DEADLINE_MS);
     await Promise.all([...this.#members.values()].filter(member => member !== leader).map(member => member.stop(SHUTDOWN_DEADLINE_MS)));
     await Promise.all(this.#removals.values());
-    // Of an agent that was dead just now, or was killed at its deadline.
+    // Stop any server whose agent was down just now, or was killed after its timeout.
     await stopOrphans(paths.root, SHUTDOWN_DEADLINE_MS);
   }
 
@@ -266,7 +262,7 @@ export class Supervisor {
     };
   }
 
-  /** The first member of a new cluster is up, and its database is being made. */
+  /** Starts the remaining members of a new cluster, once the first one has reported. */
   #startOthers(): void {
     if (this.#othersTimer === null) return;
     clearTimeout(this.#othersTimer);
@@ -274,7 +270,7 @@ export class Supervisor {
     this.#matchMembers(this.#cluster.store.current.state);
   }
 
-  /** One agent for each member of the state, once nothing is left of an earlier member of that name. */
+  /** Runs one agent for each member in the state. A member starts only after any previous member with its ID has been removed completely. */
   #matchMembers(state: ClusterState): void {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
     if (this.#stopping) return;
@@ -328,7 +324,7 @@ export class Supervisor {
     this.#removals.set(id, removal);
   }
 
-  /** A member that the rule-keepers have taken off the list: its processes end, its directory goes. */
+  /** Stops the processes and deletes the directory of a member that the agents have removed from the state. */
   async #takeDown(id: MemberId, member: MemberProcess | undefined): Promise<void> {
     const directory = memberDirectory(this.#cluster.paths, id);
     await member?.stop(SHUTDOWN_DEADLINE_MS);
@@ -345,7 +341,7 @@ export class Supervisor {
       proxy: proxyOptions(settings, ports.router, secrets.router, tls, null),
       failover: settings.failover,
       viewTtlMs: null,
-      // The user's own pg_hba.conf usually says `peer` for Unix sockets, which would lock out the router's clients.
+      // An adopted server's pg_hba.conf usually requires `peer` for Unix sockets, which would lock out the router's clients.
       membersDirectory: this.#adopted === null ? paths.members : null,
       listenFd: null,
       store,

@@ -1,3 +1,5 @@
+// Loads or generates the TLS certificate that the router presents to clients.
+
 import { chmodSync, existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { hostname, networkInterfaces } from 'node:os';
 import { join } from 'node:path';
@@ -9,19 +11,19 @@ import { writeDurably } from '../store/durable-file.ts';
 
 const LOOPBACK = /^(localhost|127\.\d+\.\d+\.\d+|::1)$/;
 
-/** Whether only this machine itself can connect there. */
+/** Returns true if only this machine can connect to the address. */
 export function isLoopback(host: string): boolean {
   return LOOPBACK.test(host);
 }
 
 const WILDCARD: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);
 
-/** Whether it stands for all addresses of a machine. */
+/** Returns true if the address stands for all interfaces. */
 export function isWildcard(host: string): boolean {
   return WILDCARD.has(host);
 }
 
-/** What the router shows its clients; null when it offers no TLS. Throws `bad-certificate`. */
+/** Returns the router's certificate, key and client CA, or null if it offers no TLS. Throws `bad-certificate`. */
 export async function tlsMaterial({ tls, host, cluster }: Settings, directory: string, nowMs: number): Promise<TlsMaterial | null> {
   const { mode, cert, key, clientCa } = tls;
   const wanted = mode !== 'off' && (mode !== 'auto' || cert !== null || clientCa !== null || !isLoopback(host));
@@ -37,7 +39,7 @@ export async function tlsMaterial({ tls, host, cluster }: Settings, directory: s
   return material;
 }
 
-/** The files with the certificates that `tlsMaterial` uses; they are there only when it does. */
+/** Returns the certificate files that `loadRouterTls` uses. They may not exist if TLS is off. */
 export function routerCertificates({ tls }: Settings, directory: string): readonly string[] {
   return [tls.cert ?? join(directory, 'server.crt'), ...(tls.clientCa === null ? [] : [tls.clientCa])];
 }
@@ -50,11 +52,11 @@ function read(path: string): string {
   }
 }
 
-/** The certificate of the cluster's own authority: made once, and anew when the machine goes by another name. */
+/** Returns a certificate signed by the cluster's own authority. It is generated once, and again when the machine gets a new name or address. */
 async function generated(directory: string, cluster: string, host: string, nowMs: number): Promise<CertifiedKey> {
   const { createAuthority, issueCertificate, namesOf } = await import('../certificates/authority.ts');
   if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
-  // The authority's certificate is for clients to copy; the keys beside it have mode 0600.
+  // Clients need to copy the authority's certificate. The keys next to it have mode 0600.
   chmodSync(directory, 0o755);
   const authority = await kept(
     directory,
@@ -96,7 +98,7 @@ function isSubset(wanted: readonly string[], found: ReadonlySet<string>): boolea
   return wanted.every(name => found.has(name));
 }
 
-/** By which a client may call this machine. */
+/** Returns the names and addresses by which clients may reach this machine. */
 function ownNames(host: string): readonly string[] {
   const addresses = Object.values(networkInterfaces()).flatMap(list =>
     (list ?? []).filter(a => a.scopeid === undefined || a.scopeid === 0),

@@ -1,3 +1,5 @@
+// Preserves the rows of unlogged tables across a switchover. Replicas do not have them, so the tables are made LOGGED before the switchover and UNLOGGED again afterwards.
+
 import type { MemberId } from '@understudy/core/cluster';
 import type { MemberStatus } from '../api/types.ts';
 import type { Endpoint } from '../postgres/connection.ts';
@@ -5,24 +7,24 @@ import { listUnlogged, namesOf, setLogged, type Unlogged } from '../postgres/unl
 import type { Desk } from './desk.ts';
 import type { EventLog } from './event-log.ts';
 
-/** A replica is waited for until it is this close, at most so long, when tables have just been written to the WAL: one that is far behind would be refused. */
+/** After the tables were written to the WAL, wait (up to a timeout) until a replica is within this lag. The switchover would refuse a replica that is far behind. */
 const CLOSE_BYTES = 1024 ** 2;
 const CATCH_UP_MS = 30_000;
 
-/** What only the primary has is made known to the others before a planned change, as far as it can be, and is afterwards what it was. */
+/** Replicates unlogged tables before a planned change of the primary, where possible, and makes them unlogged again afterwards. */
 export class UnloggedTables {
   readonly #desk: Desk;
   readonly #events: EventLog;
   readonly #primary: () => Endpoint | null;
 
-  /** `primary`: as for PrimaryChange. */
+  /** `primary` returns the superuser endpoint of the running primary, or null if there is none. */
   constructor(desk: Desk, events: EventLog, primary: () => Endpoint | null) {
     this.#desk = desk;
     this.#events = events;
     this.#primary = primary;
   }
 
-  /** Does `change` with the tables in the WAL; where that fails, they are lost and named, and the change is done all the same. */
+  /** Runs `change` with the unlogged tables temporarily logged. Tables that cannot be converted lose their rows and are named in an event; the change runs regardless. */
   async keepDuring<T>(to: MemberId | null, change: () => Promise<T>): Promise<T> {
     const logged = await this.#log(to);
     try {

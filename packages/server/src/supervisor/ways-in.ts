@@ -1,3 +1,5 @@
+// Builds the connection strings of a running cluster for users, and the superuser endpoints for this process.
+
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { UrlRole } from '../api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
@@ -12,14 +14,14 @@ const QUESTION_MS = 2000;
 
 interface WaysInPorts {
   readonly secrets: () => Secrets;
-  /** This machine's certificate, where servers are on others; null: nothing there is encrypted. */
+  /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
   readonly machineTls: TlsSources | null;
-  /** Where clients connect. */
+  /** Returns the address that clients connect to. */
   readonly router: () => { readonly host: string; readonly port: number };
   readonly status: () => StatusDocument;
 }
 
-/** How a running cluster is connected to: by people, with a URL, and by this process as superuser. */
+/** Provides URLs and endpoints for connecting to the router and the members. */
 export class WaysIn {
   readonly #ports: WaysInPorts;
 
@@ -27,14 +29,14 @@ export class WaysIn {
     this.#ports = ports;
   }
 
-  /** Throws `no-such-role`. */
+  /** Returns the superuser's URL with the generated password. Throws `no-such-role` if no member has this role. */
   url(role: 'router' | 'primary' | 'replica'): string {
     const secrets = this.#ports.secrets();
     const at = role === 'router' ? this.#ports.router() : this.#memberOf(role);
     return `postgres://${secrets.superuserRole}:${encodeURIComponent(secrets.superuser)}@${authority(at.host, at.port)}/postgres`;
   }
 
-  /** Without the password, when people have changed it since. Throws `no-such-role`. */
+  /** Like `url`, but omits the password if a DBA has changed it. Throws `no-such-role`. */
   async currentUrl(role: UrlRole): Promise<string> {
     if (role === 'agent') {
       const { user, password } = agentLogin(this.#ports.secrets());
@@ -45,7 +47,7 @@ export class WaysIn {
     return (await this.#isPeoplesPasswordOurs()) ? url : url.replace(/^(postgres:\/\/[^:]*):[^@]*@/, '$1@');
   }
 
-  /** Null: no primary runs. */
+  /** Returns null if no primary is running. */
   primary(): Endpoint | null {
     const primary = this.#ports.status().members.find(m => m.role === 'primary' && m.state === 'running');
     return primary ? this.to(primary) : null;
@@ -62,7 +64,7 @@ export class WaysIn {
     return found;
   }
 
-  /** Whether the superuser made for people still has the password that was generated for it. Taken for granted where nobody can be asked. */
+  /** Returns true if the superuser created for users still has its generated password. Assumes so if the primary cannot be queried. */
   async #isPeoplesPasswordOurs(): Promise<boolean> {
     const { superuserRole, superuser } = this.#ports.secrets();
     const primary = this.primary();

@@ -1,13 +1,15 @@
+// Batches spans and exports them to an OpenTelemetry collector.
+
 import { otlpBody } from './otlp.ts';
 import type { TraceSettings } from './settings.ts';
 import type { Span } from './spans.ts';
 
-/** Spans that wait to be sent; what comes when there are so many is dropped, and counted. */
+/** Maximum number of queued spans. Further spans are dropped and counted. */
 const QUEUE_LIMIT = 2048;
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 5000;
 
-/** Sends spans to an OTLP receiver over HTTP, one request at a time. Traces are never worth waiting for: what cannot be sent is dropped. */
+/** Sends spans to an OTLP receiver over HTTP, one request at a time. Tracing must never delay anything, so spans that cannot be sent are dropped. */
 export class TraceExporter {
   readonly #settings: TraceSettings;
   readonly #version: string;
@@ -31,7 +33,7 @@ export class TraceExporter {
     this.#dropped += Math.max(0, spans.length - room);
   }
 
-  /** Sends what there is. Never rejects. */
+  /** Sends the queued spans. Never rejects. */
   async flush(): Promise<void> {
     await this.#sending;
     if (this.#queue.length === 0) return;

@@ -1,8 +1,10 @@
+// Serializes spans in the JSON encoding of the OpenTelemetry protocol (OTLP).
+
 import type { Span, SpanKind } from './spans.ts';
 
 const KINDS: Readonly<Record<SpanKind, number>> = { internal: 1, client: 3 };
 
-/** The body of a request to an OTLP receiver, in its JSON encoding: identifiers in hex, 64-bit numbers as text. */
+/** Returns the body of an OTLP export request, with IDs in hex and 64-bit numbers as strings. */
 export function otlpBody(spans: readonly Span[], resource: Readonly<Record<string, string>>, version: string): string {
   return JSON.stringify({
     resourceSpans: [
@@ -27,7 +29,7 @@ function spanOf({ traceId, spanId, parentSpanId, name, kind, startMs, endMs, att
   };
 }
 
-/** To the microsecond, which is all that the clock has. */
+/** Rounds to microseconds, which is the clock's resolution. */
 function nanoseconds(ms: number): string {
   return `${Math.round(ms * 1000)}000`;
 }

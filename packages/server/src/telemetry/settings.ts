@@ -1,4 +1,6 @@
-/** Where traces go. */
+// Reads the tracing configuration from the standard `OTEL_*` environment variables.
+
+/** The destination and the resource attributes of exported traces. */
 export interface TraceSettings {
   readonly endpoint: string;
   readonly headers: Readonly<Record<string, string>>;
@@ -7,7 +9,7 @@ export interface TraceSettings {
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-/** OpenTelemetry's own variables, as its specification has them. Null: no traces, which is so unless an endpoint is named. */
+/** Reads the variables as the OpenTelemetry specification defines them. Returns null if tracing is disabled or no endpoint is set. */
 export function traceSettings(env: Environment): TraceSettings | null {
   if (env['OTEL_SDK_DISABLED']?.toLowerCase() === 'true' || env['OTEL_TRACES_EXPORTER'] === 'none') return null;
   const base = env['OTEL_EXPORTER_OTLP_ENDPOINT'];
@@ -19,7 +21,7 @@ export function traceSettings(env: Environment): TraceSettings | null {
   return { endpoint, headers, resource: name ? { ...resource, 'service.name': name } : resource };
 }
 
-/** `a=b,c=d`, with percent-encoded values. What is no pair is passed over. */
+/** Parses `a=b,c=d` with percent-encoded values. Malformed entries are skipped. */
 function pairs(text: string | undefined): Record<string, string> {
   const found = (text ?? '').split(',').flatMap(pair => {
     const at = pair.indexOf('=');

@@ -1,10 +1,12 @@
+// Converts failovers and sampled statements into OpenTelemetry spans.
+
 import type { TermRecord } from '@understudy/core/cluster';
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
 import { phasesMs } from '../api/failover-meter.ts';
 
 export type SpanKind = 'internal' | 'client';
 
-/** A span of OpenTelemetry. Times are milliseconds of the wall clock. */
+/** An OpenTelemetry span. Times are wall clock milliseconds. */
 export interface Span {
   readonly traceId: string;
   readonly spanId: string;
@@ -16,10 +18,10 @@ export interface Span {
   readonly attributes: Readonly<Record<string, string | number>>;
 }
 
-/** Random identifiers in hex, of so many bytes. */
+/** Returns a random ID of the given number of bytes, in hex. */
 export type NewId = (bytes: 8 | 16) => string;
 
-/** A change of the primary: one span for all of it, and one for each phase below it. */
+/** Returns a root span for a change of primary, and a child span for each phase. */
 export function spansOfTerm(record: TermRecord, newId: NewId): readonly Span[] {
   const phases = Object.entries(phasesMs(record)).flatMap(([name, ms]) => (ms === null ? [] : [[name, ms] as const]));
   const root = {
@@ -47,7 +49,7 @@ export function spansOfTerm(record: TermRecord, newId: NewId): readonly Span[] {
   return [root, ...children];
 }
 
-/** Each statement of a sample: one span from its arrival to its answer; below it, if it had to wait, the wait, and its run on a server. */
+/** Returns, for each sampled statement, a root span from its arrival to its response, with child spans for the wait (if any) and the execution. */
 export function spansOfSample({ statements, seen }: StatementSample, newId: NewId): readonly Span[] {
   return statements.flatMap(statement => spansOfStatement(statement, seen / statements.length, newId));
 }

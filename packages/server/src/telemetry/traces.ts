@@ -1,3 +1,5 @@
+// Starts OpenTelemetry tracing for a cluster. This module is loaded only if tracing is configured.
+
 import { randomBytes } from 'node:crypto';
 import type { MemberId, TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../api/facade.ts';
@@ -9,17 +11,14 @@ import { type NewId, spansOfSample, spansOfTerm } from './spans.ts';
 export interface TraceOptions {
   readonly settings: TraceSettings;
   readonly version: string;
-  /** Where several machines see the same changes, the one that tells is the member that leads after it; null: this one sees them alone. */
+  /** The local member in a multi-machine cluster, where only the new primary exports a failover's trace. Null on a single machine. */
   readonly member: MemberId | null;
   readonly warn: (message: string) => void;
 }
 
 const newId: NewId = bytes => randomBytes(bytes).toString('hex');
 
-/**
- * Sends a trace of every change of the primary, and of a fair sample of routed statements. The router makes that sample only while somebody looks,
- * so that without traces it costs nothing. Call what is returned to send the rest and end.
- */
+/** Exports a trace for every change of primary and for a representative sample of routed statements. The router samples only while there is a subscriber, so it has no overhead without tracing. Returns a function that flushes the remaining spans and stops. */
 export function startTraces(
   facade: Pick<ClusterFacade, 'state' | 'subscribe' | 'watchStatements'>,
   { settings, version, member, warn }: TraceOptions,

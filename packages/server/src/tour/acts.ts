@@ -1,3 +1,5 @@
+// The actions of the tour's chapters. Each one does something to the running cluster and reports what it measures. The chapters' texts are in chapter-texts.ts.
+
 import { formatBytes, parseLsn, UnderstudyError } from '@understudy/core/cluster';
 import pg from 'pg';
 import { phasesMs } from '../api/failover-meter.ts';
@@ -12,7 +14,7 @@ import { primaryOf, replicasOf, requireReplicas, type Stage, until } from './sta
 import { viralPost } from './viral-post.ts';
 import { WRITERS, writesPerSecond } from './write-rate.ts';
 
-/** What each chapter does to the running cluster. All that it finds is measured while it is done. */
+/** The action of each chapter, by chapter ID. */
 export const ACTS: Readonly<Record<ChapterId, (stage: Stage) => Promise<void>>> = {
   'reads-and-writes': readsAndWrites,
   'refused-write': refusedWrite,
@@ -27,12 +29,12 @@ export const ACTS: Readonly<Record<ChapterId, (stage: Stage) => Promise<void>>> 
   names,
 };
 
-/** Reads that are waited for, so that shares mean something. */
+/** The number of reads to wait for, so that each member's share is meaningful. */
 const READS_COUNTED = 150;
 const COUNT_LIMIT_MS = 60_000;
 const HEAL_LIMIT_MS = 120_000;
 const ADD_LIMIT_MS = 600_000;
-/** Acknowledged writes before the primary is killed, and after somebody else leads. */
+/** The number of acknowledged writes to wait for before the primary is killed, and again after the failover. */
 const WRITES_AROUND = 20;
 const EVENTUAL_TRIES = 400;
 const BULK_ROWS = 4000;
@@ -42,7 +44,7 @@ async function readsAndWrites(stage: Stage): Promise<void> {
   tellShares(stage, await counted(stage));
 }
 
-/** Waits until the router has answered some more reads; what it counted meanwhile. */
+/** Waits until the router has served a sample of reads, and returns its counters for that period. */
 async function counted({ facade }: Stage): Promise<RouterStatus> {
   const before = facade.status().router;
   const sum = (reads: RouterStatus['reads']): number => Object.values(reads).reduce((total, count) => total + count, 0);
@@ -101,11 +103,11 @@ async function lag({ facade, found }: Stage): Promise<void> {
   await delayed(facade, replica.id, async () => {
     const late = await withClient(facade.url('router'), async client => {
       const comments = `insert into ${SCHEMA}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
-      // Only commits are replayed late: the first one holds up the many rows behind it.
+      // Only commit records are delayed, so the first commit holds back the many rows behind it.
       await client.query(`${comments}(1, 1)`);
       await client.query(`${comments}(1, ${BULK_ROWS})`);
       return until('a replica that lags', HEAL_LIMIT_MS, async () => {
-        // It stays behind for as long as there is something new.
+        // The replica lags only as long as there are new commits.
         await client.query(`${comments}(1, 1)`);
         const member = facade.status().members.find(each => each.id === replica.id);
         return member && (member.lagBytes ?? 0) > 0 && (member.lagMs ?? 0) > 500 ? member : null;
@@ -139,7 +141,7 @@ async function staleRead({ facade, found }: Stage): Promise<void> {
     });
     await delayed(facade, replica.id, async () => {
       await write(after);
-      // The router may well give none of the reads below to this replica.
+      // Read the replica directly, because the router might send none of the reads below to it.
       const there = await withClient(memberUrl(facade, replica.id), direct => direct.query<{ title: string }>(title));
       await client.query("set understudy.consistency = 'eventual'");
       let reads = 0;
@@ -170,7 +172,7 @@ async function killTwo({ facade, found }: Stage): Promise<void> {
   await survived({ facade, found }, [primaryOf(facade.status()).id, replicas[0]!.id]);
 }
 
-/** Kills these members, the primary among them, under a client that writes, and tells what it cost. */
+/** Kills the given members, including the primary, while a client writes, and reports the effect on that client. */
 async function survived({ facade, found }: Stage, victims: readonly string[]): Promise<void> {
   const ledger = new Ledger(facade.url('router'));
   await whileWriting([ledger], () => killedUnder(ledger, { facade, found }, victims));
@@ -210,7 +212,7 @@ function tellPhases({ facade, found }: Stage, term: number): void {
 async function comeBack({ facade, found }: Stage): Promise<void> {
   const { history } = facade.state();
   const leader = history.at(-1)?.primary;
-  // An election that had to be repeated leaves several terms of one leader.
+  // A repeated election leaves several terms with the same primary.
   const beforeLeader = history.findLastIndex(({ primary }) => primary !== leader);
   const former = history[beforeLeader]?.primary;
   const last = history[beforeLeader + 1];

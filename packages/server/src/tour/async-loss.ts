@@ -1,15 +1,14 @@
+// The tour's chapter that shows how asynchronous replication loses acknowledged writes in a failover.
+
 import { Ledger, type LedgerResult, whileWriting } from './ledger.ts';
 import { memberUrl, withClient } from './connections.ts';
 import { primaryOf, requireReplicas, type Stage, until } from './stage.ts';
 
 const LIMIT_MS = 120_000;
-/** Writes that the hasty client is told of before the cut, after it, and under the next primary. */
+/** The number of acknowledged writes to wait for in each phase: before the WAL stops, after it stops, and on the new primary. */
 const WRITES = 20;
 
-/**
- * One kill, and two clients that were writing: one whose commits wait for a replica, and one whose commits do not. Just before, the primary's WAL stops leaving it, as when its machine loses
- * the network a moment before it dies.
- */
+/** Kills the primary while two clients write, one with synchronous commits and one without. Just before, the primary stops sending WAL, as if its machine had lost the network a moment before dying. */
 export async function asyncLoss({ facade, found }: Stage): Promise<void> {
   const before = facade.status();
   requireReplicas(before, 1);
@@ -35,7 +34,7 @@ export async function asyncLoss({ facade, found }: Stage): Promise<void> {
   });
 }
 
-/** Stops the processes that send WAL, lets something happen, and kills the server with them. They go on when it does not come to that. */
+/** Suspends the walsenders, runs `action`, and then kills the server along with them. If `action` fails, the walsenders are resumed. */
 async function killCutOff(url: string, postmasterPid: number | null, use: () => Promise<unknown>): Promise<void> {
   const senders = await withClient(url, async client => {
     const { rows } = await client.query<{ pid: number }>("select pid from pg_stat_activity where backend_type = 'walsender'");
@@ -45,14 +44,14 @@ async function killCutOff(url: string, postmasterPid: number | null, use: () => 
     try {
       process.kill(pid, name);
     } catch (error) {
-      // It has ended by itself.
+      // ESRCH: the process has already exited.
       if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
     }
   };
   for (const pid of senders) signal(pid, 'SIGSTOP');
   try {
     await use();
-    // The postmaster first: it would start all of the server again when one of its children is killed.
+    // Kill the postmaster first, because it would restart the server if one of its children were killed.
     for (const pid of [...(postmasterPid === null ? [] : [postmasterPid]), ...senders]) signal(pid, 'SIGKILL');
   } finally {
     for (const pid of senders) signal(pid, 'SIGCONT');

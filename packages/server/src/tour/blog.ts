@@ -1,3 +1,5 @@
+// The background workload of the guided tour: a small blog with many reads and few writes.
+
 import { setTimeout as pause } from 'node:timers/promises';
 import pg from 'pg';
 import type { TourWorkload } from '../api/types.ts';
@@ -5,7 +7,7 @@ import { withClient } from './connections.ts';
 
 export const SCHEMA = 'understudy_tour';
 const POSTS = 200;
-/** About 100 reads for each write, and little enough to leave the machine to whoever looks. */
+/** These rates give about 100 reads per write, with a load light enough not to slow the user's machine. */
 const READERS = 4;
 const READ_EVERY_MS = 20;
 const WRITE_EVERY_MS = 500;
@@ -20,7 +22,7 @@ create table if not exists ${SCHEMA}.ledger(run text not null, n int not null, p
 insert into ${SCHEMA}.posts select i, 'Post ' || i, repeat('word ', 50) from generate_series(1, ${POSTS}) i on conflict do nothing;
 analyze ${SCHEMA}.posts`;
 
-/** The small blog: readers that read posts and one author who comments, all through the router. */
+/** Runs clients that read posts and one client that writes comments, all through the router. */
 export class Blog {
   readonly #url: string;
   readonly #stop = new AbortController();
@@ -35,7 +37,7 @@ export class Blog {
     this.#url = url;
   }
 
-  /** Makes the tables and begins. Throws what the server says. */
+  /** Creates the tables and starts the clients. Server errors propagate. */
   static async start(url: string): Promise<Blog> {
     await withClient(url, client => client.query(TABLES));
     const blog = new Blog(url);
@@ -44,7 +46,7 @@ export class Blog {
     return blog;
   }
 
-  /** Ends the work and removes the tables. */
+  /** Stops the clients and drops the tables. */
   async stop(): Promise<void> {
     this.#stop.abort();
     await this.#workers;
@@ -65,7 +67,7 @@ export class Blog {
     };
   }
 
-  /** One client, connected anew when its connection is lost. */
+  /** Runs one client, which reconnects when its connection is lost. */
   async #work(kind: 'read' | 'write', everyMs: number): Promise<void> {
     const { signal } = this.#stop;
     while (!signal.aborted) {
@@ -85,7 +87,7 @@ export class Blog {
       if (kind === 'read') await client.query(`select title, body from ${SCHEMA}.posts where id = $1`, [post]);
       else await client.query(`insert into ${SCHEMA}.comments(post, words) values ($1, $2)`, [post, 'Well said.']);
     } catch (error) {
-      // An error of the server leaves the connection as it was; any other is its end.
+      // A server error leaves the connection usable; any other error means that it is broken.
       if (!(error instanceof pg.DatabaseError)) throw error;
       return this.#fail(error);
     }

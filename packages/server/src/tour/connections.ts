@@ -1,12 +1,13 @@
+// Connection helpers for the tour's chapters.
+
 import pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
 
-/** A server that does not answer by then is not waited for. */
 const CONNECT_TIMEOUT_MS = 10_000;
-/** Longer than the router holds a statement. */
+/** Longer than the router holds a statement during a failover. */
 const QUERY_TIMEOUT_MS = 60_000;
 
-/** Runs something on a connection of its own. Throws what the server says. */
+/** Runs `use` on a new connection and closes it afterwards. Server errors propagate. */
 export async function withClient<T>(url: string, use: (client: pg.Client) => Promise<T>): Promise<T> {
   const client = new pg.Client({
     connectionString: url,
@@ -14,7 +15,7 @@ export async function withClient<T>(url: string, use: (client: pg.Client) => Pro
     connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
     query_timeout: QUERY_TIMEOUT_MS,
   });
-  // A connection that breaks fails the statement that runs on it; that is enough to know.
+  // A broken connection also fails the running statement, so the event can be ignored.
   client.on('error', () => undefined);
   await client.connect();
   try {
@@ -24,7 +25,7 @@ export async function withClient<T>(url: string, use: (client: pg.Client) => Pro
   }
 }
 
-/** Straight to one member, past the router. */
+/** Returns the URL for connecting directly to a member, bypassing the router. */
 export function memberUrl(facade: ClusterFacade, id: string): string {
   const member = facade.status().members.find(each => each.id === id);
   const url = new URL(facade.url('router'));
@@ -35,7 +36,7 @@ export function memberUrl(facade: ClusterFacade, id: string): string {
   return url.href;
 }
 
-/** Who answered this client's last statement, and why: `n2: a read, …`. */
+/** Returns which server ran this client's last statement and why, such as `n2: a read, …`. */
 export async function lastRoute(client: pg.Client): Promise<string> {
   const { rows } = await client.query<Record<string, string>>('show understudy.last_route');
   return Object.values(rows[0] ?? {})[0] ?? 'nobody';

@@ -1,3 +1,5 @@
+// Temporarily delays a replica's replay, for the tour's chapters on lag and stale reads.
+
 import { setTimeout as pause } from 'node:timers/promises';
 import type pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
@@ -6,17 +8,14 @@ import { memberUrl, withClient } from './connections.ts';
 const DELAY_MS = 4000;
 const LOOK_EVERY_MS = 200;
 
-/**
- * Lets a replica replay each commit late while something is done. It still receives the WAL and acknowledges it, so nothing is less safe.
- * The setting is taken away again whatever happens.
- */
+/** Runs `action` while the replica replays each commit late. The replica still receives and acknowledges WAL, so durability is unaffected. The setting is always reset afterwards. */
 export async function delayed(facade: ClusterFacade, id: string, use: () => Promise<void>): Promise<void> {
   await withClient(memberUrl(facade, id), async client => {
     let isOver = false;
     try {
       await setDelay(client);
       const kept = keepDelay(client, () => isOver);
-      // Told below, when the rest has ended.
+      // The error is rethrown below, after `action` has finished.
       kept.catch(() => undefined);
       await use().finally(() => {
         isOver = true;
@@ -34,7 +33,7 @@ async function setDelay(client: pg.Client): Promise<void> {
   await client.query('select pg_reload_conf()');
 }
 
-/** The member's agent takes back what it does not know of (removeOverrides), within seconds: on a slow machine before anything was seen. */
+/** Sets the delay again whenever it disappears. The member's agent removes unknown overrides (`removeOverrides`) within seconds, which on a slow machine is before the chapter has observed anything. */
 async function keepDelay(client: pg.Client, isOver: () => boolean): Promise<void> {
   while (!isOver()) {
     await pause(LOOK_EVERY_MS);

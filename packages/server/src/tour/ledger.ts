@@ -1,3 +1,5 @@
+// A client that writes continuously and remembers which writes were acknowledged, so that the tour can count lost writes after a failover.
+
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import pg from 'pg';
@@ -8,9 +10,9 @@ const RECONNECT_MS = 20;
 
 export interface LedgerResult {
   readonly acknowledged: number;
-  /** Acknowledged, and not there. */
+  /** Writes that were acknowledged but are missing. */
   readonly lost: number;
-  /** Statements that ended with an error: their outcome is unknown to the client, so they count neither way. */
+  /** Statements that failed. The client cannot know their outcome, so they count as neither acknowledged nor lost. */
   readonly errors: number;
   /** The longest time between two acknowledged writes. */
   readonly longestGapMs: number;
@@ -18,10 +20,10 @@ export interface LedgerResult {
   readonly reconnects: number;
 }
 
-/** When a commit is acknowledged: as the cluster has it, or before any replica has it, as in a cluster with durability async. */
+/** Whether commits use the cluster's durability, or are acknowledged before any replica has them, as with `durability: async`. */
 export type Haste = 'as-configured' | 'async';
 
-/** Lets clients write while something is done. They end whatever becomes of it. */
+/** Runs `action` while the writers write, and stops them afterwards even if it fails. */
 export async function whileWriting<T>(ledgers: readonly Ledger[], use: () => Promise<T>): Promise<T> {
   try {
     return await use();
@@ -30,7 +32,7 @@ export async function whileWriting<T>(ledgers: readonly Ledger[], use: () => Pro
   }
 }
 
-/** A client that writes numbered rows as fast as they are acknowledged, and remembers which were. */
+/** Inserts numbered rows as fast as they are acknowledged, and records the acknowledged numbers. */
 export class Ledger {
   readonly #url: string;
   readonly #haste: Haste;
@@ -59,7 +61,7 @@ export class Ledger {
     await this.#done;
   }
 
-  /** Ends the writing and looks which rows are there. */
+  /** Stops writing and compares the acknowledged rows with those on the primary. */
   async finish(): Promise<LedgerResult> {
     await this.stop();
     const there = await withClient(this.#url, client =>

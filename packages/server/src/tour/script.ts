@@ -1,15 +1,17 @@
-/** The words of one chapter. What it does stands in acts.ts, under the same name. */
+// The texts and quiz questions of the guided tour.
+
+/** The text of one chapter. Its action is in chapter-actions.ts, under the same ID. */
 export interface ChapterWords {
   readonly id: ChapterId;
   readonly title: string;
   readonly idea: string;
   readonly doing: string;
   readonly question: string;
-  /** What the reader can answer. */
+  /** The possible answers to the question. */
   readonly choices: readonly [string, string, string];
-  /** Which of them is right, from 0. */
+  /** The zero-based index of the correct choice. */
   readonly right: 0 | 1 | 2;
-  /** Why. */
+  /** The explanation of the correct choice. */
   readonly answer: string;
 }
 
@@ -29,7 +31,7 @@ export const CHAPTER_IDS = [
 
 export type ChapterId = (typeof CHAPTER_IDS)[number];
 
-/** The guided tour in the order in which it is told. */
+/** The chapters in the order in which they are played. */
 export const SCRIPT: readonly ChapterWords[] = [
   {
     id: 'reads-and-writes',

@@ -1,3 +1,5 @@
+// The context that a chapter of the tour runs in, and helpers for waiting on the cluster and selecting members.
+
 import { setTimeout as pause } from 'node:timers/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../api/facade.ts';
@@ -5,13 +7,13 @@ import type { MemberStatus, StatusDocument } from '../api/types.ts';
 
 const LOOK_EVERY_MS = 20;
 
-/** What a chapter acts with, and where it says what it has measured. */
+/** Gives a chapter access to the cluster, and a function for reporting its measurements. */
 export interface Stage {
   readonly facade: ClusterFacade;
   found(label: string, value: string): void;
 }
 
-/** Looks until there is an answer. Throws `timed-out`. */
+/** Polls until `probe` returns a value other than null. Throws `timed-out`. */
 export async function until<T>(what: string, limitMs: number, look: () => Promise<T | null> | T | null): Promise<T> {
   const end = performance.now() + limitMs;
   for (;;) {
@@ -32,7 +34,7 @@ export function replicasOf(status: StatusDocument): readonly MemberStatus[] {
   return status.members.filter(member => member.role === 'replica' && member.state === 'running' && member.detail === null);
 }
 
-/** Throws `no-such-role` when there are fewer. */
+/** Returns the healthy replicas. Throws `no-such-role` if there are fewer than `count`. */
 export function requireReplicas(status: StatusDocument, count: number): readonly MemberStatus[] {
   const replicas = replicasOf(status);
   if (replicas.length < count)

@@ -1,3 +1,5 @@
+// Runs the guided tour inside a single-machine cluster. The dashboard and `understudy demo` control it through the HTTP API.
+
 import { UnderstudyError } from '@understudy/core/cluster';
 import { asUnderstudyError, errorAnswer } from '../api/errors.ts';
 import type { ClusterFacade, TourDoor } from '../api/facade.ts';
@@ -6,7 +8,7 @@ import { ACTS } from './acts.ts';
 import { Blog } from './blog.ts';
 import { CHAPTER_IDS, type ChapterId, SCRIPT } from './script.ts';
 
-/** A chapter finds a dozen things; one with a defect may not fill the memory. */
+/** A chapter reports about a dozen results. The limit keeps a faulty one from exhausting memory. */
 const FINDINGS_LIMIT = 100;
 
 interface Played {
@@ -15,10 +17,10 @@ interface Played {
   failure: TourChapter['failure'];
 }
 
-/** The guided tour of one running cluster: a small real workload, and chapters that somebody starts one after the other. */
+/** The guided tour of a running cluster: a small real workload, and chapters that the user plays one at a time. */
 export class Tour implements TourDoor {
   readonly #facade: ClusterFacade;
-  /** Chapters kill processes by their number, which means something on their own machine only. */
+  /** Chapters kill processes by PID, so the tour needs all members on this machine. */
   readonly #members: 'here' | 'elsewhere';
   readonly #played = new Map<ChapterId, Played>();
   #state: TourDocument['state'] = 'off';

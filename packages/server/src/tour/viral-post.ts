@@ -1,3 +1,5 @@
+// The tour's chapter that compares read throughput with and without replicas.
+
 import { availableParallelism } from 'node:os';
 import type pg from 'pg';
 import { SCHEMA } from './blog.ts';
@@ -6,14 +8,14 @@ import { requireReplicas, type Stage } from './stage.ts';
 
 const READERS = 8;
 const READS_PER_WRITE = 100;
-/** Counted, not timed: on a busy machine, logins and cold caches would otherwise make the first measurement look worse. */
+/** The warm-up is a count rather than a duration. On a busy machine, logins and cold caches would otherwise distort the first measurement. */
 const WARM_UP_READS = 100;
 const MEASURED_MS = 1000;
 
 const READ = `select title, body from ${SCHEMA}.posts where id = 1`;
 const WRITE = `insert into ${SCHEMA}.comments(post, words) values (1, 'Well said.')`;
 
-/** Measures the same crowd twice: with every read on the primary, as a single server would have it, and with reads on the replicas. */
+/** Measures the same load twice: with all reads on the primary, like a single server, and with reads on the replicas. */
 export async function viralPost(stage: Stage): Promise<void> {
   const { facade, found } = stage;
   const replicas = requireReplicas(facade.status(), 1);
@@ -46,7 +48,7 @@ interface Tally {
 const perSecond = (count: number): number => Math.round((count * 1000) / MEASURED_MS);
 const ratesOf = ({ reads, writes }: Tally): string => `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
 
-/** Counts what is answered within the measured time. All clients have ended when this settles, even if one failed. */
+/** Counts the statements completed during the measurement. All clients have finished when the promise settles, even if one failed. */
 async function crowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
   const tally: Tally = { reads: 0, writes: 0, readsBy: new Map() };
   let coldClients = READERS;
@@ -56,7 +58,7 @@ async function crowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
     await client.query(WRITE);
     for (let reads = 1; performance.now() < untilMs; reads++) {
       await client.query(READ);
-      // The router's own counters arrive in batches, and include the blog's other readers.
+      // Ask for the route, because the router's counters arrive in batches and include the blog's other readers.
       const [member = ''] = (await lastRoute(client)).split(':');
       if (reads === WARM_UP_READS && --coldClients === 0) untilMs = performance.now() + MEASURED_MS;
       if (coldClients > 0 || performance.now() > untilMs) continue;

@@ -58,8 +58,8 @@ function keeper(self = 'n1', state: ClusterState = stateOf()): FactKeeper {
 
 const local = (facts: FactKeeper) => facts.local(7, false);
 
-describe('since when the state is known', () => {
-  test('counts from the first sight of each term and wish, not from every change', () => {
+describe('timestamps of the cluster state', () => {
+  test('record when each term and intent was first seen, not every change', () => {
     const facts = keeper();
     const proposal = { term: 8, by: 'n2', trigger: 'operator', atMs: 0, noticedMs: 0 } as const;
     const intent = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
@@ -71,7 +71,7 @@ describe('since when the state is known', () => {
     expect(local(facts).seen).toMatchObject({ proposalAtMs: 300, ruleAtMs: 600, intentAtMs: 600, leadingAtMs: 100 });
   });
 
-  test('before anything is known, counts from the start', () => {
+  test('default to the start time', () => {
     const { seen, startedAtMs, leaseSentAtMs } = local(new FactKeeper('n1', 100));
     expect([startedAtMs, leaseSentAtMs, seen]).toEqual([
       100,
@@ -81,24 +81,24 @@ describe('since when the state is known', () => {
   });
 });
 
-describe('what the primary reports', () => {
+describe("the primary's report", () => {
   const leading = (flushLsn: bigint, timeline = 4) => reportOf('n1', { server: asPrimary({ flushLsn, timeline }) as Seen<'primary'> });
 
-  test('keeps the furthest flush of the term, and when it last led', () => {
+  test('updates the highest flush LSN of the term and the time it was last seen leading', () => {
     const facts = keeper('n2');
     facts.noteReport(leading(1000n), 300);
     facts.noteReport(leading(900n), 400);
     expect(local(facts)).toMatchObject({ primaryFlush: { term: 7, lsn: 1000n }, seen: { leadingAtMs: 400 } });
   });
 
-  test('of another timeline, or of a member that does not lead, says nothing', () => {
+  test('is ignored if it has another timeline or comes from another member', () => {
     const facts = keeper('n2');
     facts.noteReport(leading(1000n, 3), 300);
     facts.noteReport({ ...leading(1000n), id: 'n3' }, 300);
     expect(local(facts)).toMatchObject({ primaryFlush: null, seen: { leadingAtMs: 100 } });
   });
 
-  test('in a new term counts anew, lower or not', () => {
+  test('resets the flush LSN in a new term, even to a lower value', () => {
     const facts = keeper('n2');
     facts.noteReport(leading(1000n), 300);
     facts.noteState(stateOf({ rule: { ...RULE, term: 8 } }), 400);
@@ -107,8 +107,8 @@ describe('what the primary reports', () => {
   });
 });
 
-describe('who streams', () => {
-  test('is seen by the primary, under the present term only', () => {
+describe('streaming state', () => {
+  test('is recorded by the primary for the current term only', () => {
     const facts = keeper();
     facts.noteObservation(asPrimary({ senders: [sender('n2_t7'), sender('n3_t6'), sender('n4_t7', 'catchup'), sender('stranger')] }), 300);
     expect(local(facts).streamedAtMs).toEqual({ n2: 300 });
@@ -116,7 +116,7 @@ describe('who streams', () => {
     expect(local(facts).streamedAtMs).toEqual({ n2: 300 });
   });
 
-  test('is forgotten with the term', () => {
+  test('is cleared when the term changes', () => {
     const facts = keeper();
     facts.noteObservation(asPrimary({ senders: [sender('n2_t7')] }), 300);
     facts.noteState(stateOf({ rule: { ...RULE, term: 8 } }), 400);
@@ -127,13 +127,13 @@ describe('who streams', () => {
     ['n2_t7', true, { n2: 300 }],
     ['n2_t6', true, {}],
     ['n2_t7', false, {}],
-  ])('a replica knows of itself: as %s, streaming %s', (applicationName, streaming, expected) => {
+  ])('is recorded by a replica for itself: as %s, streaming %s', (applicationName, streaming, expected) => {
     const facts = keeper('n2');
     facts.noteObservation(asReplica({ receiver: { applicationName, streaming, lastMessageAgeMs: 1 } }), 300);
     expect(local(facts).streamedAtMs).toEqual(expected);
   });
 
-  test('is not handed out to be changed', () => {
+  test('is copied into each snapshot', () => {
     const facts = keeper();
     const before = local(facts).streamedAtMs;
     facts.noteObservation(asPrimary({ senders: [sender('n2_t7')] }), 300);
@@ -169,7 +169,7 @@ describe('synchronous names', () => {
   });
 });
 
-test('a primary is open in the term that was confirmed, for one life of its server', () => {
+test('a primary is open in the confirmed term until its postmaster exits', () => {
   const facts = keeper();
   facts.noteConfirmed(7);
   expect(facts.openTerm).toBeNull();
@@ -183,14 +183,14 @@ test('a primary is open in the term that was confirmed, for one life of its serv
   expect([facts.openTerm, local(facts).open]).toEqual([null, null]);
 });
 
-test('the lease counts from the latest renewal sent, in whichever order the answers come', () => {
+test('the lease counts from the latest renewal sent, whatever the order of the responses', () => {
   const facts = keeper();
   facts.noteLease(500);
   facts.noteLease(300);
   expect(local(facts).leaseSentAtMs).toBe(500);
 });
 
-test('routers have drained for the wish that stands, not for another', () => {
+test('routers count as drained only for the current intent', () => {
   const intent = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
   const facts = keeper();
   expect(local(facts).routersDrained).toBe(false);
@@ -202,7 +202,7 @@ test('routers have drained for the wish that stands, not for another', () => {
   expect(local(facts).routersDrained).toBe(false);
 });
 
-test('repairs are counted until one succeeds, or the member streams or leads', () => {
+test('failed repairs are counted until one succeeds, or the member streams or is the primary', () => {
   const none = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
   const twice = (): FactKeeper => {
     const facts = keeper('n2');
@@ -228,7 +228,7 @@ test('repairs are counted until one succeeds, or the member streams or leads', (
   expect(local(leading).repair).toEqual(none);
 });
 
-test('of the slots only ours are known, and none of an earlier life', () => {
+test('only managed slots are tracked, and they are cleared when the postmaster exits', () => {
   const facts = keeper();
   const slot = (name: string, kind: 'physical' | 'logical') => ({ name, kind }) as Observation['slots'][number];
   facts.noteObservation(
@@ -245,7 +245,7 @@ describe('slots', () => {
     ({ name, kind: 'physical', active: false, restartLsn: 1n, walStatus: 'reserved', failover: false, synced: false, ...change }) as const;
   const feed = slot('feed', { kind: 'logical', failover: true });
 
-  test('of ours are known, but not one that has lost its WAL, nor those of others', () => {
+  test('are tracked only if they are managed and have not lost their WAL', () => {
     const facts = keeper();
     facts.noteObservation(
       asPrimary({ slots: [slot('understudy_n2'), slot('understudy_n3', { walStatus: 'lost' }), slot('barman'), feed] }),
@@ -254,7 +254,7 @@ describe('slots', () => {
     expect(local(facts)).toMatchObject({ slots: ['understudy_n2'], leftoverSlots: [] });
   });
 
-  test('that a replica kept from its own time as a primary are told from copies of the primary’s', () => {
+  test('left over from being the primary are distinguished from synchronized slots', () => {
     const facts = keeper('n2');
     const copy = slot('copy', { kind: 'logical', failover: true, synced: true });
     facts.noteObservation(asReplica({ slots: [feed, copy, slot('local', { kind: 'logical' })] }), 300);
@@ -268,7 +268,7 @@ describe('a cascading replica', () => {
   const streams = (applicationName: string) =>
     asReplica({ followsAs: applicationName, receiver: { applicationName, streaming: true, lastMessageAgeMs: 1 } }) as Seen<'replica'>;
 
-  test('remembers when its upstream last streamed under this term, and since when it follows whom it does', () => {
+  test('records when its upstream last streamed in this term, and since when it has followed that upstream', () => {
     const facts = keeper('n3', state);
     expect(local(facts).cascade).toEqual({ upstreamAtMs: 100, sinceMs: 100 });
     facts.noteReport(reportOf('n2', { server: streams('n2_t6') }), 300);

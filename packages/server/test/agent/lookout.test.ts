@@ -21,13 +21,13 @@ async function nobody(): Promise<number> {
   return port;
 }
 
-test('a server that takes connections is reached, a machine without one refuses, and a name that nobody knows tells nothing', async () => {
+test('an open port is reached, a closed port refuses, and an unresolvable name is inconclusive', async () => {
   expect(await attemptToConnect('127.0.0.1', await listener(), 1000)).toBe('reached');
   expect(await attemptToConnect('127.0.0.1', await nobody(), 1000)).toBe('refused');
   expect(await attemptToConnect('no-such-host.invalid', 5432, 1000)).toBe('untried');
 });
 
-test('a lookout tells whom it reaches while it is to look, and forgets it afterwards', async () => {
+test('the probe reports reachability while it has targets, and discards it afterwards', async () => {
   const [there, gone]: MemberSpec[] = [newMember('n1', '127.0.0.1', await listener()), newMember('n3', '127.0.0.1', await nobody())];
   let news: () => void = () => undefined;
   const heard = new Promise<void>(resolve => (news = resolve));

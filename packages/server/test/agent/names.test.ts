@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { synchronousNames } from '@understudy/core/failover';
 import { toSynchronousNames } from '../../src/agent/names.ts';
 
-test('what decide writes is what PostgreSQL is given', () => {
+test('parses the names that decide produces', () => {
   expect(toSynchronousNames(synchronousNames({ cohort: [], acks: 0 }, 7))).toEqual({ kind: 'none' });
   expect(toSynchronousNames(synchronousNames({ cohort: ['n2', 'n3'], acks: 1 }, 7))).toEqual({
     kind: 'quorum',

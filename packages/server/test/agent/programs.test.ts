@@ -13,7 +13,7 @@ const provider = (text: string): Provider => ({
   version: { major: Number.parseInt(text, 10), text },
 });
 
-it('notices that other programs were installed, and keeps those that it knows when the others cannot be used', async () => {
+it('detects newly installed binaries, and keeps the previous ones if they are unusable', async () => {
   const file = join(testDirectory(), 'postgres');
   let installed: Provider | null = provider('15.18 (Debian 15.18-0+deb12u1)');
   let asked = 0;

@@ -4,7 +4,7 @@ import { expect, test } from 'vitest';
 import { PromiseFile } from '../../src/agent/promise-file.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-test('nothing is promised at first, and a promise is there for whoever comes next', () => {
+test('starts at term 0, and a promise survives reopening', () => {
   const directory = testDirectory();
   const promises = new PromiseFile(directory);
   expect(promises.term).toBe(0);
@@ -15,7 +15,7 @@ test('nothing is promised at first, and a promise is there for whoever comes nex
   expect(new PromiseFile(directory).term).toBe(7);
 });
 
-test('a promise is never taken back', () => {
+test('a lower term cannot be promised', () => {
   const directory = testDirectory();
   const promises = new PromiseFile(directory);
   promises.promise(7);
@@ -23,7 +23,7 @@ test('a promise is never taken back', () => {
   expect([promises.term, new PromiseFile(directory).term]).toEqual([7, 7]);
 });
 
-test('the same promise again is no work for the disk', () => {
+test('repeating a promise does not write the file', () => {
   const directory = testDirectory();
   const promises = new PromiseFile(directory);
   promises.promise(7);
@@ -32,7 +32,7 @@ test('the same promise again is no work for the disk', () => {
   expect(statSync(join(directory, 'promise.json')).ino).toBe(ino);
 });
 
-test('what could not be written was not promised', () => {
+test('the term is unchanged if the write fails', () => {
   const directory = join(testDirectory(), 'member');
   mkdirSync(directory);
   const promises = new PromiseFile(directory);
@@ -43,7 +43,7 @@ test('what could not be written was not promised', () => {
 });
 
 test.each(['', 'null', '{}', '{"term":"7"}', '{"term":-1}', '{"term":1.5}', '{"term":1e300}', '{"term":7', '\0\0\0\0'])(
-  'a file that holds %j is not taken for no promise, and left alone',
+  'a file that contains %j is rejected as corrupt and left unchanged',
   content => {
     const directory = testDirectory();
     const file = join(directory, 'promise.json');

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { Recurring } from '../../src/agent/recurring.ts';
 
-test('work is done when it is due, never twice at a time, and again after it has failed', async () => {
+test('a task runs when it is due, never concurrently, and again after a failure', async () => {
   let nowMs = 0;
   const recurring = new Recurring(1000, () => nowMs);
   let finish: (what: string) => void = () => undefined;

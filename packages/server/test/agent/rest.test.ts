@@ -25,8 +25,8 @@ function calmSinceZero(): { rest: Rest; directory: string; ended: Promise<void>;
   return { rest, directory, ended, noteAt };
 }
 
-describe('the rest of an agent', () => {
-  it('begins when the cluster has stood at one position for a while, and ends when it does not', () => {
+describe('idle mode', () => {
+  it('begins when the cluster has stayed at one LSN for a while, and ends when it moves', () => {
     const { noteAt } = calmSinceZero();
     expect([noteAt(2000, 2n), noteAt(4000, 2n), noteAt(5000, 2n), noteAt(6000, null)]).toEqual([false, false, true, false]);
   });
@@ -39,13 +39,13 @@ describe('the rest of an agent', () => {
     expect(rest.isResting).toBe(false);
   });
 
-  it('does not begin where the system would not tell of writes', () => {
+  it('does not begin if the files cannot be watched', () => {
     const { directory, noteAt } = calmSinceZero();
     rmSync(join(directory, 'log'));
     expect(noteAt(3000, 1n)).toBe(false);
   });
 
-  it('puts chores off, and makes up for it at its end', () => {
+  it('slows the maintenance clock, which catches up afterwards', () => {
     const { rest, noteAt } = calmSinceZero();
     noteAt(3000, 1n);
     noteAt(13_000, 1n);

@@ -27,18 +27,18 @@ test.each([
   ['the observer itself did not run', 10_000, vitals(100), vitals(100), 500],
   ['neither of them ran', 10_000, vitals(100), vitals(9000), 62.5],
   ['the clock stands still', 0, vitals(100), vitals(100), 0],
-])('silence counts when %s', (_name, spanMs, before, after, expected) => {
+])('hang time is weighted when %s', (_name, spanMs, before, after, expected) => {
   expect(countedMs(spanMs, 500, before, after, false)).toBe(expected);
 });
 
-test('a server that greets waits for somebody who holds a lock, unless it is its disk that it waits for', () => {
+test('a server that responds to pings counts as waiting for a lock, unless it waits for its disk', () => {
   const onDisk = { ...vitals(100), waitsForDisk: true };
   expect(countedMs(200, 500, null, null, true)).toBe(10);
   expect(countedMs(200, 500, vitals(100), vitals(100), true)).toBe(10);
   expect(countedMs(200, 500, onDisk, onDisk, true)).toBe(200);
 });
 
-test('adds up from the last answer on', () => {
+test('hang time accumulates from the last response', () => {
   const meter = new SilenceMeter(500);
   meter.measure(1000, null, false);
   expect(meter.countedMs).toBe(0);

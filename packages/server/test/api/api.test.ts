@@ -16,7 +16,7 @@ for (const ms of [300, 400]) observe(hold, ms);
 const quick = newHistogram();
 observe(quick, 0.7);
 
-/** All that a router counts beyond reads and writes. */
+/** Router statistics beyond reads and writes. */
 const TRAFFIC: RouterTraffic = {
   laneReads: 90,
   lanes: 2,
@@ -49,7 +49,7 @@ async function errorOf(answer: Response): Promise<{ status: number; code: string
   return { ...error, status: answer.status };
 }
 
-describe('reading', () => {
+describe('read-only routes', () => {
   it('shows the status without any password', async () => {
     const { app } = setup();
     const answer = await app.request('/status');
@@ -59,7 +59,7 @@ describe('reading', () => {
     expect((JSON.parse(text) as StatusDocument).endpoints.router).toBe('postgres://postgres@127.0.0.1:5432/postgres');
   });
 
-  it('gives the password to the token only', async () => {
+  it('returns the password only with the token', async () => {
     const { app } = setup();
     expect(await errorOf(await app.request('/url'))).toMatchObject({ status: 401, code: 'bad-token' });
     expect(await errorOf(await app.request('/url', { headers: { authorization: 'Bearer wrong' } }))).toMatchObject({ status: 401 });
@@ -69,7 +69,7 @@ describe('reading', () => {
     expect(await errorOf(await app.request('/url?role=king', { headers: TOKEN }))).toMatchObject({ status: 400, code: 'bad-request' });
   });
 
-  it('tells routers the topology, and the next one to who waits', async () => {
+  it('returns the topology, and long-polls for the next change', async () => {
     const { app, cluster } = setup();
     const first = (await (await app.request('/topology')).json()) as TopologyAnswer;
     expect(first.topology).toMatchObject({ term: 1, primary: { kind: 'absent' }, history: [{ timeline: 1, endLsn: '0/3000060' }] });
@@ -79,7 +79,7 @@ describe('reading', () => {
     const next = (await (await waiting).json()) as TopologyAnswer;
     expect(next.topology).toMatchObject({ term: 2, primary: { kind: 'open', server } });
     expect(next.version).not.toBe(first.version);
-    // Whoever knows less than is known is not kept waiting.
+    // A client with an outdated version gets a response immediately.
     expect(await (await app.request('/topology?wait=60000&after=old')).json()).toEqual(next);
   });
 
@@ -91,7 +91,7 @@ describe('reading', () => {
     expect(page).not.toContain('<script>');
   });
 
-  it('says what is not there', async () => {
+  it('returns 404 for an unknown path', async () => {
     const { app } = setup();
     expect(await errorOf(await app.request('/nowhere'))).toMatchObject({
       status: 404,
@@ -100,7 +100,7 @@ describe('reading', () => {
     });
   });
 
-  it('turns a defect into an error that says so', async () => {
+  it('returns internal-error for an unexpected exception', async () => {
     const { app, cluster } = setup();
     cluster.status = () => {
       throw new TypeError('x is undefined');
@@ -136,7 +136,7 @@ describe('operations', () => {
     expect(cluster.asked[0]?.request).toEqual({ kind: 'remove-replica', id: 'n3' });
   });
 
-  it('passes a refusal on with what to do', async () => {
+  it('returns a refusal with its advice', async () => {
     const { cluster, post } = setup();
     cluster.refusal = new UnderstudyError('remove-primary', { id: 'n1' });
     expect(await errorOf(await post('/replicas/n1', '', TOKEN, 'DELETE'))).toEqual({
@@ -180,14 +180,14 @@ describe('operations', () => {
   });
 });
 
-describe('what the router routes', () => {
+describe('the statement stream', () => {
   const sample = (seen: number) => ({
     atMs: 1,
     seen,
     statements: [{ text: 'select ?', kind: 'read' as const, member: 'n2', reason: 'fresh', waitMs: 0, runMs: 1, endedAtMs: 5 }],
   });
 
-  it('is told only to who has the token, and made only while somebody looks', async () => {
+  it('requires the token, and subscribes only while a client is reading', async () => {
     const { app, cluster } = setup();
     expect(await errorOf(await app.request('/statements'))).toMatchObject({ status: 401 });
     expect(cluster.statementWatchers.size).toBe(0);
@@ -199,7 +199,7 @@ describe('what the router routes', () => {
     expect(cluster.statementWatchers.size).toBe(0);
   });
 
-  it('is dropped, the oldest first, for a reader that does not read', async () => {
+  it('drops the oldest samples for a client that does not read', async () => {
     const { app, cluster } = setup();
     const answer = await app.request('/statements', { headers: TOKEN });
     const [watcher] = cluster.statementWatchers;
@@ -212,7 +212,7 @@ describe('what the router routes', () => {
 });
 
 describe('the tour', () => {
-  it('can be seen by all, and played with the token only', async () => {
+  it('can be read without the token, but not played', async () => {
     const { app, post } = setup();
     expect(await (await app.request('/tour')).json()).toMatchObject({ state: 'off', chapters: [{ id: 'lag' }] });
     expect(await errorOf(await post('/tour', {}, {}))).toMatchObject({ status: 401 });
@@ -222,7 +222,7 @@ describe('the tour', () => {
   });
 });
 
-describe('other sites', () => {
+describe('cross-site requests', () => {
   it.each([
     [{ 'sec-fetch-site': 'cross-site' }],
     [{ 'sec-fetch-site': 'same-site' }],
@@ -238,12 +238,12 @@ describe('other sites', () => {
     expect(cluster.asked).toEqual([]);
   });
 
-  it('let our own page through', async () => {
+  it('do not include requests from the dashboard itself', async () => {
     const { post } = setup();
     expect((await post('/pause', {}, { ...TOKEN, 'sec-fetch-site': 'same-origin', origin: 'http://127.0.0.1:8008' })).status).toBe(200);
   });
 
-  it('cannot point their own name at us (DNS rebinding)', async () => {
+  it('cannot use DNS rebinding', async () => {
     const read = async (host: string, listen: string): Promise<number> =>
       (await setup(listen).app.request('/status', { headers: { host } })).status;
     expect(await read('evil.example:8008', '127.0.0.1')).toBe(403);
@@ -267,7 +267,7 @@ describe('events', () => {
     expect((await app.request('/events?limt=1')).status).toBe(400);
   });
 
-  it('stream, resume behind Last-Event-ID, and keep the connection with comments', async () => {
+  it('are streamed, resume after Last-Event-ID, and are kept alive with comments', async () => {
     const { app, cluster } = setup();
     const listeners = cluster.listeners.size;
     for (const kind of ['cluster-created', 'server-started', 'following'] as const) cluster.happen(kind);
@@ -283,7 +283,7 @@ describe('events', () => {
     expect(cluster.listeners.size).toBe(listeners);
   });
 
-  it('tell a client that was away too long how much it has missed', async () => {
+  it('include a gap message for a client that has missed some', async () => {
     const { app, cluster } = setup();
     for (let i = 0; i < 10; i++) cluster.happen('decision');
     cluster.events.splice(0, 6);
@@ -292,7 +292,7 @@ describe('events', () => {
     await reader.cancel();
   });
 
-  it('hold nothing for a client that does not read', async () => {
+  it('are not queued for a client that does not read', async () => {
     const { app, cluster } = setup();
     const answer = await app.request('/events', { headers: { accept: 'text/event-stream' } });
     for (let i = 0; i < 5000; i++) cluster.happen('decision');
@@ -312,7 +312,7 @@ describe('events', () => {
     await expect(fetch(`http://127.0.0.1:${server.port}/status`)).rejects.toThrow();
   });
 
-  it('a port that is taken is an error of the catalogue', async () => {
+  it('a port in use is reported as port-taken', async () => {
     const { app } = setup();
     const server = await serveApi(app, { host: '127.0.0.1', port: 0 });
     await expect(serveApi(app, { host: '127.0.0.1', port: server.port })).rejects.toMatchObject({ code: 'port-taken' });
@@ -321,7 +321,7 @@ describe('events', () => {
 });
 
 describe('metrics', () => {
-  it('has every member, the router and the phases of the last failover', async () => {
+  it('cover every member, the router and the phases of the last failover', async () => {
     const { app, cluster } = setup();
     cluster.document = status({ members: [member('n1', { role: 'primary' }), member('n2', { lagBytes: 512, lagMs: 1500 })] });
     const text = await (await app.request('/metrics')).text();
@@ -342,11 +342,11 @@ describe('metrics', () => {
     ]) {
       expect(text.split('\n')).toContain(line);
     }
-    // It has no archive, and a time of 0 would say that nothing was archived since 1970.
+    // Without an archive these metrics have no sample, because a timestamp of 0 would mean 1970.
     expect(text).not.toMatch(/^understudy_archive_\w+ /m);
   });
 
-  it('has what its servers and the disk carry', async () => {
+  it('cover the resource usage of the servers and the disk', async () => {
     const { app, cluster } = setup();
     const load = {
       databases: [{ name: 'shop', bytes: 7_000_000, transactionIdAge: 300 }],
@@ -383,7 +383,7 @@ describe('metrics', () => {
       expect(text.split('\n')).toContain(line);
   });
 
-  it('has what the router knows of its pools, lanes, waits, holds and retries', async () => {
+  it("cover the router's pools, lanes, waits, holds and retries", async () => {
     const { app, cluster } = setup();
     cluster.document = status({ router: { ...status().router, traffic: TRAFFIC } });
     const lines = (await (await app.request('/metrics')).text()).split('\n');
@@ -412,10 +412,10 @@ describe('metrics', () => {
     }
   });
 
-  it('counts events, and each change of the primary once, while it watches', async () => {
+  it('count events, and count each change of primary once', async () => {
     const { app, cluster } = setup();
     const lines = async (): Promise<string[]> => (await (await app.request('/metrics')).text()).split('\n');
-    // What had happened before is history, not an increase.
+    // Terms from before the API started are not counted.
     expect(await lines()).toEqual(
       expect.arrayContaining(['understudy_failovers_total{trigger="primary-exited"} 0', 'understudy_events_total{kind="paused"} 0']),
     );
@@ -437,7 +437,7 @@ describe('metrics', () => {
     );
   });
 
-  it('says nothing that the catalogue does not have', async () => {
+  it('match the catalogue exactly', async () => {
     const { app, cluster } = setup();
     cluster.document = status({ router: { ...status().router, traffic: TRAFFIC } });
     const text = await (await app.request('/metrics')).text();
@@ -454,7 +454,7 @@ describe('restarts and moves', () => {
   const post = (app: ReturnType<typeof setup>['app'], path: string, body: object): Response | Promise<Response> =>
     app.request(path, { method: 'POST', headers: { ...TOKEN, host: 'localhost' }, body: JSON.stringify(body) });
 
-  it('asks for what was meant: what waits, all, one, another version, another machine', async () => {
+  it('builds the requests for pending, all and single restarts, upgrades and moves', async () => {
     const { app, cluster } = setup();
     for (const body of [{}, { all: true }, { member: 'n2' }]) expect((await post(app, '/restart', body)).status).toBe(200);
     await post(app, '/upgrade', {});
@@ -470,11 +470,11 @@ describe('restarts and moves', () => {
     expect((await post(app, '/restart', { member: 'n9' })).status).toBe(404);
   });
 
-  it('says before what would be done, and why it would be refused', async () => {
+  it('plans the steps, or gives the reason for a refusal', async () => {
     const { app, cluster } = setup();
     const plan = async (query: string): Promise<PlanAnswer> =>
       (await (await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).json()) as PlanAnswer;
-    // Whoever lags at this moment has caught up when the primary has shut down: priority decides, then the name.
+    // A lagging replica catches up when the primary shuts down, so priority decides, then the name.
     cluster.document = status({
       members: [member('n1', { role: 'primary', inCohort: false }), member('n2', { lagBytes: 999 }), member('n3')],
     });
@@ -506,7 +506,7 @@ describe('the OpenAPI document', () => {
     paths: Record<string, Record<string, { responses: Record<string, { content: Record<string, { schema: { $ref?: string } }> }> }>>;
   }
 
-  it('describes every answer as it is', async () => {
+  it('matches every actual response', async () => {
     const { app, cluster } = setup();
     for (const kind of Object.keys(EVENT_KINDS).slice(0, 3) as (keyof typeof EVENT_KINDS)[]) cluster.happen(kind);
     const document = (await (await app.request('/openapi.json')).json()) as Document;
@@ -531,7 +531,7 @@ describe('the OpenAPI document', () => {
     );
   });
 
-  it('leaves no route out', async () => {
+  it('covers every route', async () => {
     const { app } = setup();
     const document = (await (await app.request('/openapi.json')).json()) as Document;
     const routes = app.routes.filter(route => ['GET', 'POST', 'DELETE'].includes(route.method) && route.path !== '/');
@@ -544,7 +544,7 @@ describe('the OpenAPI document', () => {
   });
 });
 
-/** Reads a stream piece by piece until it has said something. */
+/** Reads a stream chunk by chunk until its text meets a condition. */
 class EventReader {
   text = '';
   chunks = 0;

@@ -1,3 +1,5 @@
+// A fake `ClusterFacade` for the tests of the HTTP API, the CLI and tracing.
+
 import { type ClusterEvent, type ClusterState, type EventKind, type TermRecord, UnderstudyError } from '@understudy/core/cluster';
 import type { PromotionVerdict, RestartStep } from '@understudy/core/failover';
 import type { Topology } from '@understudy/core/routing';
@@ -29,7 +31,7 @@ const TOUR: TourDocument = {
   ],
 };
 
-/** A cluster that is plain data: what it is told to be, and what was asked of it. */
+/** A cluster made of plain data. Tests set its fields and inspect the requests that it has recorded. */
 export class RecordedCluster implements ClusterFacade {
   readonly token = 'right-token';
   newMembers: 'here' | 'elsewhere' = 'here';
@@ -160,7 +162,7 @@ export class RecordedCluster implements ClusterFacade {
     stop: async () => TOUR,
   };
 
-  /** Whoever looks at what is routed. */
+  /** The subscribers to statement samples. */
   readonly statementWatchers = new Set<(sample: StatementSample) => void>();
 
   watchStatements(listener: (sample: StatementSample) => void): () => void {

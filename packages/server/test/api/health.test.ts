@@ -53,7 +53,7 @@ describe('health checks of the cluster', () => {
     ['/replica?lag=1GB', lagging, 200],
     ['/read-only?lag=10MB', lagging, 200],
     ['/replica?lag=ten', lagging, 400],
-  ])('%s is answered by what the members are', async (path, document, code) => {
+  ])("%s depends on the members' states", async (path, document, code) => {
     expect(await codeOf(path, document)).toBe(code);
   });
 });
@@ -77,7 +77,7 @@ describe('health checks of one member', () => {
     expect(await codeOf(path, lagging)).toBe(code);
   });
 
-  it('says why', async () => {
+  it('explains a failed check', async () => {
     const cluster = new RecordedCluster();
     cluster.document = lagging;
     const app = createApi(cluster, { host: '127.0.0.1', dashboardDirectory: null, version: '0.0.0' });
@@ -93,8 +93,8 @@ describe('health checks of one member', () => {
   });
 });
 
-describe('as HAProxy asks', () => {
-  it.each(['GET', 'HEAD', 'OPTIONS'])('%s is answered by the status code', async method => {
+describe('health checks from HAProxy', () => {
+  it.each(['GET', 'HEAD', 'OPTIONS'])('%s gets the same status code', async method => {
     expect(await codeOf('/primary', status(), method)).toBe(200);
     expect(await codeOf('/primary', headless, method)).toBe(503);
   });

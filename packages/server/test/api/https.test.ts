@@ -28,8 +28,8 @@ async function understudy(args: readonly string[], env: Record<string, string> =
   return { code, out: terminal.outText, err: terminal.errText };
 }
 
-describe('commands at an API that speaks HTTPS', () => {
-  test('know it by the authority that --ca or UNDERSTUDY_CA names', async () => {
+describe('commands against an HTTPS API', () => {
+  test('trust the CA from --ca or UNDERSTUDY_CA', async () => {
     const named = await understudy(['status', '--url', api.url, '--ca', api.files.ca, '--json']);
     expect(named).toMatchObject({ code: 0, err: '' });
     expect(JSON.parse(named.out)).toMatchObject({ schema: 1 });
@@ -41,7 +41,7 @@ describe('commands at an API that speaks HTTPS', () => {
     expect(set).toMatchObject({ code: 0, err: '' });
   });
 
-  test('perform operations with the token, and are told what is wrong as without TLS', async () => {
+  test('perform operations with the token, and get the same errors as without TLS', async () => {
     const env = { UNDERSTUDY_URL: api.url, UNDERSTUDY_CA: api.files.ca };
     const asked = api.cluster.asked.length;
     expect((await understudy(['pause', '--json'], { ...env, UNDERSTUDY_TOKEN: 'right-token' })).code).toBe(0);
@@ -52,7 +52,7 @@ describe('commands at an API that speaks HTTPS', () => {
     expect(JSON.parse(refused.err)).toMatchObject({ error: { code: 'bad-token' } });
   });
 
-  test('send their token to nobody whose certificate is of another authority, and say so', async () => {
+  test('do not send the token to a server with an untrusted certificate, and report that', async () => {
     const other = join(testDirectory(), 'other.crt');
     writeFileSync(other, (await createAuthority('main', Date.now())).cert);
     const asked = api.cluster.asked.length;
@@ -65,14 +65,14 @@ describe('commands at an API that speaks HTTPS', () => {
     expect(api.cluster.asked).toHaveLength(asked);
   });
 
-  test('refuse a file that is not there', async () => {
+  test('reject a missing CA file', async () => {
     const { code, err } = await understudy(['status', '--url', api.url, '--ca', '/nowhere.crt']);
     expect(code).toBe(2);
     expect(err).toContain('--ca');
   });
 });
 
-test('commands on the machine of a member know it by what its service has written', async () => {
+test("commands on a member's machine trust the CA named in the runtime file", async () => {
   const http = { host: '127.0.0.1', port: api.server.port, ca: api.files.ca };
   const runtime = { pid: process.pid, http, router: http, token: 'right-token', startedAtMs: 0 };
   const client = clientOf({ paths: clusterPaths('/nowhere'), runtime, supervisorPid: process.pid });
@@ -80,11 +80,11 @@ test('commands on the machine of a member know it by what its service has writte
   expect(await client.connectionUrl('router')).toMatch(/^postgres/);
 });
 
-test('whoever speaks plain HTTP there gets no answer', async () => {
+test('a plain HTTP request gets no response', async () => {
   await expect(fetch(`${api.url.replace('https', 'http')}/status`)).rejects.toThrow();
 });
 
-test('health checks and event streams are answered', async () => {
+test('health checks and event streams work over HTTPS', async () => {
   const ask = fetchTrusting(api.authority.cert);
   const signal = AbortSignal.timeout(20_000);
   expect((await ask(`${api.url}/primary`, { method: 'OPTIONS', headers: {}, signal })).status).toBe(200);
@@ -93,7 +93,7 @@ test('health checks and event streams are answered', async () => {
   await answer.body!.cancel();
 });
 
-describe('a certificate that is renewed', () => {
+describe('a renewed certificate', () => {
   afterEach(() => void vi.useRealTimers());
 
   async function shown(): Promise<string> {
@@ -105,7 +105,7 @@ describe('a certificate that is renewed', () => {
   }
   const fingerprint = (pem: string): string => new X509Certificate(pem).fingerprint256;
 
-  test('is shown to those who come after it was written; one that is none changes nothing, and is told once', async () => {
+  test('is used for new connections, and an invalid one is ignored with a single warning', async () => {
     vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
     const warnings: string[] = [];
     const end = followApiCertificate(api.server, api.files, apiTls(api.files), message => warnings.push(message));

@@ -40,7 +40,7 @@ function codesOf(load: Partial<ClusterLoad>, server: Partial<ServerLoad> = {}, l
   return warningsOf(whole, { archive }, NOW_MS).map(({ code, member }) => `${member ?? '-'} ${code}`);
 }
 
-test('a busy cluster that is well warns of nothing', () => {
+test('a busy but healthy cluster has no warnings', () => {
   expect(codesOf({}, {}, NOW_MS - DAY_MS)).toEqual([]);
 });
 
@@ -58,6 +58,6 @@ test.each([
   expect(codesOf(load, server)).toEqual([code]);
 });
 
-test('a base backup that is old', () => {
+test('an old base backup causes a warning', () => {
   expect(codesOf({}, {}, NOW_MS - 3 * DAY_MS)).toEqual(['- backup-old']);
 });

@@ -20,7 +20,7 @@ describe('an archive that is written to while it is read', () => {
   });
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
-  it('has the same under other names when parts of a segment were put together', async () => {
+  it('finds a segment after its listed parts were merged', async () => {
     const content = randomBytes(SEGMENT);
     const writer = new WalWriter(archive, { timeline: 1, lsn: 0n, parts: [] });
     const write = async (from: number, to: number): Promise<void> => {
@@ -41,7 +41,7 @@ describe('an archive that is written to while it is read', () => {
     expect(writer.archivedLsn).toBe(BigInt(SEGMENT));
   });
 
-  it('does not give less than it had', async () => {
+  it('fails instead of returning less WAL than was listed', async () => {
     const gone = { name: 'wal/00000002/000000020000000000000000.gz', timeline: 2, startLsn: 0n, endLsn: BigInt(SEGMENT) };
     await expect(archive.readSegment({ name: 'x', startLsn: 0n, parts: [gone] })).rejects.toMatchObject({ code: 'archive-missing' });
   });

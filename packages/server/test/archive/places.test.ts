@@ -31,13 +31,13 @@ describe.each(['a directory', 'a bucket'])('an archive in %s', kind => {
     place = await openPlace(kind === 'a directory' ? join(directory, 'archive') : store.address('some/where'));
   });
 
-  it('has nothing at first', async () => {
+  it('is empty at first', async () => {
     expect(await place.list('wal/')).toEqual([]);
     expect(await place.read('wal/a')).toBeNull();
     await place.remove('wal/a');
   });
 
-  it('keeps what was written first, byte for byte', async () => {
+  it('keeps the first write of a name, byte for byte', async () => {
     const content = randomBytes(3_000_000);
     expect(await place.create('wal/1/a.gz', content)).toBe(true);
     expect(await place.create('wal/1/a.gz', Buffer.from('other'))).toBe(false);
@@ -46,7 +46,7 @@ describe.each(['a directory', 'a bucket'])('an archive in %s', kind => {
     expect(await place.read('wal/1/empty')).toHaveLength(0);
   });
 
-  it('lists what lies below a folder, and forgets what was removed', async () => {
+  it('lists the objects below a prefix, except removed ones', async () => {
     await place.create('wal/2/b', Buffer.from('b'));
     await place.create('base/b', Buffer.from('b'));
     expect([...(await place.list('wal/'))].sort()).toEqual(['wal/1/a.gz', 'wal/1/empty', 'wal/2/b']);
@@ -55,7 +55,7 @@ describe.each(['a directory', 'a bucket'])('an archive in %s', kind => {
     expect(await place.create('wal/2/b', Buffer.from('again'))).toBe(true);
   });
 
-  it('replaces only what is meant to change', async () => {
+  it('overwrites an object with replace', async () => {
     await place.replace('position.json', Buffer.from('1'));
     await place.replace('position.json', Buffer.from('2'));
     expect((await place.read('position.json'))?.toString()).toBe('2');
@@ -63,7 +63,7 @@ describe.each(['a directory', 'a bucket'])('an archive in %s', kind => {
 });
 
 describe('a directory', () => {
-  it('lets only one of many win a name', async () => {
+  it('lets only one of many concurrent writers create a name', async () => {
     const place = await openPlace(join(directory, 'race'));
     const contents = Array.from({ length: 20 }, (_, i) => Buffer.from(`writer ${i}`));
     const won = await Promise.all(contents.map(content => place.create('wal/x', content)));
@@ -72,7 +72,7 @@ describe('a directory', () => {
     expect(await place.list('')).toEqual(['wal/x']);
   });
 
-  it('that is none is an error that says so', async () => {
+  it('is reported as unreachable if its path is not a directory', async () => {
     const file = join(directory, 'file');
     writeFileSync(file, '');
     chmodSync(file, 0o600);
@@ -83,7 +83,7 @@ describe('a directory', () => {
 });
 
 describe('a bucket', () => {
-  it('that is not there is an error that names it', async () => {
+  it('is named in the error if it does not exist', async () => {
     const place = await openPlace(store.address('x').replace(store.bucket, 'nobodys'));
     await expect(place.create('a', Buffer.from('a'))).rejects.toMatchObject({
       code: 'archive-unreachable',
@@ -91,7 +91,7 @@ describe('a bucket', () => {
     });
   });
 
-  it('is asked to encrypt', async () => {
+  it('receives the encryption headers', async () => {
     const key = join(directory, 'key');
     writeFileSync(key, `${Buffer.alloc(32, 7).toString('base64')}\n`);
     const asked: Record<string, unknown>[] = [];
@@ -120,8 +120,8 @@ describe('a bucket', () => {
   });
 });
 
-describe('a place that hangs', () => {
-  it('is given up, and asked nothing more until it has answered', async () => {
+describe('storage that hangs', () => {
+  it('times out, and gets no further calls until it has responded', async () => {
     let answer: (content: Buffer) => void = () => undefined;
     let asked = 0;
     const hanging = await openPlace(join(directory, 'hanging'));

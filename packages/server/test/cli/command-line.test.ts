@@ -9,7 +9,7 @@ import { status } from '../support/status.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
 const directory = mkdtempSync(join(tmpdir(), 'understudy-cli-'));
-// As root, PostgreSQL runs as another account, which must be able to come here.
+// Under root, PostgreSQL runs as another account, which must be able to reach this directory.
 chmodSync(directory, 0o755);
 afterAll(() => rmSync(directory, { recursive: true }));
 
@@ -48,7 +48,7 @@ describe('usage errors', () => {
     [['up', '--url', 'http://localhost:1'], 'error: --url: `up` can only start a cluster on this machine.', 'understudy up --help'],
     [['status', '--url', 'nonsense'], 'error: --url: nonsense is not a URL', 'understudy status --help'],
     [['completion', 'tcsh'], 'tcsh is not one of bash, zsh, fish', 'understudy completion --help'],
-  ])('%j exits with 2 and says what to do', async (args, message, help) => {
+  ])('%j exits with 2 and suggests a fix', async (args, message, help) => {
     const { code, out, err } = await understudy(args);
     expect(code).toBe(2);
     expect(out).toBe('');
@@ -78,7 +78,7 @@ describe('usage errors', () => {
 
 describe('without a cluster', () => {
   it.each([['status'], ['url'], ['psql'], ['events'], ['pause'], ['down'], ['destroy', '--yes']])(
-    '%s says that there is none',
+    '%s reports that there is no cluster',
     async (...args) => {
       const { code, err } = await understudy([...args, '--data', 'nothing-here']);
       expect(code).toBe(1);
@@ -87,7 +87,7 @@ describe('without a cluster', () => {
     },
   );
 
-  it('touches nothing that is not ours', async () => {
+  it('leaves a foreign directory unchanged', async () => {
     const foreign = join(directory, 'foreign');
     mkdirSync(foreign);
     writeFileSync(join(foreign, 'precious'), 'x');
@@ -101,14 +101,14 @@ describe('without a cluster', () => {
     expect(readdirSync(foreign)).toEqual(['precious']);
   });
 
-  it('exits with 4 when nobody answers', async () => {
+  it('exits with 4 when the API is unreachable', async () => {
     const { code, err } = await understudy(['status', '--url', 'http://127.0.0.1:2', '--json']);
     expect(code).toBe(4);
     expect(JSON.parse(err)).toMatchObject({ error: { code: 'api-unreachable' } });
   });
 });
 
-describe('with a cluster elsewhere', () => {
+describe('with a remote cluster', () => {
   const cluster = new RecordedCluster();
   let server: ApiServer;
   let url = '';
@@ -137,14 +137,14 @@ describe('with a cluster elsewhere', () => {
     cluster.document = status();
   });
 
-  it('prints the URL for the token only', async () => {
+  it('prints the URL only with the token', async () => {
     expect(JSON.parse((await withToken('url', '--json')).out)).toEqual({
       url: 'postgres://postgres:secret@127.0.0.1:5432/postgres?role=router',
     });
     expect((await understudy(['url', '--url', url])).err).toContain('The token is missing or wrong.');
   });
 
-  it('passes operations on', async () => {
+  it('sends operations to the API', async () => {
     expect(await withToken('switchover', '--to', 'n3')).toEqual({ code: 0, out: 'Done.\n', err: 'Switching over to n3…\n' });
     expect(cluster.asked.at(-1)?.request).toEqual({ kind: 'switchover', to: 'n3' });
     expect(JSON.parse((await withToken('replica', 'remove', 'n2', '--json')).out)).toMatchObject({ message: 'Done.' });
@@ -153,7 +153,7 @@ describe('with a cluster elsewhere', () => {
     expect(cluster.asked.at(-1)?.request).toEqual({ kind: 'failover', to: null, acceptDataLoss: true });
   });
 
-  it('plans without doing', async () => {
+  it('plans an operation without running it', async () => {
     const before = cluster.asked.length;
     const plan = await withToken('switchover', '--dry-run');
     expect([plan.code, plan.out]).toEqual([0, expect.stringMatching(/^1\. The router holds/)]);
@@ -169,7 +169,7 @@ describe('with a cluster elsewhere', () => {
     [['pause'], /^1\. Clients and replication are not affected/],
     [['resume'], /^1\. Nothing: the cluster is not paused\./],
     [['backup', 'create'], /^1\. All data of n1 \(127\.0\.0\.1:5432\) is copied/],
-  ])('%j --dry-run says what would happen, and does nothing', async (args, text) => {
+  ])('%j --dry-run prints the steps and changes nothing', async (args, text) => {
     const before = cluster.asked.length;
     const plan = await withToken(...args, '--dry-run');
     expect(plan).toEqual({ code: 0, out: expect.stringMatching(text), err: 'nothing was done (--dry-run)\n' });
@@ -178,7 +178,7 @@ describe('with a cluster elsewhere', () => {
     expect(cluster.asked.length).toBe(before);
   });
 
-  it('a dry run of what would be refused is refused as the operation itself would be', async () => {
+  it('a dry run is refused whenever the operation would be', async () => {
     cluster.document = status({ paused: true });
     for (const args of [['replica', 'add'], ['replica', 'remove', 'n3'], ['switchover'], ['failover']]) {
       const refused = await withToken(...args, '--dry-run');

@@ -9,13 +9,13 @@ const ROOT = fileURLToPath(new URL('../../../../', import.meta.url));
 
 interface Mention {
   readonly line: string;
-  /** Words after `understudy`. */
+  /** The arguments after `understudy`. */
   readonly args: readonly string[];
-  /** A name in a sentence may leave operands out; a line that is meant to be typed may not. */
+  /** A command named in a sentence may omit operands; a line meant to be typed may not. */
   readonly inProse: boolean;
 }
 
-/** `understudy …`, also as `npx understudy …` or `npm start -- …`, on a line of its own or between backticks. */
+/** Finds `understudy …`, `npx understudy …` and `npm start -- …`, on a line of its own or in backticks. */
 function mentionsIn(markdown: string): readonly Mention[] {
   const typed = markdown
     .split('\n')
@@ -27,13 +27,13 @@ function mentionsIn(markdown: string): readonly Mention[] {
   ];
 }
 
-/** As a shell would split them; what follows a pipe, a comment or a list of alternatives is not ours. */
+/** Splits arguments as a shell would, ignoring anything after a pipe, a comment or a list of alternatives. */
 function words(text: string): readonly string[] {
   const command = text.split(/ [|#;&]|\s{2,}/, 1)[0]!;
   return [...command.matchAll(/"((?:\\.|[^"\\])*)"|'([^']*)'|(\S+)/g)].map(match => match[1] ?? match[2] ?? match[3]!);
 }
 
-/** The real program, which parses and does nothing. */
+/** Returns the real program with its actions disabled, so that it only parses. */
 function parser(): Command {
   const program = createProgram({} as CommandContext, () => undefined, '0');
   const quieten = (command: Command): void => {
@@ -45,7 +45,7 @@ function parser(): Command {
   return program;
 }
 
-/** Why the program does not take it; null when it does. */
+/** Returns the program's parse error for the command, or null if it is valid. */
 function refusalOf({ args, inProse }: Mention): string | null {
   try {
     parser().parse([...args], { from: 'user' });
@@ -63,7 +63,7 @@ const files = [
   ...FOLDERS.flatMap(folder => readdirSync(`${ROOT}${folder}`, { recursive: true, encoding: 'utf8' }).map(name => `${folder}/${name}`)),
 ].filter(name => /\.(md|yaml)$/.test(name) && !name.includes('node_modules'));
 
-describe('the documents have no command that does not run', () => {
+describe('every command in the documentation parses', () => {
   it.each(files)('%s', file => {
     const refused = mentionsIn(readFileSync(`${ROOT}${file}`, 'utf8')).flatMap(mention => {
       const why = refusalOf(mention);
@@ -72,14 +72,14 @@ describe('the documents have no command that does not run', () => {
     expect(refused).toEqual([]);
   });
 
-  it('machines are asked by HTTPS, as `understudy init` has them answer', () => {
+  it('examples use HTTPS for remote machines, as `understudy init` configures', () => {
     const inTheClear = files.flatMap(file =>
       mentionsIn(readFileSync(`${ROOT}${file}`, 'utf8')).filter(({ line }) => /--url http:\/\/10\./.test(line)),
     );
     expect(inTheClear).toEqual([]);
   });
 
-  it('the check itself finds what is wrong', () => {
+  it('the check detects invalid commands', () => {
     const lines = [
       '    npx understudy statu',
       'understudy up --prot 1',

@@ -24,9 +24,9 @@ describe('commands in hints', () => {
     ['psql -- -c "select 1"', 'npx understudy psql --data ./west -- -c "select 1"'],
     ['up --help', 'npx understudy up --help'],
     ['init --machines 10.0.0.1', 'npx understudy init --machines 10.0.0.1'],
-  ])('%s is told as %s', (command, told) => expect(commandText({ program: 'npx understudy', data: './west' }, command)).toBe(told));
+  ])('%s is formatted as %s', (command, told) => expect(commandText({ program: 'npx understudy', data: './west' }, command)).toBe(told));
 
-  it('replaces what stands in backticks, and nothing else', () => {
+  it('rewrites only commands in backticks', () => {
     const caller = { program: 'npx pg-understudy', data: "my data's" };
     expect(withCommands(caller, 'Run `understudy up`, and see `understudy.continuity` of understudy.')).toBe(
       "Run `npx pg-understudy up --data 'my data'\\''s'`, and see `understudy.continuity` of understudy.",

@@ -12,7 +12,7 @@ import { printReached } from '../../src/cli/up-result.ts';
 import { status } from '../support/status.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
-describe('tableLines', () => {
+describe('formatTable', () => {
   const columns = [
     { title: 'A', align: 'left', rank: 0, cell: (row: string) => row },
     { title: 'WIDE', align: 'right', rank: 2, cell: () => 'xxxxxxxxxx' },
@@ -26,15 +26,15 @@ describe('tableLines', () => {
   });
 });
 
-describe('wrap', () => {
+describe('wrapText', () => {
   it('breaks at spaces only', () => {
     expect(wrap('one two three', 7)).toEqual(['one two', 'three']);
     expect(wrap('unbreakable', 3)).toEqual(['unbreakable']);
   });
 });
 
-describe('readMessages', () => {
-  it('reads messages however they are cut, and passes over comments', async () => {
+describe('readSseMessages', () => {
+  it('reads messages split at any byte, and skips comments', async () => {
     const bytes = new TextEncoder().encode('retry: 1000\n\nid: 1\ndata: {"a":"ä"}\n\n: keep-alive\n\nevent: gap\ndata: {}\n\n');
     const oneByOne = new ReadableStream<Uint8Array>({
       start(controller) {
@@ -51,8 +51,8 @@ describe('readMessages', () => {
   });
 });
 
-describe('a command that speaks of another cluster', () => {
-  it('advises nothing that would be done to the one that it was called for', () => {
+describe('a command that refers to another cluster', () => {
+  it('suggests commands for that cluster, not the one it was invoked for', () => {
     const terminal = new RecordedTerminal();
     const caller = { program: 'understudy', data: '/srv/shop' };
     const context = { terminal: tellingCommands(terminal, caller), caller } as Partial<CommandContext> as CommandContext;
@@ -76,7 +76,7 @@ describe('progress', () => {
     expect(terminal.errText).toBe('.. n2: copying the primary\nok n2: copy complete\n');
   });
 
-  it('redraws on a terminal and leaves what is done', () => {
+  it('redraws on a terminal and keeps finished steps', () => {
     const terminal = new RecordedTerminal({ tty: true });
     const view = progressView(terminal);
     view.show({ ...copy, state: 'begin' });
@@ -92,7 +92,7 @@ describe('progress', () => {
   });
 });
 
-describe('what up prints at last', () => {
+describe('the final output of up', () => {
   const reached = {
     status: status(),
     url: 'postgres://postgres:secret@127.0.0.1:5432/postgres',
@@ -128,7 +128,7 @@ describe('what up prints at last', () => {
   });
 });
 
-describe('psql without psql', () => {
+describe('the psql fallback', () => {
   it.each([
     [['-c', 'select 1'], { statements: ['select 1'], tuplesOnly: false }],
     [['-Atc', 'select 1'], { statements: ['select 1'], tuplesOnly: true }],
@@ -144,7 +144,7 @@ describe('psql without psql', () => {
 describe('completion', () => {
   const program = createProgram({} as CommandContext, () => {}, '0');
 
-  it.each(SHELLS)('for %s knows every command and every flag that is shown', shell => {
+  it.each(SHELLS)('for %s includes every command and every visible flag', shell => {
     const script = completionScript(shell, program);
     for (const { path, flags } of completables(program)) {
       for (const word of path.split(' ')) expect(script).toContain(word);

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest';
 import { endpointOf } from '../../src/cli/server-url.ts';
 
 describe('the URL of a server to copy', () => {
-  it('has the defaults of PostgreSQL, and the password of the environment where it has none', () => {
+  it("uses PostgreSQL's defaults, and the environment's password if it has none", () => {
     expect(endpointOf('postgres://db.example', 'secret')).toEqual({
       host: 'db.example',
       port: 5432,
@@ -13,7 +13,7 @@ describe('the URL of a server to copy', () => {
     });
   });
 
-  it('is read with everything that it may hold', () => {
+  it('is parsed with all its parts', () => {
     expect(endpointOf('postgresql://cop%40y:p%2Fw@[::1]:6000/shop?sslmode=verify-full&sslrootcert=ca.crt', 'other', '/etc')).toEqual({
       host: '::1',
       port: 6000,

@@ -70,7 +70,7 @@ describe('renderStatus', () => {
   });
 });
 
-describe('exitOfVerdict', () => {
+describe('verdictExitCode', () => {
   it.each([
     ['healthy', 0],
     ['degraded', 3],
@@ -85,7 +85,7 @@ describe('cascading replicas', () => {
       .split('\n')
       .flatMap(line => /^((?:[│├└─ ]+)?n\d+) .*?(running.*?)  /.exec(line)?.slice(1) ?? []);
 
-  it('stand below those that they stream from', () => {
+  it('are shown below their upstream', () => {
     expect(tree(member('n2'), cascading('n3', 'n2', 'n2'), cascading('n4', 'n3', 'n3'), member('n5'))).toEqual([
       'n1',
       'running',
@@ -100,7 +100,7 @@ describe('cascading replicas', () => {
     ]);
   });
 
-  it('stand below the primary while they stream from it, or from nobody; reports that make a circle lose nobody', () => {
+  it('are shown below the primary if they stream from it or not at all, and a cycle in the reports hides no member', () => {
     expect(tree(member('n2'), cascading('n3', 'n2', 'n1'), cascading('n4', 'n2', null))).toEqual([
       'n1',
       'running',

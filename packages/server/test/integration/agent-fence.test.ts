@@ -21,7 +21,7 @@ afterAll(async () => {
   await bench.close();
 });
 
-test('a running primary that is asked for a newer term is fenced once, and its agent goes on', async () => {
+test('a running primary is fenced exactly once when a newer term is proposed, and its agent keeps running', async () => {
   const { spec } = await bench.member('n1');
   const directory = join(bench.directory, 'n1');
   await mkdir(directory, { recursive: true, mode: 0o700 });

@@ -17,7 +17,7 @@ const run = async (...statements: string[]): Promise<void> => {
   for (const statement of statements) await sql(source, statement);
 };
 
-/** The backup that the schedule takes next. */
+/** Takes the backup that the schedule would take next, and returns its record. */
 async function nextBackup(from: Member = source): Promise<BackupRecord> {
   let tell: (kind: string, member: unknown, message: string) => void = () => undefined;
   const told = new Promise(resolve => (tell = (_, __, message) => resolve(message)));
@@ -39,7 +39,7 @@ async function nextBackup(from: Member = source): Promise<BackupRecord> {
 
 const TABLES = ['untouched', 'changed', 'shrunk', 'regrown', 'rewritten', 'far', 'dropped'];
 
-/** A server that is started from the backup has the rows of the source, each in its place. */
+/** Starts a server from the backup and checks that it has the same rows as the source, at the same physical locations (ctid). */
 async function expectRestored(backup: BackupRecord, id: string): Promise<Member> {
   const copy = await bench.member(id);
   const side = copy.spec.paths.dataDirectory;
@@ -69,13 +69,13 @@ beforeAll(async () => {
     ),
     'ALTER TABLE far SET TABLESPACE far',
     'VACUUM (FREEZE)',
-    // The next change of this page leaves the visibility map as it is, so that it is not sent again.
+    // The next change to this page does not touch the visibility map, so the incremental backup does not include the map.
     'DELETE FROM far WHERE n = 4',
   );
 });
 afterAll(() => bench?.close());
 
-test('an incremental backup holds what has changed, and gives back everything', async () => {
+test('an incremental backup stores only the changes, and restores everything', async () => {
   const full = await nextBackup();
   await run(
     "UPDATE changed SET t = 'new' WHERE n % 1000 = 0; DELETE FROM changed WHERE n BETWEEN 500 AND 900",
@@ -94,13 +94,13 @@ test('an incremental backup holds what has changed, and gives back everything', 
   expect(await sql(copy, maps)).toEqual([{ untouched: 8192, changed: 0 }]);
 });
 
-test('a server that no longer knows what has changed gives a full backup', async () => {
+test('a full backup is taken when the WAL summaries are missing', async () => {
   await run('CHECKPOINT');
   await source.server.stop(60_000);
   const summaries = join(source.spec.paths.dataDirectory, 'pg_wal', 'summaries');
   const [oldest] = await archive.backups();
   const { startLsn } = toBackup(oldest!);
-  // The name of a summary: timeline, from where, to where.
+  // A summary's file name consists of the timeline, the start LSN and the end LSN.
   for (const name of await readdir(summaries)) if (BigInt(`0x${name.slice(8, 24)}`) <= startLsn) await rm(join(summaries, name));
   await source.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await source.server.waitUntilReady(60_000);
@@ -128,7 +128,7 @@ test('incremental backups are taken from a replica, and from the same server aft
 
   await source.server.fence();
   await replica.server.isolate(60_000);
-  // Timelines are given out by the store, and may skip numbers.
+  // The store assigns timeline IDs, and may skip numbers.
   await replica.server.promote(4, 60_000);
   await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
   source = replica;

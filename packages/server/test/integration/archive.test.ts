@@ -24,12 +24,12 @@ import { restoreBackup } from '../../src/postgres/restore.ts';
 import { type BucketServer, startBucketServer } from '../support/bucket-server.ts';
 import { type Bench, CREDENTIALS, connect, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
 
-/** A place that can be cut off, or be full, or be another one for a while. */
+/** Wraps an archive storage so that a test can make it unreachable, make it full, or swap it for another one. */
 class CutOffPlace implements ArchivePlace {
   isCutOff = false;
-  /** While there is something of this name, nothing else has room. */
+  /** Writes fail as if the disk were full for as long as an object of this name exists. */
   filledBy: string | null = null;
-  /** What is mounted there. */
+  /** The underlying storage, which stands for the mounted disk. */
   disk: ArchivePlace;
   readonly title: string;
   readonly gatherMs = 1000;
@@ -56,7 +56,7 @@ class CutOffPlace implements ArchivePlace {
   }
 }
 
-/** Writes numbered rows, one commit each, to whoever leads, and notes when each was sent and acknowledged. */
+/** Inserts numbered rows into the current primary, one per commit, and records when each was sent and acknowledged. */
 class Writer {
   readonly rows: { readonly n: number; readonly sentAtMs: number; readonly acknowledgedAtMs: number | null }[] = [];
   primary: Member;
@@ -109,12 +109,12 @@ class Writer {
   }
 }
 
-/** Beside those that were chosen. */
+/** Number of recovery targets to check in addition to those that the tests picked. */
 const RANDOM_MOMENTS = 20;
 
 const at = (atMs: number): Moment => ({ kind: 'time', atMs, microseconds: 0 });
 
-describe('the archive of a cluster, in a bucket', () => {
+describe('a cluster archive in an S3 bucket', () => {
   let bench: Bench;
   let n1: Member;
   let n2: Member;
@@ -177,7 +177,7 @@ describe('the archive of a cluster, in a bucket', () => {
     await bench?.close();
   });
 
-  test('follows the primary over a failover, and closes the gap after it was cut off', async () => {
+  test('follows the primary across a failover, and fills the gap after an outage of the storage', async () => {
     await writer.more(50);
     moments.push(Date.now());
     await sql(n1, 'SELECT pg_switch_wal()');
@@ -199,7 +199,7 @@ describe('the archive of a cluster, in a bucket', () => {
     expect(status).toMatchObject({ state: 'archiving', why: null, backups: 1 });
   });
 
-  test('leaves what a primary wrote alone, and archived, behind the end that others had of it', async () => {
+  test('abandons archived WAL that a former primary wrote past the fork point', async () => {
     await rm(n1.spec.paths.dataDirectory, { recursive: true });
     const source = { host: '127.0.0.1', port: n2.spec.settings.port };
     await clone(n1.spec, { source, systemId: await n2.server.systemId(), slotName: 'understudy_n1' });
@@ -212,7 +212,7 @@ describe('the archive of a cluster, in a bucket', () => {
     await sql(n2, 'SET synchronous_commit = local; INSERT INTO ledger SELECT -i FROM generate_series(1, 1000) i');
     const [wrote] = await sql(n2, 'SELECT pg_current_wal_flush_lsn()::text AS lsn');
     const archive = (await Archive.find(place))!;
-    // The test's bucket server lets half of an object be read that is being replaced.
+    // The test's S3 server can return a partial object while that object is being replaced.
     const reached = async (): Promise<boolean> =>
       ((await archive.position().catch(() => null))?.lsn ?? 0n) >= parseLsn(String(wrote!['lsn']));
     await eventually(reached, 'it is in the archive, too');
@@ -227,14 +227,14 @@ describe('the archive of a cluster, in a bucket', () => {
     expect(status).toMatchObject({ state: 'archiving', why: null });
   });
 
-  test('gives back every moment: all rows that were acknowledged by then, and none that came later', async () => {
+  test('restores any point in time with all rows acknowledged by then and no later ones', async () => {
     await writer.more(20);
     await writer.stop();
     const beforeDrop = Date.now() + 1;
     moments.push(beforeDrop);
     await eventually(async () => Date.now() > beforeDrop, 'the next millisecond');
     const [file] = await sql(n1, "SELECT pg_relation_filenode('ledger')::int AS relfilenode");
-    // Its commit names the files of a thousand tables: it goes over several pages of the WAL.
+    // The commit record of the DROP lists the files of a thousand tables, so it spans several WAL pages.
     await sql(n1, "DO $$ BEGIN FOR i IN 1..1000 LOOP EXECUTE format('CREATE TABLE t%s ()', i); END LOOP; END $$");
     await sql(n1, "DO $$ BEGIN FOR i IN 1..1000 LOOP EXECUTE format('DROP TABLE t%s', i); END LOOP; DROP TABLE ledger; END $$");
     await archivedUntil(Date.now());
@@ -268,11 +268,11 @@ describe('the archive of a cluster, in a bucket', () => {
     await Promise.all([checkNext(), checkNext(), checkNext()]);
   }, 600_000);
 
-  test('keeps tablespaces, and a copy has them in itself: it never writes into the files of the original', async () => {
+  test('restores tablespaces inside the copy, and never writes to the files of the original', async () => {
     const fast = join(bench.directory, 'fast');
     await makePrivateDirectory(n1.spec.account, fast);
     await sql(n1, `CREATE TABLESPACE fast LOCATION '${fast}'`);
-    // Whatever PostgreSQL itself would still write into the files is written before they are looked at.
+    // Make PostgreSQL finish its own writes to these files before they are hashed.
     await sql(n1, 'CREATE TABLE far WITH (autovacuum_enabled = off) TABLESPACE fast AS SELECT generate_series(1, 1000) AS n');
     await sql(n1, 'VACUUM (FREEZE) far');
     await sql(n1, "BEGIN; INSERT INTO far VALUES (1001); PREPARE TRANSACTION 'undecided'");
@@ -310,12 +310,12 @@ describe('the archive of a cluster, in a bucket', () => {
       return copy;
     };
     await check(await restored('replayed'));
-    // It was in the WAL until now; a base backup holds its files.
+    // So far the tablespace was restored from WAL. This base backup contains its files.
     const { endpoint } = n1.server;
     const record = await takeBaseBackup(archive, { id: 'n1', endpoint }, new AbortController().signal);
     expect(record.tablespaces).toHaveLength(1);
     await check(await restored('unpacked'));
-    // As before maintenance: a copy is made all the same.
+    // Settings that a DBA might make before maintenance must not prevent a copy.
     await sql(n1, 'ALTER SYSTEM SET default_transaction_read_only = on');
     await sql(n1, 'ALTER SYSTEM SET log_min_messages = panic');
     const directory = join(bench.directory, 'backup');
@@ -327,9 +327,9 @@ describe('the archive of a cluster, in a bucket', () => {
     await sql(n1, 'ALTER SYSTEM RESET ALL');
   });
 
-  test('proves that the newest state can be brought back, and leaves nothing of that', async () => {
+  test('verifies that the latest state can be restored, and cleans up afterwards', async () => {
     const archive = (await Archive.find(place))!;
-    // The archiver proves its newest state by itself, too.
+    // Use a separate directory, because the archiver runs its own verification too.
     const aside = { ...prover, directory: join(bench.directory, 'proof-of-test') };
     await prove(archive, CREDENTIALS, aside);
     expect(existsSync(aside.directory)).toBe(false);
@@ -339,7 +339,7 @@ describe('the archive of a cluster, in a bucket', () => {
     damaged.read = async name => cut(name, await place.read(name));
     await expect(prove((await Archive.find(damaged))!, CREDENTIALS, aside)).rejects.toMatchObject({ code: 'archive-damaged' });
     const incomplete = new CutOffPlace(place);
-    // Read until it is whole: the test's bucket server gives half of an object that is being replaced.
+    // Retry until the content is complete: the test's S3 server can return a partial object while that object is being replaced.
     const position = await eventually(async () => {
       const content = (await place.read('position.json'))!;
       return content.toString().endsWith('}\n') ? content : null;
@@ -352,7 +352,7 @@ describe('the archive of a cluster, in a bucket', () => {
     expect(existsSync(aside.directory)).toBe(false);
   });
 
-  test('a recovery has all of its WAL, or fails: it never takes an early end for the newest state', async () => {
+  test('recovery replays all of its WAL or fails, and never mistakes an early end for the latest state', async () => {
     await archivedUntil(Date.now());
     const listing = await (await Archive.find(place))!.listing();
     const newest: Moment = { kind: 'newest' };
@@ -378,7 +378,7 @@ describe('the archive of a cluster, in a bucket', () => {
         : content;
     };
     await expect(restore(unreadable)).rejects.toMatchObject({ code: 'archive-damaged' });
-    // As after a command that was killed: nobody brings the last segment, and the server waits for it.
+    // Simulate a killed restore command: the last segment never arrives, and the server keeps waiting for it.
     const isLast = (name: string): boolean => last!.parts.some(part => part.name === name);
     void restore(name => (isLast(name) ? new Promise(() => undefined) : place.read(name))).catch(() => undefined);
     const { memberDirectory } = copy.spec.paths;
@@ -389,7 +389,7 @@ describe('the archive of a cluster, in a bucket', () => {
     expect(await readdir(memberDirectory)).toEqual(['data']);
   });
 
-  test('archives WAL again that went elsewhere while its disk was not mounted', async () => {
+  test('archives WAL again that was written to the mount point while the disk was unmounted', async () => {
     const { disk } = place;
     place.disk = await openPlace(store.address('mount-point'));
     await sql(n1, 'SELECT pg_switch_wal()');
@@ -401,7 +401,7 @@ describe('the archive of a cluster, in a bucket', () => {
     expect(await (await Archive.find(place))!.plan({ kind: 'newest' })).toMatchObject({ ok: true, plan: { endsAtGap: false } });
   });
 
-  test('gets out of being full by itself: what nobody needs goes', async () => {
+  test('recovers from full storage by deleting objects that are no longer needed', async () => {
     const half = 'base/20200101T000000Z/base.tar.000000.gz';
     await place.create(half, Buffer.from('of a backup that was never finished'));
     place.filledBy = half;
@@ -409,18 +409,18 @@ describe('the archive of a cluster, in a bucket', () => {
     expect(await place.read(half)).toBeNull();
   });
 
-  test('lets the servers go of what it has', async () => {
+  test('advances the replication slot past archived WAL', async () => {
     const kept = `SELECT pg_current_wal_lsn() - restart_lsn < 1000000 AS moved FROM pg_replication_slots WHERE slot_name = '${ARCHIVE_SLOT}'`;
     await eventually(async () => (await sql(n1, kept))[0]?.['moved'], 'the slot is moved on');
   });
 
-  test('says what it does not have', async () => {
+  test('reports recovery targets outside the archived range', async () => {
     const listing = await (await Archive.find(place))!.listing();
     expect(planRecovery(listing, at(Date.now() - 3_600_000))).toMatchObject({ ok: false, fault: { kind: 'before-first' } });
     expect(planRecovery(listing, at(Date.now() + 3_600_000))).toMatchObject({ ok: false, fault: { kind: 'after-last' } });
   });
 
-  test('never has two contents under one name, and takes nothing from another cluster', async () => {
+  test('refuses to overwrite an object with different content, and rejects another cluster', async () => {
     const archive = (await Archive.find(place))!;
     const [object] = await archive.listWal(1);
     const content = Buffer.from(await archive.readWal(object!));
@@ -430,7 +430,7 @@ describe('the archive of a cluster, in a bucket', () => {
     await expect(Archive.claim(place, { ...archive.owner, id: 'b' }, true)).rejects.toMatchObject({ code: 'archive-foreign' });
   });
 
-  test('that is gone is not begun anew by itself: its disk may not be mounted', async () => {
+  test('is not recreated automatically when it is missing, because its disk may be unmounted', async () => {
     const { owner } = (await Archive.find(place))!;
     const empty = await openPlace(store.address('not-mounted'));
     await expect(Archive.claim(empty, owner, false)).rejects.toMatchObject({ code: 'archive-unreachable' });

@@ -1,16 +1,18 @@
+// Runs statements and formats their results as strings, so that tests can compare the router with a direct connection to PostgreSQL.
+
 import pg from 'pg';
 import { CREDENTIALS } from './postgres-fixture.ts';
 import { client, type ProxyBench } from './proxy-fixture.ts';
 
-/** What one client was told of each statement: tag and rows or the error, and the transaction status after it. */
+/** One string per statement: the command tag and rows (or the error), followed by the transaction status. */
 export type Answers = readonly string[];
 
-/** A client of the primary itself, past the proxy. It ends with the bench. */
+/** Connects directly to the primary, bypassing the proxy. The client is closed with the fixture. */
 export function direct(on: ProxyBench, config: pg.ClientConfig = {}): Promise<pg.Client> {
   return client(on, { port: on.primary.spec.settings.port, password: CREDENTIALS.superuser, ...config });
 }
 
-/** Runs the statements one after the other; those that begin with `!` go by the extended protocol. */
+/** Runs the statements in order. A statement that starts with `!` is sent with the extended protocol. */
 export async function answersOf(of: pg.Client, statements: readonly string[]): Promise<Answers> {
   const answers: string[] = [];
   for (const sql of statements) answers.push(await answerOf(of, sql));
@@ -32,7 +34,7 @@ async function answerOf(of: pg.Client, sql: string): Promise<string> {
   return `${told.join('; ')} ${await ready}`;
 }
 
-/** The answers of a client of the proxy beside those of one of the server itself, which are what is right. */
+/** Runs the statements both through the proxy and directly on the primary. The direct results (`plain`) are the expected ones. */
 export async function besidePlain(
   on: ProxyBench,
   statements: readonly string[],

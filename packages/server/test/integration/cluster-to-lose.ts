@@ -1,3 +1,5 @@
+// Shared setup for tests that kill the primary while clients are working through the router.
+
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, beforeEach } from 'vitest';
@@ -14,7 +16,7 @@ export let on: ProxyBench;
 export let n2: Member;
 export let n3: Member;
 
-/** Gives each test of the file a primary with two replicas of its own, behind a proxy. */
+/** Gives each test in the file its own primary and two replicas, behind a proxy. */
 export function useClusterToLose(): void {
   beforeAll(async () => {
     stopped = await StoppedCluster.make(2, async primary => {
@@ -38,7 +40,7 @@ export function useClusterToLose(): void {
 
 export const rows = async (): Promise<unknown[]> => (await sql(n2, 'SELECT i FROM t ORDER BY i')).map(row => row['i']);
 
-/** The primary dies; others write on the next one before any router hears of it, and are given the IDs that the old one gave out last. */
+/** Kills the primary and promotes n2. Before the router learns of the promotion, other clients write to n2 and so reuse the last transaction IDs of the old primary. */
 export async function lose(): Promise<void> {
   await on.primary.server.fence();
   await failOverTo(on, n2, n3, async () => {
@@ -46,7 +48,7 @@ export async function lose(): Promise<void> {
   });
 }
 
-/** The router has read the definitions of the database: before that a change sent as plain text may be several. */
+/** Waits until the router has loaded the database's catalog. Until then it must assume that a rule may rewrite a simple-protocol write into several statements. */
 export async function definitionsKnown(c: pg.Client): Promise<void> {
   await eventually(async () => {
     await c.query('select i from t');
@@ -54,14 +56,14 @@ export async function definitionsKnown(c: pg.Client): Promise<void> {
   }, 'a read goes to a replica');
 }
 
-/** This primary tells the router nothing more of its catalogue. */
+/** Suspends the backend that serves the router's catalog queries, so that the router gets no more catalog updates from this primary. */
 export async function withholdDefinitions(): Promise<void> {
   const asking = "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
   const { pid } = await eventually(async () => (await sql(on.primary, asking))[0], 'its connection is idle');
   process.kill(Number(pid), 'SIGSTOP');
 }
 
-/** For a read that no replica will be fresh enough for. */
+/** Shortens the wait for a fresh replica. Use it before a read that no replica will be fresh enough to serve. */
 export const waitForNoReplica = (): Promise<void> => on.proxy.reload(optionsWith({ ...OPTIONS, freshWaitMs: 20 }));
 
 export const run = (text: string): Buffer => Buffer.concat([frontend.parse('', text), frontend.bind('', ''), frontend.execute()]);

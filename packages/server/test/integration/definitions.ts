@@ -1,3 +1,5 @@
+// Protocol-level scenarios in which the schema changes while a client uses prepared or unnamed statements. Each must get the same responses through the router as from PostgreSQL.
+
 import { frontend, HEADER_BYTES } from '@understudy/wire';
 import { type Received, shape } from '../support/wire-client.ts';
 
@@ -5,11 +7,11 @@ const { bind, describe: ask, execute, parse, query, SYNC } = frontend;
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 const PORTAL = { kind: 'portal', name: '' } as const;
 
-/** What happens in turn: a client sends something and reads the answer, or somebody else changes definitions. */
+/** One step of a scenario: the client sends messages and reads the response, or another session changes the schema. */
 export type Step =
   | { readonly kind: 'send'; readonly messages: readonly Buffer[] }
   | { readonly kind: 'change'; readonly sql: string }
-  /** The same, done by the client itself. */
+  /** A schema change made by the client itself. */
   | { readonly kind: 'own-change'; readonly sql: string };
 
 const send = (...messages: Buffer[]): Step => ({ kind: 'send', messages });
@@ -17,11 +19,11 @@ const change = (text: string): Step => ({ kind: 'change', sql: text });
 const ownChange = (text: string): Step => ({ kind: 'own-change', sql: text });
 const prepare = (text: string, name = 's'): Step => send(parse(name, text), ask(statement(name)), SYNC);
 const run = (values: string[] = [], name = 's'): Step => send(bind('', name, values), execute(), SYNC);
-/** As drivers send plain parameters. */
+/** A parameterized query as drivers send it, using the unnamed statement. */
 const plain = (text: string, values: string[] = []): Step => send(parse('', text), bind('', '', values), ask(PORTAL), execute(), SYNC);
 const times = (count: number, step: Step): Step[] => Array.from({ length: count }, () => step);
 
-/** Integer parameters in binary form, as a driver sends them that was told that they are integers. */
+/** Executes a statement with an integer parameter in binary format, as a driver does once the server has described the parameter as an integer. */
 function runBinary(value: number, name = 's'): Step {
   const body = Buffer.from(`\0${name}\0\0\x01\0\x01\0\x01\0\0\0\x04\0\0\0\0\0\0`, 'latin1');
   body.writeInt32BE(value, body.length - 6);
@@ -207,7 +209,7 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
     steps: [
       send(query('set search_path = earlier, public')),
       ...times(5, plain(ALL)),
-      // Its owner does it, so that it is known at once whichever way it goes.
+      // The client makes this change itself, so that the router learns of it immediately in both variants of the test.
       ownChange("create table earlier.people as select 'Tim' as name"),
       ...times(2, plain(ALL)),
     ],
@@ -244,7 +246,7 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
   },
 };
 
-/** Names and types beside what {@link shape} says; types that are made for a test have another OID each time. */
+/** Formats a message like `shape`, but adds column names and types. User-defined types are shown as `own`, because their OIDs differ on every run. */
 export function shapeOf(message: Received): string {
   const { type, frame } = message;
   if (type !== 't' && type !== 'T') return shape(message);

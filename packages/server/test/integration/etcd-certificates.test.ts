@@ -27,7 +27,7 @@ const writeCertificate = (name: string, { cert, key }: CertifiedKey): void => {
 };
 const issue = (authority: CertifiedKey): Promise<CertifiedKey> => issueMachineCertificate(authority, '127.0.0.1', Date.now());
 
-/** One node that takes nobody without a certificate, neither clients nor what it asks itself. */
+/** Starts one etcd node that requires a client certificate on every connection, including those from its own gateway. */
 function startEtcd(): void {
   const settings = {
     name: 'e0',
@@ -64,7 +64,7 @@ async function restartEtcd(): Promise<void> {
   startEtcd();
 }
 
-/** As agents do: until it is answered. */
+/** Publishes a report and retries until it succeeds, as agents do. */
 async function reports(store: EtcdStore, sequence: number, limitMs = 20_000): Promise<void> {
   const end = performance.now() + limitMs;
   for (;;) {
@@ -90,7 +90,7 @@ afterAll(async () => {
 });
 
 test.runIf(has('etcd'))(
-  'a member whose certificate, and whose authority, is renewed goes on with etcd after the old ones are taken back',
+  'a member keeps working with etcd after its certificate and authority are renewed and the old ones are withdrawn',
   async () => {
     const [before, after] = [await createAuthority('before', Date.now()), await createAuthority('after', Date.now())];
     const stranger = await createAuthority('stranger', Date.now());
@@ -122,7 +122,7 @@ test.runIf(has('etcd'))(
     try {
       await reports(store, 1);
 
-      // Both authorities are trusted everywhere first, and then new certificates are given out: half a copy, or one that etcd does not know, is not taken.
+      // First trust both authorities everywhere, then issue new certificates. A half-copied certificate, or one that etcd does not trust, is not used.
       const both = `${before.cert}${after.cert}`;
       write('etcd-ca.crt', both);
       write('ca.crt', both);
@@ -140,7 +140,7 @@ test.runIf(has('etcd'))(
       writeCertificate('machine', renewed);
       await until(() => taken.at(-1) === renewed.cert, 'the new certificate');
 
-      // The old authority is taken back, and with it whatever it has signed.
+      // Withdraw the old authority, and with it every certificate that it signed.
       writeCertificate('etcd', await issue(after));
       write('etcd-ca.crt', after.cert);
       write('ca.crt', after.cert);
@@ -148,7 +148,7 @@ test.runIf(has('etcd'))(
       await restartEtcd();
       await reports(store, 5);
       await expect(store.read()).resolves.toMatchObject({ state: { name: 'main' } });
-      // A member that starts reads the files as they are, whatever its settings were read with.
+      // A starting member reads the current files, not the contents that were loaded with its settings.
       expect(etcdOptions(config).tls?.cert).toBe(renewed.cert);
     } finally {
       unfollow();

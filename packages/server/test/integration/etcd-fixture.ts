@@ -1,10 +1,12 @@
+// Runs a real etcd cluster for tests, using the `etcd` binary on the PATH.
+
 import { type ChildProcess, spawn } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { freePort } from '../../../../test/support/free-port.ts';
 
-/** etcd of Debian: a cluster of as many nodes as are wanted, on free ports of this machine. */
+/** An etcd cluster of any size, listening on free local ports. */
 export class EtcdCluster {
   readonly endpoints: readonly string[];
   readonly #directory: string;
@@ -45,7 +47,7 @@ export class EtcdCluster {
     this.#nodes[i] = spawn('etcd', [...this.#arguments[i]!], { stdio: 'ignore' });
   }
 
-  /** Sends a signal: SIGSTOP makes a node hang, SIGKILL takes it away. */
+  /** Sends a signal to a node: SIGSTOP makes it hang, SIGKILL kills it. */
   async signal(i: number, signal: NodeJS.Signals): Promise<void> {
     const node = this.#nodes[i];
     if (!node) return;
@@ -55,7 +57,7 @@ export class EtcdCluster {
     if (ended) this.#nodes[i] = null;
   }
 
-  /** Any request of the JSON gateway, at one node. */
+  /** Sends a request to the JSON gateway of one node. */
   async ask(i: number, path: string, body: object): Promise<{ [key: string]: unknown }> {
     const answer = await fetch(`${this.endpoints[i]}/v3/${path}`, {
       method: 'POST',

@@ -26,24 +26,24 @@ async function open(change: Partial<EtcdStoreOptions> = {}): Promise<EtcdStore> 
   return store;
 }
 
-/** It may have been the leader: the others take no writes until they have elected one. */
+/** Kills node 0 and waits for the others. If it was the etcd leader, they accept no writes until they have elected a new one. */
 async function loseFirstNode(): Promise<void> {
   await etcd.signal(0, 'SIGKILL');
   await etcd.whenHealthy();
 }
 
-/** A cluster of its own for one test. */
+/** Switches to a new key prefix, so that the test has its own Understudy cluster. */
 function anew(): void {
   clusters += 1;
 }
 
-describe.runIf(has('etcd'))('the store in etcd', () => {
+describe.runIf(has('etcd'))('the etcd store', () => {
   storeContract((): Promise<Store> => {
     anew();
     return open();
   });
 
-  test('a state that an older release must not touch is refused by who starts, and left alone by who runs', async () => {
+  test('a state with a newer schema is rejected at startup, and left untouched by a running store', async () => {
     anew();
     const store = await open();
     const { revision, state } = store.current;
@@ -51,19 +51,19 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     const value = { stamp: { by: 'later', n: 1 }, content: { change: 'c', state: { ...state, schema: 2 } } };
     await etcd.ask(0, 'kv/put', { key, value: Buffer.from(JSON.stringify(value)).toString('base64') });
     await expect(open()).rejects.toMatchObject({ code: 'state-newer' });
-    // Its own word is heard after the newer state, and the watch goes on.
+    // The report comes back through the watch after the newer state, which shows that the watch still works.
     await store.report(reportOf('n1'));
     expect(store.current).toEqual({ revision, state });
     await expect(store.change(revision, state)).rejects.toMatchObject({ code: 'state-newer' });
   });
 
-  test('of several who begin at once, all find the state of one', async () => {
+  test('stores that initialize concurrently all end up with the same state', async () => {
     anew();
     const stores = await Promise.all([1, 2, 3, 4].map(() => open()));
     expect(new Set(stores.map(({ current }) => current.revision)).size).toBe(1);
   });
 
-  test('several see each other, and only one change of a revision is made', async () => {
+  test('stores see each other, and only one change per revision succeeds', async () => {
     anew();
     const [a, b] = [await open(), await open()];
     const witness = new Witness();
@@ -75,7 +75,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     await until(() => witness.reports.length === 1 && witness.states.at(-1)?.revision === results[0]!.now.revision, 'news from the other');
   });
 
-  test('a report is answered when all that was said before it has been heard', async () => {
+  test('a report resolves only after all earlier reports have been received', async () => {
     anew();
     const [a, b] = [await open(), await open()];
     const witness = new Witness();
@@ -87,7 +87,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     }
   });
 
-  test('notices are heard by all, by who comes later too, and go with their process; news is heard once', async () => {
+  test('notices reach current and later watchers and expire with their process; events are delivered once', async () => {
     anew();
     const [a, b] = [await open(), await open()];
     const heard: unknown[] = [];
@@ -104,7 +104,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     expect(heard.at(-1)).toEqual(['routers', 'p1', null]);
   });
 
-  test('a watch goes on where it was after its node is gone', async () => {
+  test('a watch resumes where it stopped after its node dies', async () => {
     anew();
     const [a, b] = [await open({ endpoints: [etcd.endpoints[1]!] }), await open()];
     const witness = new Witness();
@@ -120,7 +120,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     await etcd.whenHealthy();
   });
 
-  test('what was compacted away meanwhile is read anew', async () => {
+  test('the state is read again when the watched revisions were compacted', async () => {
     anew();
     const a = await open({ endpoints: [etcd.endpoints[1]!] });
     const b = await open({ endpoints: [etcd.endpoints[0]!] });
@@ -136,7 +136,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     await until(() => witness.states.at(-1)?.revision === now.revision && witness.reports.length > 0, 'the state after the gap');
   });
 
-  test('nodes that no file names are learnt from etcd', async () => {
+  test('endpoints that are not configured are discovered from etcd', async () => {
     const gateway = new EtcdGateway({ ...options(), endpoints: [etcd.endpoints[0]!], attemptMs: 2000 });
     onTestFinished(() => gateway.close());
     await gateway.learnEndpoints();
@@ -146,14 +146,14 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     await etcd.whenHealthy();
   });
 
-  test('a watch that has fallen far behind begins afresh from the present: what has happened meanwhile is too much for one answer', async () => {
+  test('a watch that is too far behind to catch up in one response restarts from the current revision', async () => {
     anew();
     const a = await open({ endpoints: [etcd.endpoints[1]!] });
     const b = await open({ endpoints: [etcd.endpoints[0]!] });
     const heard: unknown[] = [];
     b.watchNotices(({ topic, from, content }) => heard.push([topic, from, content]));
     await loseFirstNode();
-    // etcd tells a thousand revisions at once to a watch that catches up.
+    // etcd sends up to a thousand revisions in one response to a watch that is catching up.
     for (let i = 0; i < 40; i++) await a.notify('load', 'p1', `${i}`.padEnd(300_000, '.'));
     a.tell('n1', 'the last event');
     await a.notify('routers', 'p1', 'now');
@@ -164,7 +164,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     await b.report(reportOf('n2'));
   });
 
-  test('a node that hangs is asked last from then on, and its watch is replaced', async () => {
+  test('a hung node is tried last from then on, and the watch moves to another node', async () => {
     anew();
     const store = await open({ attemptMs: 500 });
     await etcd.signal(0, 'SIGSTOP');
@@ -182,7 +182,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     await etcd.whenHealthy();
   });
 
-  test('without a majority nothing is answered as done, and all goes on afterwards', async () => {
+  test('no operation succeeds without a quorum, and the store recovers afterwards', async () => {
     anew();
     const store = await open({ attemptMs: 500 });
     const { revision, state } = store.current;
@@ -195,7 +195,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     await etcd.whenHealthy();
     const { now } = await changeAnew(store, { ...state, paused: { atMs: 2 } });
     expect(now.state.paused).toEqual({ atMs: 2 });
-    // Its watch may come back later than one short attempt lasts.
+    // The watch may take longer to reconnect than one short attempt lasts.
     await eventually(
       () =>
         store.report(reportOf('n1')).then(
@@ -206,7 +206,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
     );
   });
 
-  test('users of etcd: the password is needed, and a token that is not known any more is renewed', async () => {
+  test('etcd authentication: the password is required, and an invalid token is renewed', async () => {
     anew();
     for (const [path, body] of [
       ['auth/user/add', { name: 'root', password: 'secret' }],
@@ -221,7 +221,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
       await store.report(reportOf('n1'));
       await expect(open()).rejects.toThrow();
       await expect(open({ login: { user: 'root', password: 'wrong' } })).rejects.toThrow(/authentication failed/);
-      // Tokens live in a node's memory only.
+      // etcd keeps tokens only in memory, so a restart invalidates them.
       for (const i of [0, 1, 2]) {
         await etcd.signal(i, 'SIGKILL');
         etcd.startNode(i);
@@ -236,7 +236,7 @@ describe.runIf(has('etcd'))('the store in etcd', () => {
   });
 });
 
-/** As agents do: what has no answer, or lost against somebody, is tried again. */
+/** Changes the state and retries after a timeout or a conflict, as agents do. */
 async function changeAnew(store: EtcdStore, next: EtcdStore['current']['state']): ReturnType<EtcdStore['change']> {
   for (let attempt = 1; ; attempt++) {
     try {

@@ -1,9 +1,10 @@
+// Protocol exchanges for autocommit writes that are sent as a simple Query.
+
 import { frontend } from '@understudy/wire';
 import { type Exchanges, step } from './exchanges.ts';
 
 const { bind, execute, parse, query, SYNC } = frontend;
 
-/** Changes that commit by themselves, sent as plain text. */
 export const CHANGES: Exchanges = {
   'a change sent as plain text': [
     step(1, query('create temp table w (i int primary key)')),

@@ -1,3 +1,5 @@
+// Protocol exchanges that pipeline other messages with a COPY.
+
 import { frontend } from '@understudy/wire';
 import { COPY_DONE, copyData, type Exchanges, step } from './exchanges.ts';
 
@@ -9,12 +11,12 @@ const SIMPLE = [MADE, step('G', query('copy c from stdin'))];
 const STATEMENT = [parse('', 'copy c from stdin'), bind('', ''), execute()];
 const EXTENDED = [MADE, step('G', ...STATEMENT, SYNC)];
 const [ONE, BAD] = [copyData('1\n'), copyData('no number\n')];
-/** By itself it would go to a replica. */
+/** A read that would go to a replica if it were sent alone. */
 const READ = 'select count(*) from pg_proc where oid < 100';
-/** After it nothing may be left that a later answer could be taken for. */
+/** Two more queries, which show that no stray response is left to be mistaken for a later one. */
 const STILL_IN_STEP = [step(1, query('select 3')), step(1, ...group('select 4'))];
 
-/** What is sent right behind the end of a COPY, or among its data, before its answer is there. */
+/** Messages sent right after the end of a COPY, or between its data messages, before the COPY's response has arrived. */
 export const BEHIND_A_COPY: Exchanges = {
   'behind a COPY: a group': [...SIMPLE, step(2, ONE, COPY_DONE, ...group(COUNT)), ...STILL_IN_STEP],
   'behind a COPY: a Sync, then a query': [...SIMPLE, step(3, ONE, COPY_DONE, SYNC, query(COUNT)), ...STILL_IN_STEP],

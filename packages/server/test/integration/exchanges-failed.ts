@@ -1,3 +1,5 @@
+// Protocol exchanges with statements that fail or are rolled back.
+
 import { frontend } from '@understudy/wire';
 import { type Exchanges, type Step, step } from './exchanges.ts';
 
@@ -6,7 +8,7 @@ const each = (...texts: readonly (string | readonly string[])[]): Step[] => text
 const KEPT = step(1, parse('kept', 'select 1'), SYNC);
 const RUN = step(1, bind('', 'kept'), execute(), SYNC);
 
-/** What a statement that failed, or was undone, would have done to its session has not happened. */
+/** A statement that failed or was rolled back must leave no effect on its session. */
 export const FAILED: Exchanges = {
   'failed: a Close that is passed over': [KEPT, step(1, parse('', 'selec'), close({ kind: 'statement', name: 'kept' }), SYNC), RUN],
   'failed: DEALLOCATE and DISCARD': [

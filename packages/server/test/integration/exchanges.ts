@@ -1,10 +1,12 @@
-/** One exchange: what is sent at once, and how many ReadyForQuery, or which message, ends the answer. */
+// Building blocks for scripted protocol exchanges, which tests run both through the proxy and directly against PostgreSQL.
+
+/** One step: the messages to send together, and what ends the response (a number of ReadyForQuery messages, or a message type). */
 export interface Step {
   readonly send: readonly Buffer[];
   readonly until: number | string;
 }
 
-/** Exchanges by what they show; each is to be answered through the proxy as by a server. */
+/** Exchanges by test title. The proxy must respond to each exactly as PostgreSQL does. */
 export type Exchanges = Readonly<Record<string, readonly Step[]>>;
 
 export const step = (until: number | string, ...send: readonly Buffer[]): Step => ({ send, until });

@@ -1,22 +1,24 @@
+// Performs a failover by hand, without agents, for tests that set the router's topology themselves.
+
 import type { Topology } from '@understudy/core/routing';
 import { eventually, type Member, sql } from './postgres-fixture.ts';
 import { openTopology, type ProxyBench } from './proxy-fixture.ts';
 
-/** Of an open transaction only whole pages are written, which may end within a record: nobody could replay that far until the rest is written, too. */
+/** Returns a WAL position that replicas can replay to. For an open transaction PostgreSQL writes only complete pages, which may end in the middle of a record. Replicas cannot replay that far until the rest is written, so in that case the query flushes the WAL. */
 const WAL_END = `SELECT CASE WHEN (l - '0/0') % 8192 = 0 THEN pg_logical_emit_message(false, '', '', flush => true) ELSE l END AS l
   FROM pg_current_wal_lsn() l`;
 const HAS_REPLAYED_ALL = "SELECT FROM pg_stat_activity WHERE wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')";
 
-/** A call that keeps its statement under way on this server until that is lost, and takes no time on any other. */
+/** Returns an SQL call that blocks its statement on the given server (until the test kills that server), and returns immediately on any other. */
 export const sleepOn = ({ spec }: Member): string => `pg_sleep(100 * (inet_server_port() = ${spec.settings.port})::int)`;
 
-/** So many statements sleep on these servers. */
+/** Waits until at least `count` statements are in pg_sleep on these servers. */
 export async function whenAsleep(members: readonly Member[], count = 1): Promise<void> {
   const sleepers = (member: Member) => sql(member, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
   await eventually(async () => (await Promise.all(members.map(sleepers))).flat().length >= count, 'the statement runs');
 }
 
-/** The replicas have all that the primary has: what a quorum would have made sure of. */
+/** Waits until the replicas have replayed all WAL of the primary. This stands in for the guarantee of synchronous replication. */
 export async function replicasCaughtUp(on: Pick<ProxyBench, 'primary' | 'replicas'>): Promise<void> {
   const lsn = (await sql(on.primary, WAL_END))[0]?.['l'];
   for (const replica of on.replicas) {
@@ -27,7 +29,7 @@ export async function replicasCaughtUp(on: Pick<ProxyBench, 'primary' | 'replica
   }
 }
 
-/** `next` becomes the primary of term 2 and `other` follows it. `meanwhile` happens before routers hear of it. */
+/** Promotes `next` to primary of term 2 and makes `other` follow it. `beforePublish` runs before the routers get the new topology. */
 export async function failOverTo(
   on: ProxyBench,
   next: Member,
@@ -37,7 +39,7 @@ export async function failOverTo(
   await next.server.isolate(5_000);
   await other.server.isolate(5_000);
   await next.server.setSynchronousNames({ kind: 'none' }, 60_000);
-  // A promotion waits only a moment for this; without it there is no boundary, and the fate of a commit stays unknown.
+  // A promotion waits only briefly for the end of replay. Without it there is no transaction ID boundary, and the status of an in-doubt commit stays unknown.
   await eventually(async () => (await sql(next, HAS_REPLAYED_ALL)).length, 'the end of replay');
   const promoted = next.server.promote(null, 60_000);
   await next.server.skipNumbers(promoted, 60_000);

@@ -2,7 +2,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { client, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
 import { sql } from './postgres-fixture.ts';
 
-// What anybody can put into a database, or into the first packet, must move neither the agent's nor the router's own questions.
+// Nothing that a user can create in a database, or send in the startup message, may affect the internal queries of the agent or the router.
 describe('hostile names', () => {
   let bench: ProxyBench;
   beforeAll(async () => {
@@ -31,7 +31,7 @@ describe('hostile names', () => {
 
   const sprung = async (): Promise<unknown[]> => (await sql(bench.primary, 'SELECT trap FROM public.sprung')).map(row => row['trap']);
 
-  test("functions in public under the names of the system's are not called by probes", async () => {
+  test('probes do not call functions in public that shadow system functions', async () => {
     const seen = await bench.primary.server.observe(5000);
     expect(seen).toMatchObject({ kind: 'primary', timeline: 1, synchronousNames: expect.not.stringContaining('hijacked') as string });
     const reader = await client(bench);
@@ -46,7 +46,7 @@ describe('hostile names', () => {
     "'; DROP TABLE public.sprung; --",
     "\\'; DROP TABLE public.sprung; --",
     '"; DROP TABLE public.sprung; --',
-  ])('a user who calls himself %s is nobody, and nothing else happens', async user => {
+  ])('the user name %s is rejected and has no other effect', async user => {
     await expect(client(bench, { user, password: 'x' })).rejects.toMatchObject({ code: '28P01' });
     expect(await sprung()).toEqual([]);
   });

@@ -13,11 +13,11 @@ import { freePort } from '../../../../test/support/free-port.ts';
 import { has } from '../../../../test/support/requirements.ts';
 
 const PAGE = fileURLToPath(new URL('../../../../docs/operating/three-machines.md', import.meta.url));
-/** A field of a line of `show stat`. */
+/** Index of the `check_status` field in a line of `show stat`. */
 const CHECK_STATUS = 36;
 
-/** Debian's HAProxy with the configuration of docs/operating/three-machines.md, of which one server is there. */
-describe.runIf(has('haproxy'))('HAProxy asks a member by HTTPS', () => {
+/** Runs Debian's HAProxy with the configuration from docs/operating/three-machines.md. Only one of the configured servers exists. */
+describe.runIf(has('haproxy'))('HAProxy health checks over HTTPS', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-haproxy-'));
   let api: HttpsApi;
 
@@ -29,7 +29,7 @@ describe.runIf(has('haproxy'))('HAProxy asks a member by HTTPS', () => {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  test('and takes its answer where the certificate is of the cluster, and no other', async () => {
+  test('pass with a certificate from the cluster authority, and fail with any other', async () => {
     const other = join(directory, 'other.crt');
     writeFileSync(other, (await createAuthority('main', Date.now())).cert);
     const [own, foreign] = [await start(api.files.ca, 'own'), await start(other, 'other')];
@@ -37,7 +37,7 @@ describe.runIf(has('haproxy'))('HAProxy asks a member by HTTPS', () => {
     await eventually(async () => (await checkOf(foreign)) === 'L6RSP', 'it is refused');
   });
 
-  /** Returns the socket on which it tells how its servers are. */
+  /** Starts HAProxy and returns the path of its stats socket. */
   async function start(ca: string, name: string): Promise<string> {
     const socket = join(directory, `${name}.sock`);
     const [, block = ''] = /```haproxy\n([^`]+)```/.exec(readFileSync(PAGE, 'utf8')) ?? [];
@@ -54,7 +54,7 @@ describe.runIf(has('haproxy'))('HAProxy asks a member by HTTPS', () => {
   }
 });
 
-/** What the last health check of n1 came to; empty while there was none. */
+/** Returns the result of the last health check of n1, or an empty string if there has been none. */
 async function checkOf(path: string): Promise<string> {
   const socket = connect(path);
   try {

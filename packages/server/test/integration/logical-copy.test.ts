@@ -43,7 +43,7 @@ const CONTENT = `SELECT ${['orders', 'audit', '"a*"', 'parts', 'cache', 'sums'].
 const LEFT =
   'SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication UNION SELECT subname FROM pg_subscription';
 
-describe.runIf(has('postgresql-15'))('a logical copy, into a newer major version', () => {
+describe.runIf(has('postgresql-15'))('a logical copy into a newer major version', () => {
   let older: Bench;
   let newer: Bench;
   let old: Member;
@@ -79,7 +79,7 @@ describe.runIf(has('postgresql-15'))('a logical copy, into a newer major version
     });
   }
 
-  /** Resolves when it follows. */
+  /** Starts a copy, and resolves once it has begun to follow the source. */
   async function follow(member: Member): Promise<{ wish: FollowWish; notes: string[]; ended: Promise<unknown> }> {
     const state = { wish: 'follow' as FollowWish, notes: [] as string[], ended: Promise.resolve<unknown>(null) };
     const onRefused = (why: string): void => {
@@ -100,7 +100,7 @@ describe.runIf(has('postgresql-15'))('a logical copy, into a newer major version
     expect([await sql(member, LEFT, SHOP), await sql(old, LEFT, SHOP)]).toEqual([[], []]);
   }
 
-  test('needs no more than to read, and says that passwords are missing then', async () => {
+  test('needs only read privileges, and then reports that passwords were not copied', async () => {
     const member = await newer.member('plain');
     const notes: string[] = [];
     await copy(member, null, notes, { user: 'app', password: 'app' });
@@ -108,7 +108,7 @@ describe.runIf(has('postgresql-15'))('a logical copy, into a newer major version
     expect(notes).toEqual([expect.stringContaining('without their passwords')]);
   });
 
-  test('has everything at the switch, also what logical replication does not carry', async () => {
+  test('is complete after the switch, including what logical replication does not replicate', async () => {
     const member = await newer.member('followed');
     await sql(old, 'ALTER TABLE low ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY', SHOP);
     const copying = await follow(member);
@@ -128,7 +128,7 @@ describe.runIf(has('postgresql-15'))('a logical copy, into a newer major version
     await app.end();
   });
 
-  test('leaves no slot behind when its own server dies', async () => {
+  test('leaves no slot behind when the target server dies', async () => {
     const member = await newer.member('killed');
     const copying = await follow(member);
     await member.server.fence();
@@ -136,7 +136,7 @@ describe.runIf(has('postgresql-15'))('a logical copy, into a newer major version
     expect(await sql(old, LEFT, SHOP)).toEqual([]);
   });
 
-  test('is given up after a migration that changes rows and leaves the schema as it was', async () => {
+  test('is aborted after a migration that rewrites rows but leaves the schema the same', async () => {
     const member = await newer.member('migrated');
     const copying = await follow(member);
     await sql(old, 'ALTER TABLE "a*" ALTER id TYPE int USING id * 100', SHOP);

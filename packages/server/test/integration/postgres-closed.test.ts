@@ -3,7 +3,7 @@ import { clone } from '../../src/postgres/index.ts';
 import { readWalEnd } from '../../src/postgres/wal-files.ts';
 import { type Bench, connect, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
 
-/** PostgreSQL keeps so many subtransactions of one transaction in memory (PGPROC_MAX_CACHED_SUBXIDS); with more, a replica that starts cannot tell who sees what. */
+/** Number of subtransactions per transaction that PostgreSQL caches in memory (PGPROC_MAX_CACHED_SUBXIDS). With more, a starting replica cannot build a snapshot and so accepts no connections. */
 const CACHED_SUBTRANSACTIONS = 64;
 
 let bench: Bench;
@@ -19,7 +19,7 @@ beforeAll(async () => {
 
 afterAll(() => bench?.close());
 
-test('a replica that was closed from its start on knows where its WAL ends, and is promoted with all of it', async () => {
+test('a replica that never accepted connections reports the end of its WAL, and is promoted with all of it', async () => {
   const client = await connect(n1);
   const savepoints = Array.from({ length: CACHED_SUBTRANSACTIONS + 6 }, (_, i) => `SAVEPOINT s${i}; INSERT INTO t VALUES (-1)`);
   await client.query(`BEGIN; ${savepoints.join('; ')}`);
@@ -30,7 +30,7 @@ test('a replica that was closed from its start on knows where its WAL ends, and 
   await eventually(() => n2.server.isClosed(), 'n2 is closed');
   expect(await n2.server.observeClosed()).toEqual({ kind: 'starting', sinceMs: 0, closed: { followsAs: 'n2_t1' } });
 
-  // Over the ends of pages and segments, with records longer than a page.
+  // Cross page and segment boundaries, with records that are longer than a page.
   await sql(n1, "SELECT pg_logical_emit_message(false, 'understudy', repeat('x', 30000)) FROM generate_series(1, 400)");
   await sql(n1, 'SELECT pg_switch_wal()');
   await sql(n1, 'INSERT INTO t VALUES (1)');
@@ -53,7 +53,7 @@ test('a replica that was closed from its start on knows where its WAL ends, and 
   expect(await n2.server.isClosed()).toBe(false);
 });
 
-test('the files of an isolated replica tell the same end as the server does, on a timeline that is newer than its last restartpoint', async () => {
+test('the WAL files of an isolated replica give the same end position as the server, on a timeline newer than its last restartpoint', async () => {
   const n3 = await bench.member('n3');
   const follow = async (member: Member, source: Member): Promise<void> => {
     const upstream = { host: '127.0.0.1', port: source.spec.settings.port, applicationName: member.id, slotName: null };
@@ -71,7 +71,7 @@ test('the files of an isolated replica tell the same end as the server does, on 
     slotName: null,
   });
   await follow(n3, n2);
-  // All of it is sent before it ends, so that it can follow as it is.
+  // A clean shutdown sends all WAL first, so n2 can follow n3 later without a rewind.
   await n2.server.stop(20_000);
   await n3.server.isolate(20_000);
   await n3.server.promote(7, 60_000);

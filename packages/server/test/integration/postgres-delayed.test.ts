@@ -8,7 +8,7 @@ let bench: Bench;
 let n1: Member;
 let n2: Member;
 
-/** n1 with a replica that is an hour behind on purpose, and a row that was deleted since. */
+/** Sets up n1 with a table of three rows, and a replica with an apply delay of one hour. */
 beforeAll(async () => {
   bench = await openBench('embedded');
   [n1, n2] = [await bench.member('n1'), await bench.member('n2', 30, { applyDelayMs: HOUR_MS })];
@@ -30,14 +30,14 @@ async function observed() {
   return seen;
 }
 
-/** All that the primary has flushed lies on n2's disk. */
+/** Waits until n2 has received all WAL that the primary has flushed. */
 async function receivesAll(): Promise<void> {
   const primary = await n1.server.observe(20_000);
   const flushed = primary.kind === 'primary' ? primary.flushLsn : 0n;
   await eventually(async () => ((await observed()).receiveLsn ?? 0n) >= flushed, 'n2 has received all');
 }
 
-test('a delayed replica receives at once what it shows later', async () => {
+test('a delayed replica receives WAL immediately and applies it later', async () => {
   await n2.server.start({ role: 'replica', upstream: upstream(1) });
   await n2.server.waitUntilReady(20_000);
   await eventually(async () => (await observed()).receiver?.streaming, 'n2 streams');
@@ -46,18 +46,18 @@ test('a delayed replica receives at once what it shows later', async () => {
   expect([await rows(n1), await rows(n2)]).toEqual([0, 3]);
 });
 
-test('it is isolated at once though its startup process waits, and follows again', async () => {
+test('it can be isolated while its startup process waits, and then follows again', async () => {
   const { pid } = n2.server;
   await n2.server.isolate(20_000);
   expect(await observed()).toMatchObject({ receiver: null, followsAs: null });
   expect(n2.server.pid).toBe(pid);
   await n2.server.follow(upstream(2), 20_000);
-  // PostgreSQL asks for more only when it has applied all that it has.
+  // PostgreSQL requests more WAL only after it has applied all that it has.
   expect(await observed()).toMatchObject({ receiver: null, followsAs: 'n2_t2' });
   expect(await rows(n2)).toBe(3);
 });
 
-test('a restart does not make it show what it holds back', async () => {
+test('a restart does not apply the delayed changes', async () => {
   await n2.server.fence();
   await n2.server.start({ role: 'replica', upstream: null });
   await n2.server.waitUntilReady(20_000);

@@ -1,3 +1,5 @@
+// Starts real PostgreSQL servers in a temporary directory, and offers helpers to query them and to wait for a condition.
+
 import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { chmod, mkdtemp, rename, rm } from 'node:fs/promises';
@@ -23,12 +25,12 @@ import {
 import { freePort } from '../../../../test/support/free-port.ts';
 import { DEBIAN_BIN, has } from '../../../../test/support/requirements.ts';
 
-/** A directory of real servers for one test file: fenced and removed at the end, whatever the tests did. */
+/** A temporary directory with the servers of one test file. `close` kills them and removes the directory, whatever state the tests left them in. */
 export interface Bench {
   readonly directory: string;
   readonly account: Account | null;
   readonly provider: Provider;
-  /** A member with a directory and a free port of its own; nothing in it yet. */
+  /** Creates a member with its own directory path and a free port. Its data directory is not initialized yet. */
   member(id: string, maxConnections?: number, change?: Partial<ServerSettings>): Promise<Member>;
   close(): Promise<void>;
 }
@@ -67,7 +69,7 @@ export async function openBench(kind: 'embedded' | 'system'): Promise<Bench> {
     account,
     provider,
     member: async (id, maxConnections = 30, change = {}) => {
-      // Tests are superusers: what is kept for them would be room that others do not have.
+      // Tests connect as superusers, so reserved superuser connections would give them capacity that other users do not have.
       const few = { max_connections: String(maxConnections), shared_buffers: '16MB', superuser_reserved_connections: '0' };
       const operator = { ...few, ...change.operator };
       const settings = { ...DEFAULT_SETTINGS, port: await freePort(), ...change, operator };
@@ -84,10 +86,7 @@ export async function openBench(kind: 'embedded' | 'system'): Promise<Bench> {
   };
 }
 
-/**
- * Gives the member the data of a cluster that never ran: a copy of one that is made once for all tests, since initdb takes longer than most of them. All who get it have one history.
- * False: there is none that fits.
- */
+/** Fills the member's directory with a copy of a freshly initialized cluster. The template is created once for all tests, because initdb takes longer than most of them. All copies share one system identifier and history. Returns false if no suitable template is available. */
 export async function copyTemplate({ spec }: Member): Promise<boolean> {
   const templates = process.env['TEST_TEMPLATES'];
   if (templates === undefined || spec.settings.tlsDirectory !== null) return false;
@@ -95,14 +94,14 @@ export async function copyTemplate({ spec }: Member): Promise<boolean> {
   if (!existsSync(template)) {
     const own = await mkdtemp(`${template}-`);
     await initialize({ ...spec, paths: memberPaths(own) });
-    // Another file may have been quicker.
+    // Another test file may have created the template in the meantime.
     await rename(own, template).catch(() => undefined);
   }
   await promisify(execFile)('cp', ['-a', `${template}/.`, spec.paths.memberDirectory]);
   return true;
 }
 
-/** A primary that waits for nobody, ready for queries. */
+/** Starts the member as a primary without synchronous standbys, and waits until it accepts queries. */
 export async function startPrimary(member: Member): Promise<void> {
   if (!(await copyTemplate(member))) await initialize(member.spec);
   await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
@@ -121,7 +120,7 @@ export async function connect(
   return client;
 }
 
-/** Runs one statement on a connection of its own. */
+/** Runs one statement on a new superuser connection and returns its rows. */
 export async function sql(member: Member, text: string, database = 'postgres'): Promise<readonly Record<string, unknown>[]> {
   const client = await connect(member, 'postgres', CREDENTIALS.superuser, database);
   try {
@@ -131,7 +130,7 @@ export async function sql(member: Member, text: string, database = 'postgres'): 
   }
 }
 
-/** Polls until the probe gives something true; fails the test after `deadlineMs`. */
+/** Polls until `probe` returns a truthy value, and returns that value. Throws after `timeoutMs`. */
 export async function eventually<T>(probe: () => Promise<T>, what: string, deadlineMs = 60_000): Promise<NonNullable<T>> {
   const end = performance.now() + deadlineMs;
   for (;;) {

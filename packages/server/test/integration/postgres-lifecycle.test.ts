@@ -17,7 +17,7 @@ import {
 } from './postgres-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
 
-describe.each(availableProviders())('one server of the %s provider', kind => {
+describe.each(availableProviders())('a single server from the %s provider', kind => {
   let bench: Bench;
   let member: Member;
 
@@ -29,7 +29,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
 
   afterAll(() => bench?.close());
 
-  test('is initialised with checksums, SCRAM, UTF-8 and our roles', async () => {
+  test('is initialised with checksums, SCRAM, UTF-8 and the managed roles', async () => {
     const [row] = await sql(
       member,
       `SELECT current_setting('data_checksums') AS checksums, current_setting('server_encoding') AS encoding, current_setting('wal_log_hints') AS hints,
@@ -39,7 +39,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     expect(row).toEqual({ checksums: 'on', encoding: 'UTF8', hints: 'on', restart: 'off', scram: true, methods: '{peer,scram-sha-256}' });
   });
 
-  test('lets the router read a verifier, and nobody else', async () => {
+  test('lets only the router read password verifiers', async () => {
     await sql(member, "CREATE ROLE alice LOGIN PASSWORD 'wonderland'");
     const router = await connect(member, 'understudy_router', CREDENTIALS.router, 'understudy_agent');
     const { rows } = await router.query("SELECT * FROM understudy.user_secret('alice')");
@@ -48,13 +48,13 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await expect(connect(member, 'alice', 'wonderland', 'understudy_agent')).rejects.toThrow(/permission denied for database/);
   });
 
-  /** What people do to roles and databases, and PostgreSQL goes on. */
+  /** Changes that a DBA might make to roles and databases, none of which stops PostgreSQL. */
   const ACTS = [
     ["ALTER ROLE postgres PASSWORD 'changed'"],
     ["ALTER ROLE understudy_agent PASSWORD 'changed'", 'ALTER ROLE understudy_agent NOLOGIN'],
     ['ALTER ROLE understudy_agent NOSUPERUSER NOREPLICATION'],
     ['ALTER ROLE understudy_agent RENAME TO somebody'],
-    // With nobody left who was logged in before.
+    // This one also terminates all existing sessions.
     [
       "ALTER ROLE understudy_agent NOSUPERUSER PASSWORD 'x'",
       "ALTER ROLE postgres PASSWORD 'x'",
@@ -67,19 +67,19 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     ['ALTER DATABASE understudy_agent ALLOW_CONNECTIONS false', 'ALTER DATABASE understudy_agent IS_TEMPLATE false'],
     ['REVOKE ALL ON DATABASE understudy_agent FROM understudy_router, understudy_replication'],
     ['ALTER DATABASE understudy_agent IS_TEMPLATE false', 'DROP DATABASE understudy_agent WITH (FORCE)'],
-    // As in a cluster of an earlier release, which had none of this.
+    // Resembles a cluster from an earlier release, which had neither the database nor the role.
     ['ALTER DATABASE understudy_agent IS_TEMPLATE false', 'DROP DATABASE understudy_agent WITH (FORCE)', 'DROP ROLE understudy_agent'],
     ["ALTER SYSTEM SET session_preload_libraries = 'missing'", 'SELECT pg_reload_conf()'],
   ];
 
-  test.each(ACTS)('%s: it is observed all the same, and what we need is put right', async (...acts) => {
+  test.each(ACTS)('%s: the server can still be observed, and the managed objects are repaired', async (...acts) => {
     await sql(member, "DO $$ BEGIN CREATE ROLE dba SUPERUSER LOGIN PASSWORD 'dba'; EXCEPTION WHEN duplicate_object THEN NULL; END $$");
     const dba = await connect(member, 'dba', 'dba');
     const fresh = new PostgresServer(member.spec);
     try {
       await fresh.adopt();
       for (const act of acts) await dba.query(act);
-      // By an agent that has looked at it before, and by one that begins. A connection that was ended shows at its next use.
+      // Check with both a running agent and a newly started one. A terminated connection is only noticed on its next use, hence the retry.
       const seen = await member.server.observe(5000, 'kept').catch(() => member.server.observe(5000, 'kept'));
       expect(seen).toMatchObject({ kind: 'primary' });
       await eventually(async () => (await fresh.keepOwnObjects(5000)).length === 0, 'nothing is left to be put right');
@@ -104,7 +104,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await router.end();
   });
 
-  test("a rotation sets the superuser's password once, and then leaves it to people", async () => {
+  test('a rotation sets the superuser password once, and does not undo later changes to it', async () => {
     const rotated = { ...CREDENTIALS, superuser: 'rotated', agentPasswordsBeforeSuperuser: [agentLogin(CREDENTIALS).password] };
     const keep = (credentials: Credentials): Promise<unknown> => {
       member.server.useCredentials(credentials);
@@ -121,7 +121,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await keep(CREDENTIALS);
   });
 
-  test('is observed while somebody holds a catalogue, and still takes connections', async () => {
+  test('can be observed and pinged while a system catalog is locked', async () => {
     const dba = await connect(member);
     await member.server.observe(5000);
     for (const table of ['pg_authid', 'pg_database', 'pg_class', 'pg_proc', 'pg_attribute']) {
@@ -155,7 +155,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await expect(other.start({ role: 'primary', synchronousNames: { kind: 'none' } })).rejects.toMatchObject({ code: 'already-running' });
   });
 
-  test.runIf(has('root', 'ps'))("runs as the unprivileged account, its files are nobody else's", async () => {
+  test.runIf(has('root', 'ps'))('runs as the unprivileged account, with files that only this account can read', async () => {
     const uid = execFileSync('ps', ['-o', 'uid=', '-p', String(member.server.pid)])
       .toString()
       .trim();
@@ -164,7 +164,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     expect([conf.uid, conf.mode & 0o777]).toEqual([bench.account!.uid, 0o600]);
   });
 
-  test('commits of a blocked server wait', async () => {
+  test('commits wait while the synchronous standby names are blocked', async () => {
     await member.server.setSynchronousNames({ kind: 'blocked' }, 5000);
     const client = await connect(member);
     const pending = client.query('CREATE TABLE waits (i int)').then(
@@ -180,17 +180,17 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await client.end();
   });
 
-  test('commits are not said to wait while a busy checkpointer still lets them through', async () => {
+  test('synchronous standby names are not reported as in force while a busy checkpointer still lets commits through', async () => {
     const [checkpointer] = await sql(member, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'");
-    // It has read that nobody is waited for.
+    // Make sure that the checkpointer has loaded the configuration without synchronous standbys.
     await sql(member, 'CHECKPOINT');
     signalAll([Number(checkpointer!['pid'])], 'SIGSTOP');
     try {
       const quorum = { kind: 'quorum', acks: 1, names: ['n2_t1'] } as const;
-      // On a slow machine the time may be up in the middle of a question.
+      // On a slow machine the timeout may expire in the middle of a query.
       const gaveUp = { code: expect.stringMatching(/^(settings-not-in-force|server-unresponsive)$/) };
       await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject(gaveUp);
-      // The agent tries again, and finds the names that its first attempt has left.
+      // The agent retries, and finds the names that its first attempt wrote.
       await expect(member.server.setSynchronousNames(quorum, 500)).rejects.toMatchObject(gaveUp);
       expect(await member.server.observe(20_000)).not.toMatchObject({ synchronousNames: 'ANY 1 (n2_t1)' });
     } finally {
@@ -199,7 +199,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     }
   });
 
-  test('ALTER SYSTEM does not override what failover rests on', async () => {
+  test('ALTER SYSTEM does not override the settings that failover depends on', async () => {
     await sql(member, "ALTER SYSTEM SET synchronous_standby_names = 'x'");
     await sql(member, "ALTER SYSTEM SET work_mem = '5MB'");
     await member.server.setSynchronousNames({ kind: 'blocked' }, 5000);
@@ -211,7 +211,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await member.server.setSynchronousNames({ kind: 'none' }, 5000);
   });
 
-  test('a hardening script keeps no new role out', async () => {
+  test('a hardening script does not lock out the managed roles', async () => {
     const everything = 'REVOKE ALL ON ALL TABLES IN SCHEMA pg_catalog FROM PUBLIC; REVOKE ALL ON SCHEMA pg_catalog FROM PUBLIC';
     const own = await connect(member, 'postgres', CREDENTIALS.superuser, 'understudy_agent');
     await own.query(everything);
@@ -225,7 +225,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     expect(rows).toEqual([{ rolname: 'postgres' }]);
   });
 
-  test('a log that somebody has removed is still read, and the next start has a new one', async () => {
+  test('a deleted log file can still be read, and the next start creates a new one', async () => {
     const { logFile } = member.spec.paths;
     await rm(logFile);
     await member.server.limitLog();
@@ -237,7 +237,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     expect((await lstat(logFile)).isFile()).toBe(true);
   });
 
-  test('a stopped postmaster that still accepts TCP is unresponsive, and leaks nothing', async () => {
+  test('a suspended postmaster that still accepts TCP connections is unresponsive, and no socket leaks', async () => {
     const postmaster = member.server.pid as number;
     await member.server.observe(5000);
     process.kill(postmaster, 'SIGSTOP');
@@ -252,7 +252,7 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     expect(await member.server.observe(5000)).toMatchObject({ kind: 'primary' });
   });
 
-  test('the death of the postmaster is seen, and the next start recovers', async () => {
+  test('the exit of the postmaster is detected, and the next start recovers', async () => {
     const pid = member.server.pid as number;
     process.kill(pid, 'SIGKILL');
     await eventually(async () => member.server.pid === null, 'the exit');
@@ -262,12 +262,12 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await member.server.waitUntilReady(20_000);
   });
 
-  test('a fence kills every process, also of a stopped server', async () => {
+  test('fencing kills every process, even of a suspended server', async () => {
     const client = await connect(member);
     const pids = async (): Promise<number[]> => (await serverProcesses(member.spec.paths.dataDirectory)).map(({ pid }) => pid);
     const signalled = await pids();
     signalAll(signalled, 'SIGSTOP');
-    // Some may have ended by themselves before that.
+    // Some processes may have exited before the signal.
     const processes = (await pids()).filter(pid => signalled.includes(pid));
     expect(processes.length).toBeGreaterThan(4);
     expect(await member.server.fence()).toBeGreaterThanOrEqual(processes.length);
@@ -276,14 +276,14 @@ describe.each(availableProviders())('one server of the %s provider', kind => {
     await client.end().catch(() => undefined);
   });
 
-  test('stops cleanly, and says so', async () => {
+  test('stops cleanly and reports a clean shutdown', async () => {
     await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await member.server.waitUntilReady(20_000);
     expect(await member.server.stop(10_000)).toEqual({ clean: true });
     expect(await member.server.reportStopped()).toMatchObject({ kind: 'stopped', cleanShutdown: true, crashed: false });
   });
 
-  test('a port that is taken is named', async () => {
+  test('reports a port that is already in use', async () => {
     const other = await bench.member('n2');
     await startPrimary(other);
     const squatter = new PostgresServer({ ...member.spec, settings: { ...member.spec.settings, port: other.spec.settings.port } });

@@ -52,7 +52,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
 
   afterAll(() => bench?.close());
 
-  test('clones under write load, with progress, and follows', async () => {
+  test('clones under write load, reports progress, and then streams', async () => {
     await sql(n1, 'CREATE TABLE t (i bigint PRIMARY KEY, filler text)');
     await sql(n1, "INSERT INTO t SELECT i, repeat('x', 500) FROM generate_series(1, 20000) i");
     const writer = await connect(n1);
@@ -89,7 +89,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     expect(seen.synchronousNames).toBe('ANY 1 (understudy_nobody)');
   });
 
-  test('each member has a place of its own for a tablespace, also one that is copied', async () => {
+  test('each member, including a new clone, has its own directory for a tablespace', async () => {
     const directory = join(bench.directory, 'fast');
     await mkdir(directory);
     if (bench.account) await chown(directory, bench.account.uid, bench.account.gid);
@@ -124,13 +124,13 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await sql(n1, 'DROP TABLESPACE fast');
   });
 
-  test('damage of a replica is found where PostgreSQL complains of it, and named; and by itself', async () => {
-    // A vacuum would send images of its pages.
+  test('corruption on a replica is found and described, both from errors in the log and by a full scan', async () => {
+    // Autovacuum is off because a vacuum would send full-page images.
     await sql(n1, 'CREATE TABLE d WITH (autovacuum_enabled = off) AS SELECT i FROM generate_series(1, 30000) i');
     const [row] = await sql(n1, "SELECT pg_relation_filepath('d') AS path");
     await eventually(async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'd'")).length > 0, 'n2 has the table');
     await eventually(async () => (await sql(n2, 'SELECT count(*)::int AS n FROM d'))[0]?.['n'] === 30_000, 'n2 has every row');
-    // Else the images of whole pages in the WAL would mend what is damaged.
+    // Without a checkpoint, the full-page images in the WAL would repair the corruption.
     await sql(n1, 'CHECKPOINT');
     await eventually(async () => {
       await sql(n2, 'CHECKPOINT');
@@ -166,7 +166,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await startReplica(n1, n2, 1);
   });
 
-  test('a replica with less of a setting than its primary says so, and has as much after a restart', async () => {
+  test('a replica reports a setting that is lower than on its primary, and matches it after a restart', async () => {
     await sql(n1, 'ALTER SYSTEM SET max_connections = 60');
     await n1.server.stop(10_000);
     await n1.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
@@ -184,13 +184,13 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await eventually(async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'after_it'")).length > 0, 'n2 replays');
   });
 
-  test('refuses a source of another cluster', async () => {
+  test('refuses to clone from a different cluster', async () => {
     const source = { host: '127.0.0.1', port: n1.spec.settings.port };
     await expect(clone(n3.spec, { source, systemId: '1', slotName: null })).rejects.toMatchObject({ code: 'system-identifier-mismatch' });
     expect(await n3.server.reportStopped()).toEqual({ kind: 'absent' });
   });
 
-  test('names the replica whose acknowledgement counts, once every walsender knows', async () => {
+  test('sets the synchronous standby, and waits until every walsender has applied the setting', async () => {
     await n1.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n2_t1'] }, 5000);
     const seen = await n1.server.observe(20_000);
     expect(seen).toMatchObject({ kind: 'primary', synchronousNames: 'ANY 1 (n2_t1)', synchronousNamesInForce: true });
@@ -198,7 +198,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await sql(n1, 'INSERT INTO t VALUES (-1)');
   });
 
-  test('an isolated replica takes and acknowledges nothing more', async () => {
+  test('an isolated replica receives and acknowledges no more WAL', async () => {
     await n2.server.isolate(5000);
     const before = await n2.server.observe(20_000);
     expect(before).toMatchObject({ kind: 'replica', receiver: null, followsAs: null });
@@ -215,13 +215,13 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     expect(after.kind === 'replica' && before.kind === 'replica' && after.walEnd?.lsn).toBe(
       before.kind === 'replica' && before.walEnd?.lsn,
     );
-    // Under its old name it is welcome again: the same commit is acknowledged then.
+    // When the replica reconnects under its old name, the waiting commit is acknowledged.
     await n2.server.follow(upstreamOf(n1, n2, 1), 5000);
     expect(await pending).toBe('acknowledged');
     await writer.end();
   });
 
-  test('a replica that restarts alone knows the end of its WAL only when it has replayed it', async () => {
+  test('a replica that restarts without an upstream reports the end of its WAL only after replaying it', async () => {
     await eventually(() => streams(n2), 'n2 streams again');
     await sql(n1, "INSERT INTO t SELECT i, repeat('z', 500) FROM generate_series(100001, 120000) i");
     const end = await eventually(async () => {
@@ -235,12 +235,12 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
       const seen = await n2.server.observe(20_000);
       return seen.kind === 'replica' ? seen.walEnd : null;
     }, 'the end is known');
-    // The primary writes a little by itself; what counts is that nothing is understated.
+    // The primary writes some WAL in the background. What matters is that the reported end is never too low.
     expect(known.timeline).toBe(end.timeline);
     expect(known.lsn).toBeGreaterThanOrEqual(end.lsn);
   });
 
-  test('a primary that is killed right after its promotion tells its new timeline, though pg_control has the old one', async () => {
+  test('a primary killed right after its promotion reports the new timeline, although pg_control has the old one', async () => {
     const n4 = await bench.member('n4');
     await cloneFrom(n1, n4);
     await n4.server.start({ role: 'replica', upstream: null });
@@ -250,13 +250,13 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     expect(await n4.server.reportStopped()).toMatchObject({ kind: 'stopped', timeline: 7, crashed: true });
   });
 
-  test('promotes to the timeline that it is given, and the others follow across the gap', async () => {
+  test('promotes to the given timeline, and replicas follow across the skipped numbers', async () => {
     await n1.server.setSynchronousNames({ kind: 'none' }, 5000);
     await cloneFrom(n1, n3);
     await startReplica(n1, n3, 1);
     await n2.server.follow(upstreamOf(n1, n2, 1), 5000);
     await eventually(async () => (await streams(n2)) && (await streams(n3)), 'both stream');
-    // First, or what the primary writes by itself might reach n3 alone.
+    // Isolate n3 first, or background WAL from the primary might reach only n3.
     await n3.server.isolate(5000);
     const { flushLsn } = (await n1.server.observe(20_000)) as PrimaryServer;
     await eventually(async () => (await heldLsn(n2)) >= flushLsn, 'n2 holds all that n3 may hold');
@@ -282,7 +282,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
       timeline: 5,
       walEnd: { timeline: 5, history: primary.kind === 'primary' ? primary.history : [] },
     });
-    // What the skipped numbers left behind survives a restart.
+    // The replica can still start and stream after the skipped timeline numbers.
     await n3.server.fence();
     await startReplica(n2, n3, 5);
     await eventually(() => streams(n3), 'n3 streams after its restart');
@@ -296,8 +296,8 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await startReplica(n2, n3, 5);
   });
 
-  test('slots are made once, advanced and dropped', async () => {
-    // By the member itself and by the primary that keeps it for it, at the same moment.
+  test('slots are created idempotently, advanced and dropped', async () => {
+    // The member itself and the primary that maintains the slot for it may both create it at the same time.
     await Promise.all([1, 2, 3, 4].map(() => n2.server.ensureSlot('slot_n9', 5000)));
     await n2.server.ensureSlot('slot_n9', 20_000);
     const before = (await n2.server.listSlots(20_000)).find(slot => slot.name === 'slot_n9');
@@ -312,7 +312,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     expect((await n2.server.listSlots(20_000)).map(slot => slot.name)).not.toContain('slot_n9');
   });
 
-  test('keeps the WAL of a diverged primary, rewinds it, and it follows', async () => {
+  test('saves the WAL of a diverged primary and rewinds it, after which it follows the new primary', async () => {
     await n1.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await n1.server.waitUntilReady(20_000);
     await sql(n1, 'INSERT INTO t VALUES (-7)');
@@ -335,7 +335,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     writing.abort();
     await load;
     await writer.end();
-    // It has what was written meanwhile, and needs nobody to become consistent.
+    // The rewind also fetched the WAL written in the meantime, so n1 becomes consistent without an upstream.
     await n1.server.start({ role: 'replica', upstream: null });
     await n1.server.waitUntilReady(60_000);
     await n1.server.follow(upstreamOf(n2, n1, 5), 5000);

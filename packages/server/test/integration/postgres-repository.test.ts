@@ -31,7 +31,7 @@ beforeAll(async () => {
 });
 afterAll(() => bench?.close());
 
-test('a replica is made of a backup, of WAL that only the repository has, and of the rest; with the settings of today', async () => {
+test('a replica is built from a backup, WAL from the repository and streamed WAL, with the current settings', async () => {
   await sql(primary, 'CREATE TABLE orders AS SELECT 1 AS n');
   const [left] = await sql(primary, 'SELECT pg_walfile_name(pg_switch_wal()) AS name');
   const file = join(primary.spec.paths.dataDirectory, 'pg_wal', String(left!['name']));
@@ -48,14 +48,14 @@ test('a replica is made of a backup, of WAL that only the repository has, and of
   expect(await sql(replica, settings)).toEqual([{ memory: '7MB', restore: '' }]);
 });
 
-test('a copy of the primary does not wait for an archive that fails', async () => {
+test('cloning the primary does not wait for a failing archive_command', async () => {
   await sql(primary, "ALTER SYSTEM SET archive_command = 'false'");
   primary.server.reload();
   const { spec } = await bench.member('n4');
   expect((await clone(spec, { source: source(), systemId: await primary.server.systemId(), slotName: null })).files).toBeGreaterThan(0);
 });
 
-test('a command that fails, brings nothing or is given up leaves no file and no process', async () => {
+test('a fetch command that fails, fetches nothing or is aborted leaves no files and no processes', async () => {
   const member = await bench.member('n3');
   await expect(fetchInto(member, 'touch "$PGDATA/half"; echo no backup yet >&2; exit 75')).rejects.toThrow('ended with 75: no backup yet');
   await expect(fetchInto(member, 'true')).rejects.toThrow('backup_label is missing');

@@ -18,7 +18,7 @@ import {
 
 const DEADLINE_MS = 60_000;
 
-/** Every kind of relation, with values that are kept out of line. */
+/** Every kind of relation, including TOASTed values. */
 const SCHEMA = `
   CREATE TABLE t (id serial PRIMARY KEY, n int, tags int[], place point, note text);
   CREATE INDEX ON t USING hash (n); CREATE INDEX ON t USING gin (tags); CREATE INDEX ON t USING gist (place);
@@ -56,7 +56,7 @@ async function takeOver(primary: Member, replica: Member, timeline: number): Pro
   await replica.server.setSynchronousNames({ kind: 'none' }, DEADLINE_MS);
 }
 
-/** All rows of all tables, and what the indexes find. */
+/** Returns digests of all tables and of queries that use each index. */
 async function contentOf(member: Member): Promise<unknown> {
   const client = await connect(member);
   const { rows } = await client.query(
@@ -108,9 +108,9 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
   });
   afterEach(() => bench.close());
 
-  // Only the system's has pg_rewind.
+  // Only the system provider ships pg_rewind.
   if (kind === 'system') {
-    test('leaves the same bytes as pg_rewind', async () => {
+    test('produces the same bytes as pg_rewind', async () => {
       await diverge();
       await old.server.stop(DEADLINE_MS);
       const ours = old.spec.paths.dataDirectory;
@@ -129,7 +129,7 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
       await expectTrueReplica(old, next);
     });
 
-    test('is refused where only the source has checksums', async () => {
+    test('is refused if only the source has checksums', async () => {
       await takeOver(old, next, 2);
       await old.server.stop(DEADLINE_MS);
       execFileSync(join(bench.provider.binDirectory, 'pg_checksums'), ['--disable', '--no-sync', old.spec.paths.dataDirectory]);
@@ -138,7 +138,7 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     return;
   }
 
-  test('undoes what a crashed primary did to any kind of relation, and fetches no table that it left alone', async () => {
+  test('undoes the changes of a crashed primary to every kind of relation, and fetches no unchanged table', async () => {
     await each(
       old,
       `CREATE TABLE large WITH (fillfactor = 10) AS SELECT repeat('x', 700) FROM generate_series(1, 6000)`,
@@ -151,7 +151,7 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     await expectTrueReplica(old, next);
   });
 
-  test('leaves no rows of an unlogged table in a table that has its file number on the source', async () => {
+  test('leaves no rows of an unlogged table in a table that has the same relfilenode on the source', async () => {
     await takeOver(old, next, 2);
     const fileOf = async (server: Member, table: string) =>
       Number((await sql(server, `SELECT pg_relation_filenode('${table}') AS n`))[0]!['n']);
@@ -165,9 +165,9 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     await expectTrueReplica(old, next);
   });
 
-  test('takes back a second primary that never had a checkpoint on its timeline, and keeps the WAL of that', async () => {
+  test('rewinds a second primary that has no checkpoint on its timeline, and saves the WAL of that timeline', async () => {
     const third = await replicaOf(old, 'n3');
-    // The checkpoint after a promotion takes minutes for these.
+    // These dirty pages make the checkpoint after a promotion take minutes.
     await each(old, 'UPDATE shrinks SET i = -i', rowsFrom(7000));
     await takeOver(old, next, 2);
     await takeOver(old, third, 3);
@@ -180,7 +180,7 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     await expectTrueReplica(next, third);
   });
 
-  test('changes nothing when the source fails half-way, nor when it has copied a database by its files', async () => {
+  test('changes nothing if the source fails midway, or has created a database with STRATEGY file_copy', async () => {
     await takeOver(old, next, 2);
     await each(old, 'INSERT INTO goes VALUES (2)');
     await old.server.stop(DEADLINE_MS);
@@ -194,7 +194,7 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     expect(await sql(old, 'SELECT i FROM goes')).toEqual([{ i: 1 }, { i: 2 }]);
   });
 
-  test('is refused, with nothing changed, where a commit of one side only is older than the last checkpoint', async () => {
+  test('is refused without changes if a transaction that only one side committed is older than the last checkpoint', async () => {
     const writer = await connect(old);
     await writer.query('BEGIN; INSERT INTO goes VALUES (2)');
     await each(old, 'CHECKPOINT');

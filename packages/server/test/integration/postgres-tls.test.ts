@@ -12,7 +12,7 @@ import { openAsRouter } from '@understudy/router/servers/router-connection';
 import { ManualTopology, openTopology, optionsWith } from './proxy-fixture.ts';
 import { type Bench, CREDENTIALS, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
 
-/** As libpq asks for it: on a connection of its own. */
+/** Sends a cancel request on a separate connection, as libpq does. */
 async function cancel(client: pg.Client, port: number): Promise<void> {
   const { processID, secretKey } = client as unknown as { processID: number; secretKey: number };
   const request = Buffer.alloc(16);
@@ -24,14 +24,14 @@ async function cancel(client: pg.Client, port: number): Promise<void> {
   await closed;
 }
 
-// Replication between machines: who streams shows a certificate of the cluster, and asks for one.
+// Replication between machines uses mutual TLS: both sides present a certificate from the cluster's authority.
 describe('streaming with certificates', () => {
   let bench: Bench;
   let authority: CertifiedKey;
   let primary: Member;
   let replica: Member;
 
-  /** A member whose machine has a certificate of this authority. */
+  /** Creates a member whose machine certificate is signed by `issuer`. */
   async function secured(id: string, issuer: CertifiedKey): Promise<Member> {
     const member = await bench.member(id);
     const sources = await certificateFiles(id, issuer);
@@ -75,7 +75,7 @@ describe('streaming with certificates', () => {
     await bench?.close();
   });
 
-  test('a machine of the cluster streams, encrypted', async () => {
+  test('a machine of the cluster streams over TLS', async () => {
     await eventually(() => streaming(replica), 'streaming');
     expect(
       await sql(primary, 'SELECT ssl, client_serial IS NOT NULL AS shown FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)'),
@@ -87,7 +87,7 @@ describe('streaming with certificates', () => {
     ['with TLS and no certificate', { rejectUnauthorized: false }, 'true'],
     ['with TLS and no certificate, by way of a database', { rejectUnauthorized: false }, 'database'],
     ['with TLS and no certificate, for a query', { rejectUnauthorized: false }, undefined],
-  ])('the password of replication alone, stolen, opens nothing: %s', async (_how, ssl, replication) => {
+  ])('a stolen replication password alone gives no access: %s', async (_how, ssl, replication) => {
     const stolen = {
       host: '127.0.0.1',
       port: primary.spec.settings.port,
@@ -99,7 +99,7 @@ describe('streaming with certificates', () => {
     await expect(thief.connect()).rejects.toThrow(/pg_hba|certificate/);
   });
 
-  test('a certificate of another cluster opens nothing, even with the right password', async () => {
+  test('a certificate from another cluster gives no access, even with the right password', async () => {
     const other = await certificateFiles('stranger', await createAuthority('other', Date.now()));
     const ssl = { rejectUnauthorized: false, cert: readFileSync(other.cert, 'utf8'), key: readFileSync(other.key, 'utf8') };
     const stranger = new pg.Client({
@@ -114,7 +114,7 @@ describe('streaming with certificates', () => {
     await expect(stranger.connect()).rejects.toThrow();
   });
 
-  test('a router reaches the servers over TLS, and cancels over it too', async () => {
+  test('a router connects to the servers over TLS, and also sends cancel requests over TLS', async () => {
     const { cert, key } = await issueMachineCertificate(authority, '127.0.0.1', Date.now());
     const topology = new ManualTopology(openTopology(1, primary, [replica]));
     const proxy = new ProxyServer(optionsWith({ serverTls: { ca: authority.cert, cert, key } }), topology);
@@ -150,14 +150,14 @@ describe('streaming with certificates', () => {
     }
   });
 
-  test('a router takes no server that has a certificate of another authority', async () => {
+  test('a router rejects a server whose certificate is from another authority', async () => {
     const other = await createAuthority('other', Date.now());
     const { cert, key } = await issueMachineCertificate(other, '127.0.0.1', Date.now());
     const options = optionsWith({ serverTls: { ca: other.cert, cert, key } });
     await expect(openAsRouter({ host: '127.0.0.1', port: primary.spec.settings.port }, options)).rejects.toThrow(/certificate|verify/);
   });
 
-  test('a renewed certificate is taken over while the servers run', async () => {
+  test('a renewed certificate is picked up without a restart', async () => {
     const serial = async (): Promise<unknown> =>
       (await sql(primary, 'SELECT client_serial::text AS serial FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)'))[0]?.['serial'];
     const [before, life] = [await serial(), primary.server.pid];

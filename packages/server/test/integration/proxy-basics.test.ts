@@ -11,7 +11,7 @@ describe('the proxy in front of a primary and two replicas', () => {
 
   afterAll(() => on?.close());
 
-  test('autocommit reads are answered by replicas, everything in a transaction by the primary', async () => {
+  test('autocommit reads go to replicas, and everything in a transaction goes to the primary', async () => {
     const c = await client(on);
     const recovering = async (): Promise<unknown> => (await c.query('SELECT pg_is_in_recovery() AS r')).rows[0]?.r;
     expect(await recovering(), await lastRoute(c)).toBe(true);

@@ -55,7 +55,7 @@ describe('real clients through the proxy', () => {
   });
 
   describe('postgres.js', () => {
-    test('its pipelines, transactions, cursors, COPY, LISTEN and arrays', async () => {
+    test('pipelines, transactions, cursors, COPY, LISTEN and arrays', async () => {
       const sql = postgres({
         host: '127.0.0.1',
         port: on.port,
@@ -126,7 +126,7 @@ describe('real clients through the proxy', () => {
       expect(await program('psql', '-At', '-v', 'FETCH_COUNT=3', '-c', 'SELECT generate_series(1, 8)')).toBe('1\n2\n3\n4\n5\n6\n7\n8\n');
     });
 
-    test.each(['simple', 'extended', 'prepared'])('pgbench -M %s: TPC-B and reads alone', async mode => {
+    test.each(['simple', 'extended', 'prepared'])('pgbench -M %s: TPC-B and select-only', async mode => {
       await program('psql', '-c', 'TRUNCATE pgbench_history');
       const writes = await program('pgbench', '-n', '-M', mode, '-c', '4', '-t', '50');
       const reads = await program('pgbench', '-n', '-S', '-M', mode, '-c', '8', '-t', '200');

@@ -24,7 +24,7 @@ import {
 
 useClusterToLose();
 
-test('a transaction that a read has failed is still failed at the next primary', async () => {
+test('a transaction aborted by a failed read is still aborted on the new primary', async () => {
   const c = await client(on);
   await definitionsKnown(c);
   await answersOf(c, ['begin', 'select i from t', 'select 1 / (select count(*) from t)']);
@@ -34,7 +34,7 @@ test('a transaction that a read has failed is still failed at the next primary',
   expect(await rows()).not.toContain(1);
 });
 
-test('numbers in committed rows are not given out again by the next primary, also in a database that was made from a used one', async () => {
+test('sequence values in committed rows are not reissued by the new primary, even in a database created from a used template', async () => {
   const insert = "INSERT INTO orders (item) VALUES ('a') RETURNING id";
   await sql(on.primary, 'CREATE DATABASE shop');
   await sql(on.primary, 'CREATE TABLE orders (id serial PRIMARY KEY, item text)', 'shop');
@@ -46,7 +46,7 @@ test('numbers in committed rows are not given out again by the next primary, als
   expect(await sql(n2, insert, 'tenant')).toHaveLength(1);
 });
 
-test('reads of new relations that are lost with the primary are run again, unless they turn out to write', async () => {
+test('reads of new relations that are lost with the primary are retried, unless they turn out to write', async () => {
   await waitForNoReplica();
   const [reader, writer] = [await client(on), await client(on)];
   await definitionsKnown(reader);
@@ -66,7 +66,7 @@ test('reads of new relations that are lost with the primary are run again, unles
   expect(await told).toEqual([['SELECT [[1]] I'], [expect.stringMatching(/^08007 /)]]);
 });
 
-test('a listener who may not log in to the next primary is told so', async () => {
+test('a listening client that cannot log in to the new primary gets the login error', async () => {
   await sql(on.primary, "CREATE ROLE hearer LOGIN PASSWORD 'pw'");
   const c = await client(on, { user: 'hearer', password: 'pw' });
   await answersOf(c, ['listen news', 'select 1']);
@@ -77,7 +77,7 @@ test('a listener who may not log in to the next primary is told so', async () =>
   expect(await ended).toMatchObject([{ code: '28000' }]);
 });
 
-test('a block of code that has committed a part of its work is not run again', async () => {
+test('a DO block that has committed part of its work is not retried', async () => {
   const c = await client(on);
   await definitionsKnown(c);
   const told = answersOf(c, [`do $$ begin insert into t select count(*) from t; commit; perform ${sleepOn(on.primary)}; end $$`]);
@@ -88,7 +88,7 @@ test('a block of code that has committed a part of its work is not run again', a
   expect([await told, await rows()]).toEqual([[expect.stringMatching(/^08007 /)], [0]]);
 });
 
-test('a transaction whose functions have acted outside it is not done again', async () => {
+test('a transaction whose functions had external side effects is not replayed', async () => {
   const bodies = ['PERFORM pg_cancel_backend(0)', "COPY t TO PROGRAM 'cat'", "PERFORM lo_export(7, '/dev/null')"];
   await sql(on.primary, 'SELECT lo_create(7)');
   for (const [i, body] of bodies.entries())
@@ -107,7 +107,7 @@ test('a transaction whose functions have acted outside it is not done again', as
   expect(told.flat()).toEqual(bodies.map(() => expect.stringMatching(/^57P01 /)));
 });
 
-test('answers keep their order when more is sent behind reads that must be run again', async () => {
+test('responses stay in order when more requests are pipelined behind reads that must be retried', async () => {
   await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (7) RETURNING i'");
   await replicasCaughtUp(on);
   const other = await client(on);
@@ -129,7 +129,7 @@ test('answers keep their order when more is sent behind reads that must be run a
   expect(answers.map(row => shape(row).at(-1))).toEqual(['7', '8', '9']);
 });
 
-test('a very long batch is one transaction, with an answer for each row', async () => {
+test('a very long batch is one transaction, with a response for each row', async () => {
   const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
   const runs = Array.from({ length: 40_000 }, (_, i) => Buffer.concat([frontend.bind('', 's', [String(i)]), frontend.execute()]));
   c.send(frontend.parse('s', 'insert into t values ($1)'), Buffer.concat(runs), frontend.SYNC);
@@ -137,7 +137,7 @@ test('a very long batch is one transaction, with an answer for each row', async 
   expect(await sql(on.primary, 'SELECT count(*)::int AS n FROM t GROUP BY xmin::text')).toEqual([{ n: runs.length }]);
 });
 
-test('what a client has written before it left without a Sync is not committed by the next one', async () => {
+test('a write from a client that disconnected without a Sync is not committed by the next client', async () => {
   const next = await client(on);
   await definitionsKnown(next);
   const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
@@ -148,7 +148,7 @@ test('what a client has written before it left without a Sync is not committed b
   expect(await sql(on.primary, 'TABLE t')).toEqual([{ i: 8 }]);
 });
 
-test('a write that was sent right behind a SET is done again under it', async () => {
+test('a write pipelined behind a SET is retried with that setting', async () => {
   await definitionsKnown(await client(on));
   const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
   c.send(
@@ -161,7 +161,7 @@ test('a write that was sent right behind a SET is done again under it', async ()
   expect([types(await c.untilReady(2)), (await rows())[0]]).toEqual(['CZ12CZ', 7]);
 });
 
-test('a group that the router answers, or one with a SET and a COPY, may have its Sync later', async () => {
+test('a request that the router handles itself, or one with a SET and a COPY, may send its Sync later', async () => {
   const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
   c.send(run("set understudy.route = 'primary'"), frontend.FLUSH);
   await c.until('C');
@@ -171,7 +171,7 @@ test('a group that the router answers, or one with a SET and a COPY, may have it
   expect(types(await c.untilReady())).toBe('12C12GCZ');
 });
 
-test('a write behind a read of its group that is lost with a replica is not done', async () => {
+test('a write is not executed when an earlier read in its request is lost with a replica', async () => {
   await definitionsKnown(await client(on));
   const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { 'understudy.consistency': 'eventual' });
   c.send(run('/* understudy:replica */ select pg_sleep(100)'), frontend.FLUSH);
@@ -183,7 +183,7 @@ test('a write behind a read of its group that is lost with a replica is not done
 });
 
 describe('an open transaction whose primary is lost', () => {
-  test('goes on though the router still waits for that one to answer a question about the catalogue', async () => {
+  test('continues although the router still waits for a catalog query on the old primary', async () => {
     const c = await client(on);
     await definitionsKnown(c);
     await withholdDefinitions();
@@ -195,7 +195,7 @@ describe('an open transaction whose primary is lost', () => {
     expect(await sql(n2, 'TABLE fresh')).toEqual([{ i: 1 }]);
   });
 
-  test('goes on at the next one, and has happened once', async () => {
+  test('continues on the new primary, and takes effect exactly once', async () => {
     const c = await client(on);
     await c.query('BEGIN');
     expect((await c.query('INSERT INTO t VALUES ($1) RETURNING i', [7])).rows).toEqual([{ i: 7 }]);
@@ -207,7 +207,7 @@ describe('an open transaction whose primary is lost', () => {
     expect(on.events.find(({ kind }) => kind === 'interrupted')).toMatchObject({ term: 2, counts: { 'carried-over': 1 } });
   });
 
-  test.each(['', '!'])('goes on when its next statement was under way (%s)', async extended => {
+  test.each(['', '!'])('continues when its next statement was in flight (%s)', async extended => {
     const c = await client(on);
     await answersOf(c, ['begin', 'insert into t values (7)']);
     const slow = answersOf(c, [`${extended}insert into t select 8 from ${sleepOn(on.primary)}`, 'commit']);
@@ -220,7 +220,7 @@ describe('an open transaction whose primary is lost', () => {
   test.each([
     ['one text', (insert: string) => [frontend.query(`begin; set local geqo = off; ${insert}`)], 'CCCZ'],
     ['one group', (insert: string) => [run('begin'), run(insert), frontend.SYNC], '12C12CZ'],
-  ])('goes on when its first statement was under way together with its BEGIN, as %s', async (_, messagesOf, told) => {
+  ])('continues when its first statement was in flight together with BEGIN, as %s', async (_, messagesOf, told) => {
     await definitionsKnown(await client(on));
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     c.send(...messagesOf(`insert into t select 8 from ${sleepOn(on.primary)}`), frontend.query('select 1'));
@@ -231,7 +231,7 @@ describe('an open transaction whose primary is lost', () => {
     expect([types(await c.untilReady()), (await rows()).filter(i => i === 8)]).toEqual(['CZ', [8]]);
   });
 
-  test('is rolled back where what cannot be taken back was under way together with its BEGIN', async () => {
+  test('is rolled back if an irreversible statement was in flight together with BEGIN', async () => {
     const c = await client(on);
     await definitionsKnown(c);
     const told = answersOf(c, [`begin; select pg_cancel_backend(0); insert into t select 8 from ${sleepOn(on.primary)}`]);
@@ -240,7 +240,7 @@ describe('an open transaction whose primary is lost', () => {
     expect(await told).toEqual([expect.stringMatching(/^57P01 /)]);
   });
 
-  test('goes on when the columns of its next statement had been asked for on the lost one', async () => {
+  test('continues when its next statement was described on the old primary', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
     await c.untilReady(2);
@@ -258,7 +258,7 @@ describe('an open transaction whose primary is lost', () => {
     c.socket.destroy();
   });
 
-  test('goes on at the one after the next, which is lost while the transaction is done again there', async () => {
+  test('continues on a third primary when the second is lost during the replay', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', 'insert into t values (7)']);
     await on.primary.server.fence();
@@ -280,7 +280,7 @@ describe('an open transaction whose primary is lost', () => {
     expect(await sql(n3, 'SELECT i FROM t ORDER BY i')).toEqual([{ i: 7 }, { i: 8 }]);
   });
 
-  test('goes on with the numbers that its new rows were given', async () => {
+  test('keeps the sequence values of its new rows', async () => {
     const c = await client(on);
     await c.query('INSERT INTO post (title) VALUES ($1)', ['before']);
     await c.query('BEGIN');
@@ -308,12 +308,12 @@ describe('an open transaction whose primary is lost', () => {
     expect(
       await sql(n2, 'SELECT count(*)::int AS notes, count(DISTINCT id)::int AS numbers, min(id)::int AS first FROM note WHERE post = 3'),
     ).toEqual([{ notes: 3, numbers: 3, first: 1 }]);
-    // Whoever comes next gets numbers that nobody has.
+    // Later inserts get unused sequence values.
     const next = await c.query('INSERT INTO post (title) VALUES ($1) RETURNING id > 5 AS new', ['after']);
     expect(next.rows).toEqual([{ new: true }]);
   });
 
-  test('goes on with its numbers beside others that were given theirs at the same time, where the next one has heard of none', async () => {
+  test('keeps its sequence values when concurrent transactions are replayed too, and the new primary has seen none of the values', async () => {
     const clients = await Promise.all(Array.from({ length: 8 }, () => client(on)));
     for (const replica of on.replicas) await replica.server.isolate(5_000);
     const ids: number[] = [];
@@ -321,7 +321,7 @@ describe('an open transaction whose primary is lost', () => {
       await c.query('BEGIN');
       ids.push((await c.query<{ id: number }>("INSERT INTO post (title) VALUES ('at once') RETURNING id")).rows[0]!.id);
     }
-    // They all come to their numbers at the same moment.
+    // The table lock makes all replays reach their sequence values at the same time.
     await on.primary.server.fence();
     let other: pg.Client | null = null;
     await failOverTo(on, n2, n3, async () => {
@@ -337,9 +337,9 @@ describe('an open transaction whose primary is lost', () => {
     expect(found.map(({ id }) => id)).toEqual(ids);
   });
 
-  test('goes on with its number although others were given theirs on the next one first, which has not heard of any', async () => {
+  test('keeps a sequence value that the new primary never saw, although other clients drew values there first', async () => {
     const c = await client(on);
-    // So many are written to the WAL before the first is given out: the next one is news.
+    // PostgreSQL logs this many sequence values ahead, so the next value needs a new WAL record, which the replicas will not receive.
     await c.query("INSERT INTO post (title) SELECT 'before' FROM generate_series(1, 33)");
     await replicasCaughtUp(on);
     for (const replica of on.replicas) await replica.server.isolate(5_000);
@@ -351,7 +351,7 @@ describe('an open transaction whose primary is lost', () => {
     expect(await sql(n2, "SELECT id FROM post WHERE title = 'told'")).toEqual([{ id: 34 }]);
   });
 
-  test('goes on with what was copied in', async () => {
+  test('continues with the data of a COPY FROM', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     const tags = async (...send: Buffer[]): Promise<string[]> => {
       c.send(...send);
@@ -372,7 +372,7 @@ describe('an open transaction whose primary is lost', () => {
     c.socket.destroy();
   });
 
-  test('is to be run again by its client where it was told what does not hold any more', async () => {
+  test('fails with 40001 if the replay returns different results', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', 'insert into t values (7)', 'select clock_timestamp()']);
     await lose();
@@ -390,14 +390,14 @@ describe('an open transaction whose primary is lost', () => {
     ['commit', /^40001 .* I$/],
     ['!commit', /^40001 .* I$/],
     ['rollback', /^ROLLBACK \[\] I$/],
-  ])('is over after its %s, though it cannot go on', async (end, told) => {
+  ])('ends with its %s even if it cannot be replayed', async (end, told) => {
     const c = await client(on);
     await answersOf(c, ['begin', 'insert into t values (100)']);
     await lose();
     expect(await answersOf(c, [end, 'select 2'])).toEqual([expect.stringMatching(told), 'SELECT [[2]] I']);
   });
 
-  test('does not commit once more what the text that began it has committed', async () => {
+  test('does not commit again what an earlier part of its opening query string committed', async () => {
     const c = await client(on);
     await answersOf(c, ["begin; insert into post (title) values ('once'); commit; begin; insert into t values (7)"]);
     await replicasCaughtUp(on);
@@ -406,7 +406,7 @@ describe('an open transaction whose primary is lost', () => {
     expect(await sql(n2, 'SELECT title FROM post')).toEqual([{ title: 'once' }]);
   });
 
-  test('commits nothing where the text that began it fails ahead of its BEGIN at the next one', async () => {
+  test('commits nothing if its opening query string fails before BEGIN on the new primary', async () => {
     const c = await client(on);
     await answersOf(c, ['insert into t values (100); begin', 'insert into t values (7)']);
     await lose();
@@ -416,18 +416,18 @@ describe('an open transaction whose primary is lost', () => {
     expect(await rows()).not.toContain(7);
   });
 
-  test('is rolled back where what cannot be taken back had been sent behind the statement under way', async () => {
+  test('is rolled back if an irreversible statement was pipelined behind the statement in flight', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
     await c.untilReady(2);
     c.send(frontend.query(`select from ${sleepOn(on.primary)}`), frontend.query("select pg_logical_emit_message(false, 'a', 'b')"));
     await whenAsleep([on.primary]);
-    // The old one lives, and may still come to it.
+    // The old primary is still running and may yet execute the second statement.
     await failOverTo(on, n2, n3);
     expect(types(await c.untilReady(2))).toBe('EZEZ');
   });
 
-  test('does not go on where what cannot be taken back had been sent behind its end', async () => {
+  test('is not replayed if an irreversible statement was pipelined behind its end', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
     await c.untilReady(2);
@@ -438,7 +438,7 @@ describe('an open transaction whose primary is lost', () => {
     expect(types(await c.untilReady(3))).toBe('EZEZEZ');
   });
 
-  test('leaves its client listening when its UNLISTEN is rolled back', async () => {
+  test('keeps its client listening when its UNLISTEN is rolled back', async () => {
     const c = await client(on);
     await definitionsKnown(c);
     await answersOf(c, ['listen news', 'begin', 'unlisten news']);
@@ -449,7 +449,7 @@ describe('an open transaction whose primary is lost', () => {
   test.each([
     ['rollback', '[]'],
     ['commit', '[["news"]]'],
-  ])('has its LISTEN take effect only by a commit (%s)', async (end, channels) => {
+  ])('applies its LISTEN only on commit (%s)', async (end, channels) => {
     const c = await client(on);
     await definitionsKnown(c);
     await answersOf(c, ['begin', 'listen news']);
@@ -457,7 +457,7 @@ describe('an open transaction whose primary is lost', () => {
     expect((await answersOf(c, [end, 'select pg_listening_channels()']))[1]).toBe(`SELECT ${channels} I`);
   });
 
-  test('is rolled back where it did what cannot be taken back', async () => {
+  test('is rolled back if it had an irreversible side effect', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', "select pg_logical_emit_message(false, 'a', 'b') is null", 'insert into t values (7)']);
     await lose();
@@ -465,7 +465,7 @@ describe('an open transaction whose primary is lost', () => {
   });
 });
 
-test('a read that was under way on the lost primary is answered by the next one, whatever is said of continuity', async () => {
+test('a read in flight on the lost primary is retried on the new one, even with continuity off', async () => {
   const c = await client(on);
   await answersOf(c, ["set understudy.continuity = 'off'", "set understudy.route = 'primary'"]);
   const told = answersOf(c, [`select 1 from ${sleepOn(on.primary)}`]);
@@ -474,9 +474,9 @@ test('a read that was under way on the lost primary is answered by the next one,
   expect(await told).toEqual(['SELECT [[1]] I']);
 });
 
-test('a query whose process is killed is not run on the next server; who was there with it is served elsewhere', async () => {
+test('a query whose backend is killed is not retried, but other queries on that server are', async () => {
   const [greedy, bystander] = [await client(on), await client(on)];
-  // One replica for both, so that the other is where they would go.
+  // Route both clients to one replica, so that a retry would go to the other.
   const whole = on.topology.current();
   on.topology.set({ ...whole, replicas: whole.replicas.filter(({ id }) => id === n2.id) });
   const killed = answersOf(greedy, ['select 1 from pg_sleep(30)', 'select 2']);

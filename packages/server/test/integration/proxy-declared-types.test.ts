@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, test } from 'vitest';
 import { eventually, sql } from './postgres-fixture.ts';
 import { client, lastRoute, openCluster, openProxyOn, type ProxyBench } from './proxy-fixture.ts';
 
-// PL/pgSQL looks up %type once for each connection. With a pool of one, all clients share that.
+// PL/pgSQL resolves %type once per backend. With a pool size of one, all clients share that result.
 let on: ProxyBench;
 let a: pg.Client;
 let b: pg.Client;
@@ -26,14 +26,14 @@ beforeEach(async () => {
 });
 afterEach(() => on?.close());
 
-test("a client that changes its search path on another's connection gets its own types", async () => {
+test('a client that changes its search path on a shared backend gets its own types', async () => {
   expect(await typeFor(a)).toBe('integer');
   await b.query('INSERT INTO log DEFAULT VALUES');
   await b.query('SET search_path = tenant');
   expect(await typeFor(b)).toBe('numeric');
 });
 
-test('and leaves them to nobody who has the search path that it began with', async () => {
+test('a client with the original search path does not get the types of the other client', async () => {
   await b.query('INSERT INTO log DEFAULT VALUES');
   await b.query('SET search_path = tenant');
   expect(await typeFor(b)).toBe('numeric');

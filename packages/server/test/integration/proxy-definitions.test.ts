@@ -6,7 +6,7 @@ import { SCENARIOS, shapeOf, type Step } from './definitions.ts';
 import { CREDENTIALS, eventually, sql } from './postgres-fixture.ts';
 import { client, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
 
-describe('statements and the definitions that change beneath them', () => {
+describe('statements whose schema changes while they are in use', () => {
   let on: ProxyBench;
   let another: pg.Client;
 
@@ -17,7 +17,7 @@ describe('statements and the definitions that change beneath them', () => {
 
   afterAll(() => on?.close());
 
-  /** All that the primary has is on the replica, too. */
+  /** Waits until the replica has replayed all WAL of the primary. */
   async function replayed(): Promise<void> {
     const [end] = await sql(on.primary, 'SELECT pg_current_wal_flush_lsn() AS lsn');
     await eventually(

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { eventually, type Member, sql } from './postgres-fixture.ts';
 import { client, lastRoute, openCluster, openProxyOn, type ProxyBench } from './proxy-fixture.ts';
 
-/** `k.write` tells who wrote; `k.mine` counts what the session's own application has written. */
+/** `k.write` logs the application name of its caller; `k.mine` counts the log entries of the session's own application name. */
 const COMMON = `
   CREATE SCHEMA k;
   CREATE TABLE k.log (who text);
@@ -17,7 +17,7 @@ const COMMON = `
 const MINE = 'SELECT k.mine()';
 const KEPT = 'SELECT k.kept()';
 
-/** What a text does not show: how it is made, and statements whose answers must be those of a plain server. */
+/** Side effects that are not visible in a statement's text. Each case has the DDL that sets it up, and statements whose results must match those of a plain server. */
 const KINDS: readonly (readonly [kind: string, definition: string, ...statements: string[]])[] = [
   ['a view over a view', 'CREATE VIEW k.v1 AS SELECT k.write() AS n; CREATE VIEW k.v2 AS TABLE k.v1', 'SELECT * FROM k.v2', MINE],
   ['a view, in a transaction', '', 'BEGIN', 'SELECT * FROM k.v2', 'COMMIT', MINE],
@@ -149,7 +149,7 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
   ['a setting, by a block of code', '', `DO $$ BEGIN PERFORM set_config('k.kept', 'by a block', false); END $$`, KEPT],
 ];
 
-describe('what a statement leads to counts, not what its text shows', () => {
+describe('routing follows what a statement does indirectly, not only its text', () => {
   let on: ProxyBench;
 
   beforeAll(async () => {
@@ -179,7 +179,7 @@ describe('what a statement leads to counts, not what its text shows', () => {
     return answers;
   };
 
-  describe('with a replica that is late', () => {
+  describe('with a lagging replica', () => {
     beforeAll(() => sql(late(), 'SELECT pg_wal_replay_pause()'));
     afterAll(() => sql(late(), 'SELECT pg_wal_replay_resume()'));
 
@@ -187,12 +187,12 @@ describe('what a statement leads to counts, not what its text shows', () => {
       const plain = await tellAll(await client(on, { port: direct, application_name: `${kind} direct` }), statements);
       const routed = await tellAll(await client(on, { application_name: kind }), statements);
       expect(routed).toEqual(plain);
-      // Whoever gets the connection next finds nothing of it.
+      // The next client on the same backend must not see the setting.
       expect(await tellAll(await client(on), [KEPT])).toEqual([[KEPT, ['SELECT', [['nothing']]]]]);
     });
   });
 
-  test('a definition that is changed past the router is noticed', async () => {
+  test('a schema change that bypasses the router is detected', async () => {
     await sql(on.primary, 'CREATE VIEW k.changing AS SELECT 1 AS n');
     const c = await client(on);
     const route = async (): Promise<string> => {
@@ -204,7 +204,7 @@ describe('what a statement leads to counts, not what its text shows', () => {
     await eventually(async () => (await route()).includes('k.changing → k.write() → INSERT'), 'the primary answers');
   });
 
-  test('a definition that is changed by way of the router counts at once, for statements that were prepared before, too', async () => {
+  test('a schema change through the router takes effect immediately, also for statements prepared earlier', async () => {
     const [one, other] = [await client(on, { application_name: 'prepared' }), await client(on)];
     await one.query('CREATE FUNCTION k.turn() RETURNS int LANGUAGE sql AS $$ SELECT 1 $$');
     const call = { name: 'kept', text: 'SELECT k.turn()' };
@@ -217,7 +217,7 @@ describe('what a statement leads to counts, not what its text shows', () => {
   test.each([
     ['chained', 'COMMIT AND CHAIN', 'SELECT'],
     ['prepared', "PREPARE TRANSACTION 'k'", "COMMIT PREPARED 'k'"],
-  ])('so does one of a transaction that is %s', async (name, end, then) => {
+  ])('a schema change in a %s transaction takes effect immediately on commit', async (name, end, then) => {
     const [one, other] = [await client(on), await client(on)];
     const route = async (): Promise<string> => {
       await other.query(`SELECT k.${name}()`);

@@ -46,7 +46,7 @@ describe('a primary is lost', () => {
     return outcome as pg.DatabaseError;
   };
 
-  test('idle clients stay, reads go on without a primary, writes wait for the new one', async () => {
+  test('idle clients stay connected, reads continue without a primary, and writes wait for the new one', async () => {
     const c = await client(on);
     await c.query('INSERT INTO t VALUES (1)');
     expect((await c.query('SELECT * FROM t')).rows).toEqual([{ i: 1 }]);
@@ -63,7 +63,7 @@ describe('a primary is lost', () => {
     expect(on.events.map(e => e.kind)).toEqual(expect.arrayContaining(['held', 'switched', 'released']));
   });
 
-  test('trap 42: a statement that comes before the news of the death waits too', async () => {
+  test('trap 42: a statement that arrives before the router learns of the crash is held too', async () => {
     const c = await client(on);
     await c.query('INSERT INTO t VALUES (1)');
     await caughtUp();
@@ -78,7 +78,7 @@ describe('a primary is lost', () => {
     expect((await reading).rows).toEqual([{ one: 1 }]);
   });
 
-  test('G6: a primary that panics, as it does when it cannot make a file of WAL, costs nobody the connection', async () => {
+  test('G6: a primary that panics because it cannot create a WAL file disconnects no client', async () => {
     const c = await client(on);
     await c.query('INSERT INTO t VALUES (-1)');
     await caughtUp();
@@ -94,7 +94,7 @@ describe('a primary is lost', () => {
     expect((await writing).rowCount).toBe(1);
   });
 
-  test('a transaction open on the lost primary is told that it is rolled back, and the connection goes on', async () => {
+  test('a transaction open on the lost primary is reported as rolled back, and the connection stays usable', async () => {
     const c = await client(on);
     await c.query('BEGIN');
     await c.query('INSERT INTO t VALUES (7)');
@@ -109,7 +109,7 @@ describe('a primary is lost', () => {
     await c.query('INSERT INTO t VALUES (9)');
   });
 
-  test('a COMMIT that was not sent before the loss fails for sure', async () => {
+  test('a COMMIT that was not sent before the loss is reported as rolled back', async () => {
     const c = await client(on);
     await c.query('BEGIN');
     await c.query('INSERT INTO t VALUES (7)');
@@ -135,7 +135,7 @@ describe('a primary is lost', () => {
     await d.query('ROLLBACK');
   });
 
-  test('trap 41: a new term cuts connections to the old primary even while it lives', async () => {
+  test('trap 41: a new term closes connections to the old primary even if it is still running', async () => {
     const c = await client(on);
     await c.query('BEGIN');
     await c.query('INSERT INTO t VALUES (1)');
@@ -149,7 +149,7 @@ describe('a primary is lost', () => {
     expect(await sql(on.primary, 'SELECT i FROM t ORDER BY i')).toEqual([{ i: 2 }]);
   });
 
-  test('a read in flight on a replica that dies is answered by another', async () => {
+  test('a read in flight on a replica that dies is retried on another', async () => {
     const c = await client(on);
     const other = on.topology.current();
     on.topology.set({ ...other, replicas: [routable(n2)] });
@@ -160,7 +160,7 @@ describe('a primary is lost', () => {
     expect((await reading).rows[0]?.answer).toBe(42);
   });
 
-  test('a client that was sent half of a large row is disconnected: anything else would be taken for the rest of it', async () => {
+  test('a client that received half of a large row is disconnected, because it would read anything else as the rest of the row', async () => {
     const c = await client(on);
     const { stream } = (c as unknown as { connection: { stream: Socket } }).connection;
     const half = new Promise<void>(resolve => {
@@ -184,7 +184,7 @@ describe('a primary is lost', () => {
     expect(await outcome).toMatch(/terminated/);
   });
 
-  test('settings, prepared statements and LISTEN go on at the new primary', async () => {
+  test('settings, prepared statements and LISTEN carry over to the new primary', async () => {
     const c = await client(on);
     const heard: string[] = [];
     c.on('notification', n => heard.push(n.payload ?? ''));
@@ -204,7 +204,7 @@ describe('a primary is lost', () => {
     expect(heard).toEqual(['again']);
   });
 
-  test('state that cannot be made again is reported lost, once', async () => {
+  test('session state that cannot be restored is reported as lost, once', async () => {
     const c = await client(on);
     await c.query('CREATE TEMP TABLE mine (i int)');
     await caughtUp();
@@ -216,7 +216,7 @@ describe('a primary is lost', () => {
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
 
-  test('work waits no longer than the hold timeout', async () => {
+  test('requests are held no longer than the hold timeout', async () => {
     const short = await openHeldProxy();
     const c = await client(short);
     await on.primary.server.fence();
@@ -240,7 +240,7 @@ describe('a primary is lost', () => {
     return { ...on, proxy, port };
   }
 
-  test('a switchover drains: open transactions end, new work waits, nobody sees an error', async () => {
+  test('a switchover drains: open transactions finish, new requests wait, and no client sees an error', async () => {
     const [c, d] = [await client(on), await client(on)];
     await c.query('BEGIN');
     await c.query('INSERT INTO t VALUES (1)');
@@ -280,7 +280,7 @@ describe('a primary is lost', () => {
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
 
-  test('trap 44: a pipeline in flight is answered in full: one error a unit, then the connection works', async () => {
+  test('trap 44: a pipeline in flight gets one error per request, and the connection then works', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     const run = (text: string): Buffer =>
       Buffer.concat([frontend.parse('', text), frontend.bind('', ''), frontend.execute(), frontend.SYNC]);
@@ -303,7 +303,7 @@ describe('a primary is lost', () => {
     const rest = await c.untilReady(4);
     expect(
       rest.map(m => (m.type === 'E' ? readErrorFields(m.frame).code : m.type === 'Z' ? m.frame.toString('latin1', 5) : m.type)),
-      // BEGIN was not sent ahead: its transaction begins at the next primary.
+      // BEGIN had not been forwarded yet, so its transaction starts on the new primary.
     ).toEqual(['08007', 'I', '08007', 'I', '1', '2', 'C', 'T', '1', '2', 'C', 'T']);
     c.send(run('rollback'));
     expect((await c.untilReady()).map(m => m.type).join('')).toBe('12CZ');

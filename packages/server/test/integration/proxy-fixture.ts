@@ -1,3 +1,5 @@
+// Starts a primary with replicas and an in-process proxy in front of them. There are no agents: the test sets the topology itself.
+
 import { DEFAULT_READ_POLICY, type RoutableServer, type Topology } from '@understudy/core/routing';
 import pg from 'pg';
 import { clone } from '../../src/postgres/index.ts';
@@ -6,10 +8,10 @@ import type { RouterEvent, TopologySource } from '@understudy/router/topology/po
 import { ProxyServer } from '../../src/proxy/proxy-server.ts';
 import { type Bench, CREDENTIALS, copyTemplate, eventually, type Member, openBench, startPrimary } from './postgres-fixture.ts';
 
-// These routers stand still whenever the test's process does, and would then take their replicas for silent and read on the primary. No option sets that limit.
+// These routers stall whenever the test process does. They would then consider their replicas unresponsive and read from the primary. No option controls this timeout, so the default is changed.
 Object.assign(DEFAULT_READ_POLICY.balance, { maxSilenceMs: 20_000 });
 
-/** A topology that the test itself sets. */
+/** A topology source that the test updates by hand. */
 export class ManualTopology implements TopologySource {
   readonly #listeners = new Set<(topology: Topology) => void>();
   #topology: Topology;
@@ -72,10 +74,10 @@ export interface OpenCluster {
   readonly replicas: readonly Member[];
 }
 
-/** Room for several routers, each of which has some connections of its own. */
+/** Enough for several routers, each of which has a few internal connections. */
 const MAX_CONNECTIONS = 100;
 
-/** `operator`: settings of PostgreSQL for the primary. */
+/** Starts a primary with streaming replicas. `operator` holds PostgreSQL settings for the primary. */
 export async function openCluster(replicaCount: number, operator: Readonly<Record<string, string>> = {}): Promise<OpenCluster> {
   const bench = await openBench('embedded');
   const primary = await bench.member('n1', MAX_CONNECTIONS, { operator });
@@ -84,7 +86,7 @@ export async function openCluster(replicaCount: number, operator: Readonly<Recor
   const addReplica = async (_: unknown, i: number): Promise<Member> => {
     const replica = await bench.member(`n${i + 2}`, MAX_CONNECTIONS);
     const slotName = `slot_${replica.id}`;
-    // Only a clone knows from the start what its primary needs.
+    // With custom settings the replica must be a clone, because only a clone starts with the values that its primary requires.
     if (Object.keys(operator).length === 0 && (await copyTemplate(replica))) await primary.server.ensureSlot(slotName, 20_000);
     else await clone(replica.spec, { source: { host: '127.0.0.1', port: primary.spec.settings.port }, systemId, slotName });
     await startReplica(primary, replica, 1);
@@ -114,7 +116,7 @@ export function optionsWith(change: Partial<ProxyOptions>): ProxyOptions {
     port: 0,
     router: { user: 'understudy_router', password: CREDENTIALS.router, database: 'understudy_agent' },
     failureDelayMs: 0,
-    // Machines that test are slow at times: which server answers must not depend on it.
+    // Test machines can be slow, which must not change the server that a read goes to.
     freshWaitMs: 5_000,
     ...change,
   };
@@ -124,7 +126,7 @@ export async function openProxyBench(replicaCount: number, change: Partial<Proxy
   return await openProxyOn(await openCluster(replicaCount), change);
 }
 
-/** A proxy in front of these servers, which end with it. */
+/** Starts a proxy in front of the given servers. Closing the fixture also stops the servers. */
 export async function openProxyOn({ bench, primary, replicas }: OpenCluster, change: Partial<ProxyOptions>): Promise<ProxyBench> {
   const topology = new ManualTopology(openTopology(1, primary, replicas));
   const events: RouterEvent[] = [];
@@ -151,7 +153,7 @@ export async function openProxyOn({ bench, primary, replicas }: OpenCluster, cha
   };
 }
 
-/** Another proxy in front of the same servers; it ends with the bench. */
+/** Starts another proxy in front of the same servers. It is stopped with the fixture. */
 export async function secondProxy(on: ProxyBench, change: Partial<ProxyOptions>): Promise<ProxyBench> {
   const proxy = new ProxyServer(optionsWith(change), on.topology);
   const { port } = await proxy.start();
@@ -159,7 +161,7 @@ export async function secondProxy(on: ProxyBench, change: Partial<ProxyOptions>)
   return { ...on, proxy, port };
 }
 
-/** A client of the proxy that is ended with the bench. */
+/** Connects a client to the proxy. It is closed with the fixture. */
 export async function client(on: ProxyBench, config: pg.ClientConfig = {}): Promise<pg.Client> {
   const made = new pg.Client({
     host: '127.0.0.1',

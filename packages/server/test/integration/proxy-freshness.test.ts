@@ -33,8 +33,8 @@ async function delayReplay(by: string): Promise<void> {
   );
 }
 
-describe('a replica that replays late', () => {
-  test('strong and session reads go to the primary when they must, the others stay', async () => {
+describe('a lagging replica', () => {
+  test('strong and session reads move to the primary when necessary, and other reads stay on the replica', async () => {
     const [writer, strong, session, eventual, bounded] = await Promise.all([client(on), client(on), client(on), client(on), client(on)]);
     await session.query("SET understudy.consistency = 'session'");
     await eventual.query("SET understudy.consistency = 'eventual'");
@@ -67,7 +67,7 @@ describe('a replica that replays late', () => {
   test.each([
     { where: 'by itself', before: 'SELECT 1', status: 'I' },
     { where: 'in a transaction', before: 'BEGIN READ ONLY', status: 'E' },
-  ])('a read that waits for it can be cancelled: $where', async ({ before, status }) => {
+  ])('a read that waits for the replica can be cancelled: $where', async ({ before, status }) => {
     const patient = await secondProxy(on, { freshWaitMs: 600_000 });
     const c = await WireClient.login(patient.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
     const read = frontend.query('SELECT count(*) FROM t');
@@ -77,7 +77,7 @@ describe('a replica that replays late', () => {
     try {
       await sql(on.primary, 'UPDATE t SET i = i');
       c.send(read);
-      // One that comes before its statement has no effect.
+      // Cancel repeatedly, because a cancel request that arrives before its statement has no effect.
       await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
       expect((await c.untilReady()).map(shape)).toEqual([expect.stringContaining('57014'), expect.stringContaining(status)]);
     } finally {
@@ -89,7 +89,7 @@ describe('a replica that replays late', () => {
   test.each([
     { what: 'a cancel while it waits', text: 'SELECT count(*) FROM t', code: '57014' },
     { what: 'a wish that is refused', text: `SET understudy.consistency = 'none'`, code: '22023' },
-  ])('$what fails a transaction up to its savepoint, and takes no old snapshot', async ({ text, code }) => {
+  ])('$what aborts the transaction back to its savepoint, and takes no stale snapshot', async ({ text, code }) => {
     const patient = await secondProxy(on, { freshWaitMs: 600_000 });
     const c = await WireClient.login(patient.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
     const said = async (query: string): Promise<string> => {
@@ -115,14 +115,14 @@ describe('a replica that replays late', () => {
     }
   });
 
-  test('a refusal tells the settings that it takes back, and what is sent right behind it meets a failed transaction', async () => {
+  test('an error from the router reports the settings that it reverts, and pipelined requests see an aborted transaction', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { TimeZone: 'UTC' });
     const said = async (...messages: readonly Buffer[]): Promise<string> => {
       c.send(Buffer.concat(messages));
       return (await c.untilReady()).map(shape).join();
     };
     await said(frontend.parse('s', 'SELECT 1 AS only_here'), frontend.SYNC);
-    // A text that has come once is the unnamed statement on its server, which this query drops.
+    // A query text seen only once is the unnamed statement on its backend, which this simple query drops.
     await said(frontend.query(`BEGIN; SAVEPOINT s; SET TimeZone = 'Asia/Tokyo'`));
     const run = (name: string): Buffer[] => [frontend.bind('', name), frontend.execute()];
     const back = [frontend.parse('', 'ROLLBACK TO s'), ...run(''), ...run('s'), frontend.SYNC];
@@ -132,7 +132,7 @@ describe('a replica that replays late', () => {
     expect([refusal, behind]).toEqual([expect.stringMatching(/22023.*TimeZone.*E$/), expect.stringMatching(/ROLLBACK.*SELECT 1.*T$/)]);
   });
 
-  test('a token carries what one session did to another', async () => {
+  test('a token gives read-your-writes across sessions', async () => {
     const [writer, reader] = await Promise.all([client(on), client(on)]);
     await reader.query("SET understudy.consistency = 'session'");
     await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
@@ -150,7 +150,7 @@ describe('a replica that replays late', () => {
 });
 
 describe('a replica whose replay is paused', () => {
-  test('gets no read of any level, and reads go on', async () => {
+  test('gets no reads at any consistency level, and reads still succeed', async () => {
     const sessions = await Promise.all([client(on), client(on), client(on)]);
     await sessions[0]?.query("SET understudy.consistency = 'eventual'");
     await sessions[1]?.query("SET understudy.consistency = 'session'");
@@ -166,7 +166,7 @@ describe('a replica whose replay is paused', () => {
   });
 });
 
-describe('what a session has learned it does not forget', () => {
+describe('a session never reads older data than it has already seen', () => {
   let late: pg.Client;
   let past: pg.Client;
   const n = async (c: pg.Client): Promise<number> => (await c.query('SELECT count(*)::int AS n FROM t')).rows[0]?.n;
@@ -178,16 +178,16 @@ describe('what a session has learned it does not forget', () => {
 
   afterAll(() => delayReplay('0'));
 
-  test('a strong read sees what was written past the router, also when it shares a connection', async () => {
+  test('a strong read sees writes that bypassed the router, also on a multiplexed connection', async () => {
     for (let i = 0; i < 8; i++) {
       await past.query('INSERT INTO t VALUES (5)');
       expect(await n(late)).toBe(await n(past));
-      // Nobody writes: the replica's answers are right, and the quick read is let in to a lane.
+      // With no writes in between, the replica's results are fresh and the read qualifies for a lane.
       for (let again = 0; again < 4; again++) await late.query('SELECT count(*)::int AS n FROM t');
     }
   });
 
-  test('a read on the primary, in a transaction or by a hint, is followed by none that is older', async () => {
+  test('a read on the primary, in a transaction or by a hint, is never followed by an older read', async () => {
     await late.query("SET understudy.consistency = 'session'");
     for (const statements of [
       ['BEGIN', 'SELECT count(*) FROM t', 'COMMIT'],
@@ -200,7 +200,7 @@ describe('what a session has learned it does not forget', () => {
     }
   });
 
-  test('who is told of a row finds it', async () => {
+  test('a client that is notified of a row can read it', async () => {
     await late.query('LISTEN jobs');
     const told = new Promise(resolve => late.once('notification', resolve));
     await past.query('BEGIN; INSERT INTO t VALUES (7); NOTIFY jobs; COMMIT');
@@ -214,7 +214,7 @@ describe('what a session has learned it does not forget', () => {
     ['the end of one and the next', ['BEGIN', 'INSERT INTO t VALUES (8)', 'COMMIT; BEGIN']],
     ['a chain', ['BEGIN', 'INSERT INTO t VALUES (8)', 'COMMIT AND CHAIN']],
     ['a write behind the commit', ['BEGIN', 'COMMIT; BEGIN; INSERT INTO t VALUES (8)', 'COMMIT']],
-  ])('a commit that begins the next transaction is seen by others: %s', async (_, statements) => {
+  ])('a commit that also starts the next transaction is visible to other clients: %s', async (_, statements) => {
     const writer = await client(on);
     for (const statement of statements) await writer.query(statement);
     const other = await client(on);
@@ -223,7 +223,7 @@ describe('what a session has learned it does not forget', () => {
   });
 });
 
-describe('a read behind a Flush sees what was written since the one before', () => {
+describe('a read after a Flush sees writes made since the previous read', () => {
   afterEach(() => delayReplay('0'));
 
   test.each(['SELECT 1', 'BEGIN READ ONLY'])('after %s', async first => {
@@ -254,7 +254,7 @@ describe('a read behind a Flush sees what was written since the one before', () 
   });
 });
 
-test('a transaction that cannot leave its replica gets an error for what is not for replicas, late in a group', async () => {
+test('a transaction that cannot leave its replica gets an error for a primary-only statement late in a request', async () => {
   await sql(on.primary, 'CREATE SEQUENCE late');
   const wire = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
   const run = (text: string): Buffer[] => [frontend.parse('', text), frontend.bind('', ''), frontend.execute()];
@@ -263,7 +263,7 @@ test('a transaction that cannot leave its replica gets an error for what is not 
     wire.send(...texts.map(text => frontend.query(text)));
     return (await wire.untilReady(3)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
   }, 'a replica has the transaction');
-  // Behind what is not answered yet, a group is not cut at its Flush.
+  // While an earlier request is still pending, a request is not split at its Flush.
   wire.send(...run('SELECT 1'), frontend.SYNC, ...run('SELECT 2'), frontend.FLUSH);
   await wire.untilReady();
   await wire.until('C');
@@ -272,10 +272,10 @@ test('a transaction that cannot leave its replica gets an error for what is not 
   await wire.end();
 });
 
-test('what an open transaction has written does not keep reads from the replicas', async () => {
+test('uncommitted writes of an open transaction do not keep reads off the replicas', async () => {
   const [writer, reader] = [await client(on), await client(on)];
   await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
-  // Now and then they write a record, which takes along all before it.
+  // Suspend these processes, because they occasionally write a WAL record that flushes all earlier WAL with it.
   const others = await sql(
     on.primary,
     "SELECT pid FROM pg_stat_activity WHERE backend_type IN ('background writer', 'autovacuum launcher')",
@@ -286,7 +286,7 @@ test('what an open transaction has written does not keep reads from the replicas
     await writer.query('BEGIN');
     await writer.query('INSERT INTO t VALUES (9)');
     const route = async (): Promise<string> => {
-      // Of a table, a read on the primary might have WAL of its own to flush.
+      // Read no table, because such a read on the primary might write and flush WAL of its own.
       await reader.query('SELECT 1');
       return await lastRoute(reader);
     };
@@ -297,7 +297,7 @@ test('what an open transaction has written does not keep reads from the replicas
   }
 });
 
-test('what a replica cannot read from its disk, the primary answers', async () => {
+test('a read that fails on the disk of a replica is retried on the primary', async () => {
   await sql(on.primary, 'CREATE TABLE cold AS SELECT 1 AS i');
   const [row] = await sql(on.primary, "SELECT pg_relation_filepath('cold') AS path, pg_current_wal_flush_lsn()::text AS lsn");
   await eventually(

@@ -8,7 +8,7 @@ import { CREDENTIALS, sql } from './postgres-fixture.ts';
 import { client, ManualTopology, openProxyBench, openTopology, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
 const ROWS = 400;
-/** The text of each row, of a size between nothing and some kilobytes, so that a reply of another row can never look right. */
+/** Returns the text of a row. Sizes range from a few bytes to several kilobytes, so that the response for another row can never look correct. */
 const textOf = (id: number): string =>
   `${id}:${createHash('md5')
     .update(String(id))
@@ -16,7 +16,7 @@ const textOf = (id: number): string =>
     .repeat((id * 7) % 90)}`;
 const READ = 'SELECT id, text FROM carried WHERE id = $1';
 
-/** Numbers that are the same at each run (mulberry32). */
+/** Returns a seeded pseudo-random number generator (mulberry32). */
 function randomFrom(seed: number): () => number {
   let state = seed;
   return () => {
@@ -27,7 +27,7 @@ function randomFrom(seed: number): () => number {
   };
 }
 
-describe('reads of many clients in lanes', () => {
+describe('multiplexed reads of many clients', () => {
   let on: ProxyBench;
 
   beforeAll(async () => {
@@ -43,7 +43,7 @@ describe('reads of many clients in lanes', () => {
 
   afterAll(() => on?.close());
 
-  /** Until the statement is known to be quick and a lane is open. */
+  /** Repeats a read until the router has measured it as fast and sends it over a lane. */
   async function untilLanesRun(bench: ProxyBench): Promise<void> {
     const c = await client(bench);
     while (bench.proxy.stats().laneReads === 0) expect((await c.query(READ, [1])).rows[0]?.text).toBe(textOf(1));
@@ -82,7 +82,7 @@ describe('reads of many clients in lanes', () => {
     expect(laneReads()).toBeGreaterThan(before);
   });
 
-  test('lanes whose backends are killed, clients that cancel, leave and send byte by byte: no reply goes astray', async () => {
+  test('no response reaches the wrong client while backends are killed and clients cancel, disconnect or send byte by byte', async () => {
     const before = laneReads();
     const random = randomFrom(12);
     let over = false;
@@ -122,7 +122,7 @@ describe('reads of many clients in lanes', () => {
               .on('error', () => undefined)
               .end(cancelRequest(c.key));
           if (random() < 0.05) {
-            // Leaves without waiting for the answer; another comes in its place.
+            // Disconnect without waiting for the response, and continue with a new client.
             await c.end();
             c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
             continue;
@@ -130,7 +130,7 @@ describe('reads of many clients in lanes', () => {
           const received = await c.untilReady();
           const error = received.find(m => m.type === 'E');
           if (error !== undefined) {
-            // Cancelled by this client now or a moment ago, or cut while rows were on their way to it.
+            // The read was cancelled by this client (now or just before), or its backend was killed while rows were being sent.
             expect(['57014', '57P01']).toContain(readErrorFields(error.frame).code);
             continue;
           }
@@ -143,13 +143,13 @@ describe('reads of many clients in lanes', () => {
     );
     over = true;
     await killing;
-    // On a machine that is busy enough no read was quick meanwhile; then they ride again now.
+    // On a busy machine no read may have been fast enough for a lane so far. Check that lanes are used again now.
     const c = await client(on);
     while (laneReads() === before) expect((await c.query(READ, [1])).rows[0]?.text).toBe(textOf(1));
     await c.end();
   });
 
-  test('a read in a lane sees what was written before it', async () => {
+  test('a multiplexed read sees earlier writes', async () => {
     const [writer, reader] = [await client(on), await client(on)];
     for (let i = 1; i <= 40; i++) {
       await writer.query('UPDATE carried SET text = $1 WHERE id = 0', [`v${i}`]);
@@ -157,7 +157,7 @@ describe('reads of many clients in lanes', () => {
     }
   });
 
-  test('settings keep clients apart, and a client with a timeout of its own rides alone', async () => {
+  test('clients with different settings use different lanes, and a client with a statement_timeout uses none', async () => {
     const [a, b] = [await client(on), await client(on)];
     await b.query("SET timezone = 'Asia/Tokyo'");
     const zone = async (c: pg.Client): Promise<unknown> =>
@@ -170,13 +170,13 @@ describe('reads of many clients in lanes', () => {
     expect(laneReads()).toBe(before);
   });
 
-  test("a lane does not keep what another client's code has set unseen", async () => {
+  test('a lane does not inherit a setting that another client made with dynamic SQL', async () => {
     const alone = await secondProxy({ ...on, topology: new ManualTopology(openTopology(1, on.primary, [])) }, {});
     const [a, b] = [await client(alone), await client(alone)];
     const read = async (): Promise<unknown> => (await b.query("SELECT coalesce(current_setting('app.who', true), '') AS who")).rows[0]?.who;
     await a.query('CREATE FUNCTION run(command text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE command; END $$');
     for (let round = 0; alone.proxy.stats().laneReads < 5; round++) {
-      // Other settings take another lane, on the connection that was given back last.
+      // New settings need a new lane, which takes the most recently released connection.
       await b.query(`SET application_name = 'round ${round}'`);
       await a.query('SELECT run($1)', ["SET app.who = 'a'"]);
       expect(await read()).toBe('');
@@ -184,7 +184,7 @@ describe('reads of many clients in lanes', () => {
     await a.query('DROP FUNCTION run');
   });
 
-  test('without lanes everything is the same', async () => {
+  test('reads return the same results with lanes off', async () => {
     const off = await secondProxy(on, { lanes: 'off' });
     const c = await client(off);
     for (let i = 0; i < 10; i++) expect((await c.query(READ, [5])).rows[0]?.text).toBe(textOf(5));

@@ -6,7 +6,7 @@ import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, eventually, sql } from './postgres-fixture.ts';
 import { client, openProxyBench, optionsWith, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
-// Each limit has a proxy of its own: on a slow machine it would strike in the tests of the others.
+// Each limit gets its own proxy. On a slow machine it would otherwise trigger in the tests of the other limits.
 describe('limits of the proxy', () => {
   let on: ProxyBench;
 
@@ -17,14 +17,14 @@ describe('limits of the proxy', () => {
   afterAll(() => on?.close());
 
   const login = ({ port }: ProxyBench): Promise<WireClient> => WireClient.login(port, 'postgres', CREDENTIALS.superuser);
-  /** SQLSTATE of the last words, which the end of the connection must follow. */
+  /** Returns the SQLSTATE of the next error, and checks that the connection is closed right after it. */
   const lastWords = async (c: WireClient): Promise<string> => {
     const received = await c.until('E');
     await expect(c.next()).rejects.toThrow('closed');
     return readErrorFields((received.at(-1) as { frame: Buffer }).frame).code;
   };
 
-  test('a proxy that is stopped ends who rests, and lets an open transaction end first', async () => {
+  test('a stopping proxy disconnects idle clients, and lets an open transaction finish first', async () => {
     const going = new ProxyServer(optionsWith({}), on.topology);
     const { port } = await going.start();
     const [resting, writing] = [
@@ -44,11 +44,11 @@ describe('limits of the proxy', () => {
     expect(await sql(on.primary, "select to_regclass('drained') is not null as there")).toEqual([{ there: true }]);
   });
 
-  test('an idle client is let go', async () => {
+  test('an idle client is disconnected', async () => {
     expect(await lastWords(await login(await secondProxy(on, { idleTimeoutMs: 300 })))).toBe('57P05');
   });
 
-  test('a transaction that nobody goes on with is ended, with its locks', async () => {
+  test('an idle transaction is terminated and its locks are released', async () => {
     await sql(on.primary, 'CREATE TABLE locked (i int)');
     const c = await login(await secondProxy(on, { idleInTransactionTimeoutMs: 300 }));
     c.send(frontend.query('begin'), frontend.query('lock table locked'));
@@ -57,7 +57,7 @@ describe('limits of the proxy', () => {
     await sql(on.primary, "SET lock_timeout = '20s'; LOCK TABLE locked");
   });
 
-  test('a statement that takes too long is cancelled, and the session goes on', async () => {
+  test('a statement that takes too long is cancelled, and the session continues', async () => {
     const hasty = await secondProxy(on, { queryTimeoutMs: 500 });
     const c = await login(hasty);
     c.send(frontend.query('select pg_sleep(60)'));
@@ -69,7 +69,7 @@ describe('limits of the proxy', () => {
     await c.end();
   });
 
-  test('beyond the greatest number of clients: 53300, and room again when one leaves', async () => {
+  test('clients beyond maxClients get 53300 until another one disconnects', async () => {
     const small = await secondProxy(on, { maxClients: 6 });
     const all = await Promise.all(Array.from({ length: 6 }, () => login(small)));
     await expect(login(small)).rejects.toThrow('too many clients');
@@ -79,7 +79,7 @@ describe('limits of the proxy', () => {
     await Promise.all(all.map(c => c.end()));
   });
 
-  test('connections that never log in do not keep others out', async () => {
+  test('connections that never log in do not block other clients', async () => {
     const small = await secondProxy(on, { maxClients: 6, loginTimeoutMs: 3_600_000 });
     const silent: Socket[] = [];
     for (let i = 0; i < 30; i++) silent.push((await WireClient.raw(small.port)).socket);

@@ -8,7 +8,7 @@ import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, eventually, sql } from './postgres-fixture.ts';
 import { client, ManualTopology, openProxyBench, openTopology, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
-/** Bytes that have come to connections of this local port, and that nobody has read yet. */
+/** Returns the largest number of received but unread bytes on any connection to this local port. */
 function waitingBytes(port: number): number {
   const local = `:${port.toString(16).toUpperCase().padStart(4, '0')}`;
   const waiting = readFileSync('/proc/net/tcp', 'utf8')
@@ -30,7 +30,7 @@ describe('logging in through the proxy', () => {
 
   const login = (user: string, password: string, database = 'postgres'): Promise<pg.Client> => client(on, { user, password, database });
 
-  test('roles made and passwords changed a moment ago work at once', async () => {
+  test('new roles and changed passwords work immediately', async () => {
     await sql(on.primary, "CREATE ROLE ann LOGIN PASSWORD 'first'");
     expect((await (await login('ann', 'first')).query('SELECT current_user::text AS u')).rows).toEqual([{ u: 'ann' }]);
     await sql(on.primary, "ALTER ROLE ann PASSWORD 'second'");
@@ -40,7 +40,7 @@ describe('logging in through the proxy', () => {
     await expect(login('ann', 'second')).rejects.toMatchObject({ code: '28000', message: 'role "ann" is not permitted to log in' });
   });
 
-  test("ALTER ROLE and ALTER DATABASE set what is the router's own, for sessions to come", async () => {
+  test('ALTER ROLE and ALTER DATABASE set router settings for new sessions', async () => {
     const admin = await client(on);
     await admin.query("CREATE ROLE careful LOGIN PASSWORD 'pw'");
     const continuity = async (): Promise<unknown> =>
@@ -55,8 +55,8 @@ describe('logging in through the proxy', () => {
     expect(await continuity()).toBe('on');
   });
 
-  // Where bytes wait that a stopped process has not read is told by Linux alone.
-  test.runIf(process.platform === 'linux')('a server connection that ends while it is prepared for a client is no refusal', async () => {
+  // Only Linux shows the bytes that a suspended process has not read yet.
+  test.runIf(process.platform === 'linux')('a backend that exits while it is being set up for a client does not fail the login', async () => {
     const before = await login('postgres', CREDENTIALS.superuser);
     await before.query('BEGIN');
     const { rows } = await before.query('SELECT pg_backend_pid() AS pid, txid_current()');
@@ -71,7 +71,7 @@ describe('logging in through the proxy', () => {
     expect((await (await coming).query('SHOW work_mem')).rows).toEqual([{ work_mem: '7MB' }]);
   });
 
-  test('trap 38: an expired password, a role without one and one that does not exist are refused alike', async () => {
+  test('trap 38: an expired password, a role without a password and an unknown role get the same error', async () => {
     await sql(on.primary, "CREATE ROLE old LOGIN PASSWORD 'pw' VALID UNTIL '2001-01-01'");
     await sql(on.primary, 'CREATE ROLE bare LOGIN');
     for (const user of ['old', 'bare', 'nobody-at-all']) {
@@ -88,13 +88,13 @@ describe('logging in through the proxy', () => {
     expect((await c.query('SELECT current_user::text AS u')).rows).toEqual([{ u: "o'Brien \\ ü" }]);
   });
 
-  test('the server says itself why it refuses: no such database, too many connections', async () => {
+  test('login errors of the server are passed on: unknown database, too many connections', async () => {
     await expect(login('postgres', CREDENTIALS.superuser, 'nowhere')).rejects.toMatchObject({ code: '3D000' });
     await sql(on.primary, "CREATE ROLE few LOGIN PASSWORD 'pw' CONNECTION LIMIT 0");
     await expect(login('few', 'pw')).rejects.toMatchObject({ code: '53300' });
   });
 
-  test('who writes has a server connection to himself while there are few, and shares one where the server has no more', async () => {
+  test('writing clients get their own backends while there are few, and share one at the connection limit', async () => {
     await sql(on.primary, "CREATE ROLE pair LOGIN PASSWORD 'pw' CONNECTION LIMIT 2");
     await sql(on.primary, 'CREATE SEQUENCE drawn; GRANT ALL ON SEQUENCE drawn TO pair');
     const [a, b] = [await login('pair', 'pw'), await login('pair', 'pw')];
@@ -116,7 +116,7 @@ describe('logging in through the proxy', () => {
     await other.end();
   });
 
-  test('trap 36: SSLRequest and GSSENCRequest are refused politely when there is no certificate', async () => {
+  test('trap 36: SSLRequest and GSSENCRequest are declined when there is no certificate', async () => {
     const socket = connect(on.port, '127.0.0.1');
     socket.write(GSSENC_REQUEST);
     expect(String((await once(socket, 'data'))[0])).toBe('N');
@@ -127,7 +127,7 @@ describe('logging in through the proxy', () => {
     socket.destroy();
   });
 
-  test('trap 36: bytes sent behind an SSLRequest are refused', async () => {
+  test('trap 36: bytes pipelined behind an SSLRequest are rejected', async () => {
     const c = await WireClient.raw(on.port);
     c.send(SSL_REQUEST, startupMessage(new Map([['user', 'postgres']])));
     const { type, frame } = await c.next();
@@ -146,7 +146,7 @@ describe('logging in through the proxy', () => {
     await expect(c.next()).rejects.toThrow('closed');
   });
 
-  test('garbage after the login ends the session and nothing else', async () => {
+  test('garbage after login ends only that session', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     c.send(Buffer.from([0x51, 0, 0, 0, 1]));
     const { type, frame } = await c.next();
@@ -155,7 +155,7 @@ describe('logging in through the proxy', () => {
     await login('postgres', CREDENTIALS.superuser);
   });
 
-  test('a client that says nothing, or only half, is let go', async () => {
+  test('a client that sends no startup message, or half of one, is disconnected', async () => {
     const { port } = await secondProxy(on, { loginTimeoutMs: 300 });
     const silent = await WireClient.raw(port);
     const half = await WireClient.raw(port);
@@ -183,7 +183,7 @@ describe('logging in through the proxy', () => {
     await c.end();
   });
 
-  test('clients are told a writable server, with its settings', async () => {
+  test('clients receive the parameter status of the primary', async () => {
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     const direct = await WireClient.login(on.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser);
     expect(c.parameters).toEqual(direct.parameters);
@@ -191,7 +191,7 @@ describe('logging in through the proxy', () => {
     await direct.end();
   });
 
-  test('without a primary one can still log in and read', async () => {
+  test('clients can log in and read without a primary', async () => {
     const topology = on.topology.current();
     on.topology.set({ ...topology, primary: { kind: 'absent', reason: 'an election is under way' } });
     try {
@@ -212,7 +212,7 @@ describe('logging in through the proxy', () => {
 
   test('a database can be dropped as soon as its last client has left', async () => {
     await sql(on.primary, 'CREATE DATABASE brief');
-    // Without replicas the lane, which outlives its readers, is on the primary.
+    // Without replicas the lane is on the primary, and it outlives the clients that used it.
     const alone = await secondProxy({ ...on, topology: new ManualTopology(openTopology(1, on.primary, [])) }, {});
     const [reading, dropping] = [await client(alone, { database: 'brief' }), await client(alone)];
     for (let i = 0; i < 300; i++) await reading.query('SELECT 1');
@@ -220,7 +220,7 @@ describe('logging in through the proxy', () => {
     await dropping.query('DROP DATABASE brief');
   });
 
-  test('a client never goes on in another database that has taken the name of its own', async () => {
+  test('a client is never moved to a new database with the same name as its dropped one', async () => {
     const admin = await client(on);
     await admin.query('CREATE DATABASE live');
     const before = await client(on, { database: 'live' });
@@ -232,7 +232,7 @@ describe('logging in through the proxy', () => {
     await (await client(on, { database: 'live' })).query('CREATE TABLE astray (i int)');
   });
 
-  test('clients that have lost the right to connect share the server connections that are there', async () => {
+  test('clients that lost the CONNECT privilege share the existing backends', async () => {
     await sql(on.primary, "CREATE ROLE lodger LOGIN PASSWORD 'pw'");
     await sql(on.primary, 'CREATE DATABASE inn');
     const both = [await login('lodger', 'pw', 'inn'), await login('lodger', 'pw', 'inn')];
@@ -240,8 +240,8 @@ describe('logging in through the proxy', () => {
     await Promise.all(both.map(c => c.query('SELECT txid_current(), pg_sleep(0.1)')));
   });
 
-  describe('a client that connects after a change meets nothing from before', () => {
-    /** What somebody who logs in now is told and sees: on a server of its own choice, then in a transaction. */
+  describe('a client that connects after a change sees no stale state', () => {
+    /** Logs in and runs the query twice, in autocommit mode and in a transaction. Returns both results, or the error. */
     const seen = async (port: number, database: string, question: string): Promise<unknown> => {
       const c = new pg.Client({ host: '127.0.0.1', port, user: 'member', password: 'pw', database });
       c.on('error', () => undefined);
@@ -292,11 +292,11 @@ describe('logging in through the proxy', () => {
       await Promise.all([1, 2, 3].map(() => seen(on.port, 'house', question)));
       for (const change of changes) await sql(on.primary, change);
       const direct = await seen(on.primary.spec.settings.port, 'house', question);
-      // Whatever the pools still hold: several at once, so that none is lucky.
+      // Connect several clients at once, so that any stale connection in the pools would be used.
       expect(await Promise.all([1, 2, 3].map(() => seen(on.port, 'house', question)))).toEqual([direct, direct, direct]);
     });
 
-    test('who was there before stays as he was', async () => {
+    test('an existing session is not affected', async () => {
       await sql(on.primary, "CREATE ROLE early LOGIN PASSWORD 'first'");
       const before = await login('early', 'first');
       await before.query('BEGIN; COMMIT');
@@ -307,7 +307,7 @@ describe('logging in through the proxy', () => {
       expect(paths.map(results => (results as unknown as pg.QueryResult[])[1]?.rows[0].search_path)).toEqual(['"$user", public', 'later']);
     });
 
-    test('a reloaded configuration is told to new clients', async () => {
+    test('new clients receive the parameters of a reloaded configuration', async () => {
       await sql(on.primary, "ALTER SYSTEM SET timezone = 'Asia/Tokyo'");
       const port = on.primary.spec.settings.port;
       const zone = async (at: number): Promise<string | undefined> => {

@@ -24,8 +24,8 @@ import {
 
 useClusterToLose();
 
-describe('a commit that was on its way', () => {
-  /** Nobody acknowledges: the commit waits. With `wal: 'lost'` it does not even reach a replica. */
+describe('a commit in flight', () => {
+  /** Starts a commit that blocks waiting for a synchronous standby. With `wal` set to `'lost'`, its WAL does not reach any replica either. */
   async function hang<T>(wal: 'replicated' | 'lost', commit: () => Promise<T>): Promise<{ readonly told: Promise<T> }> {
     if (wal === 'lost') for (const replica of [n2, n3]) await replica.server.isolate(5_000);
     await on.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
@@ -38,7 +38,7 @@ describe('a commit that was on its way', () => {
     return { told };
   }
 
-  test.each(['replicated', 'lost'] as const)('of a transaction, %s, has happened once', async wal => {
+  test.each(['replicated', 'lost'] as const)('of a transaction (WAL %s) takes effect exactly once', async wal => {
     const c = await client(on);
     await answersOf(c, ['begin', 'insert into t values (7)']);
     const { told } = await hang(wal, () => answersOf(c, ['commit']));
@@ -47,7 +47,7 @@ describe('a commit that was on its way', () => {
     expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
   });
 
-  test.each([[[]], [['savepoint a', 'unlisten news', 'rollback to a']]])('leaves its client listening (%#)', async undone => {
+  test.each([[[]], [['savepoint a', 'unlisten news', 'rollback to a']]])('keeps its client listening (%#)', async undone => {
     const c = await client(on);
     await definitionsKnown(c);
     await answersOf(c, ['listen news', 'begin', ...undone, 'insert into t values (7)']);
@@ -57,7 +57,7 @@ describe('a commit that was on its way', () => {
     expect(await answersOf(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
   });
 
-  test('leaves its client listening as before when it turns out to be rolled back', async () => {
+  test('leaves the LISTEN state unchanged when it turns out to be rolled back', async () => {
     const c = await client(on);
     await definitionsKnown(c);
     await answersOf(c, ['listen news', 'begin', 'unlisten news', 'listen other', 'insert into t values (100)']);
@@ -67,7 +67,7 @@ describe('a commit that was on its way', () => {
     expect(await answersOf(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
   });
 
-  test('which writes only then, by the query of a cursor WITH HOLD, is not told to be there when it is lost', async () => {
+  test('whose only write comes from a WITH HOLD cursor is not reported as committed when it is lost', async () => {
     await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO t VALUES (7) RETURNING i'");
     const c = await client(on);
     await replicasCaughtUp(on);
@@ -78,7 +78,7 @@ describe('a commit that was on its way', () => {
     expect([isThere, ...(await told)]).toEqual([false, expect.stringMatching(/^(08007|57P01) /)]);
   });
 
-  /** `far` leads to `t` of the first primary, where its commits wait for replicas or not. */
+  /** Creates the foreign table `far`, which points to `t` on the first primary. `synchronousCommit` sets whether its commits wait for replicas. */
   const makeForeignTable = (synchronousCommit: 'on' | 'off'): Promise<unknown> =>
     sql(
       on.primary,
@@ -89,7 +89,7 @@ describe('a commit that was on its way', () => {
        CREATE FOREIGN TABLE far (i int) SERVER far OPTIONS (table_name 't')`,
     );
 
-  test('which another server has committed its part of is not told to be rolled back', async () => {
+  test('that a foreign server has already committed is not reported as rolled back', async () => {
     await makeForeignTable('off');
     const c = await client(on);
     await replicasCaughtUp(on);
@@ -100,7 +100,7 @@ describe('a commit that was on its way', () => {
     expect(await told).toEqual([expect.stringMatching(/^08007 /)]);
   });
 
-  test('which writes only to a foreign table is not told to be there when it is lost', async () => {
+  test('that writes only to a foreign table is not reported as committed when it is lost', async () => {
     await makeForeignTable('on');
     const c = await client(on);
     await replicasCaughtUp(on);
@@ -115,7 +115,7 @@ describe('a commit that was on its way', () => {
     ['!insert into t values (7) returning pg_advisory_lock(1)'],
     ['!insert into t values (sets())'],
     ['begin', 'insert into t values (sets())', 'commit'],
-  ])('is followed by the news that what it left in the session is lost (%#)', async (...texts) => {
+  ])('is followed by an error that reports the loss of its session side effects (%#)', async (...texts) => {
     await sql(on.primary, "CREATE FUNCTION sets() RETURNS int LANGUAGE plpgsql AS 'BEGIN SET geqo = off; RETURN 7; END'");
     await replicasCaughtUp(on);
     const c = await client(on);
@@ -126,7 +126,7 @@ describe('a commit that was on its way', () => {
     expect(await answersOf(c, ['show geqo'])).toEqual([expect.stringMatching(/^57P01 /)]);
   });
 
-  test('is not taken for the transaction that has its number since the server came back by itself', async () => {
+  test('is not confused with a transaction that reuses its ID after a crash restart', async () => {
     await waitForNoReplica();
     for (const setting of ['restart_after_crash = on', "wal_writer_delay = '10s'"]) await sql(on.primary, `ALTER SYSTEM SET ${setting}`);
     await sql(on.primary, 'SELECT pg_reload_conf()');
@@ -157,7 +157,7 @@ describe('a commit that was on its way', () => {
     expect(await sql(on.primary, 'SELECT i FROM slow')).toEqual([]);
   });
 
-  test.each(['replicated', 'lost'] as const)('of a single statement, %s, has happened once', async wal => {
+  test.each(['replicated', 'lost'] as const)('of a single statement (WAL %s) takes effect exactly once', async wal => {
     const c = await client(on);
     const { told } = await hang(wal, () => c.query('INSERT INTO t VALUES ($1) RETURNING i', [7]));
     await lose();
@@ -165,7 +165,7 @@ describe('a commit that was on its way', () => {
     expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
   });
 
-  test.each(['replicated', 'lost'] as const)('of several that were sent one behind the other, %s, have happened once each', async wal => {
+  test.each(['replicated', 'lost'] as const)('with writes pipelined behind it (WAL %s): each takes effect exactly once', async wal => {
     await waitForNoReplica();
     const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
     const tagsOf = async (groups: number): Promise<string[]> => {
@@ -188,7 +188,7 @@ describe('a commit that was on its way', () => {
   });
 
   test.each(['replicated', 'lost'] as const)(
-    'of a statement whose columns its driver had asked for first, %s, has happened once',
+    'of a statement that the driver described first (WAL %s) takes effect exactly once',
     async wal => {
       const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
       const describeStatement = frontend.describe({ kind: 'statement', name: 's' });
@@ -205,7 +205,7 @@ describe('a commit that was on its way', () => {
     },
   );
 
-  test.each(['replicated', 'lost'] as const)('of a single statement sent as plain text, %s, has happened once', async wal => {
+  test.each(['replicated', 'lost'] as const)('of a single simple query (WAL %s) takes effect exactly once', async wal => {
     const c = await client(on);
     await definitionsKnown(c);
     const { told } = await hang(wal, () => answersOf(c, ['insert into t values (7) returning i']));
@@ -214,7 +214,7 @@ describe('a commit that was on its way', () => {
     expect(await rows()).toEqual([7, 100, 101, 102, 103, 104]);
   });
 
-  test.each(['', '!'])('of a single statement that was not done yet (%s) is made at the next one', async extended => {
+  test.each(['', '!'])('of a single statement that was still running (%s) is retried on the new primary', async extended => {
     const c = await client(on);
     await definitionsKnown(c);
     const told = answersOf(c, [`${extended}insert into t select 7 from ${sleepOn(on.primary)} returning i`]);
@@ -225,7 +225,7 @@ describe('a commit that was on its way', () => {
   });
 
   test.each(['ends', 'goes on'])(
-    'of a single statement that a primary had not begun, since it stood still, is made at the next one (it %s)',
+    'of a single statement that a frozen primary had not started is retried on the new primary (the old one %s)',
     async then => {
       const c = await client(on);
       await c.query('INSERT INTO t VALUES ($1)', [6]);
@@ -236,7 +236,7 @@ describe('a commit that was on its way', () => {
       await failOverTo(on, n2, n3);
       if (then === 'goes on') {
         const openAtMs = performance.now();
-        // The router must have heard of the next one for a while: only then it is certain that the old one had said nothing before.
+        // The router must have known the new primary for a while. Only then can it be sure that the old one sent no response before the failover.
         await eventually(async () => performance.now() - openAtMs > 500, 'the next one has been open for long');
         for (const { pid } of backends) process.kill(Number(pid), 'SIGCONT');
       } else await on.primary.server.fence();
@@ -245,7 +245,7 @@ describe('a commit that was on its way', () => {
     },
   );
 
-  test('of a single statement that reaches beyond the database is not made again', async () => {
+  test('of a single statement with external side effects is not retried', async () => {
     const c = await client(on);
     await definitionsKnown(c);
     const told = answersOf(c, ["insert into t select 7 from pg_sleep(60), pg_logical_emit_message(false, 'a', 'b')"]);
@@ -255,7 +255,7 @@ describe('a commit that was on its way', () => {
     expect(await rows()).not.toContain(7);
   });
 
-  test('has happened once when the same server comes back', async () => {
+  test('takes effect exactly once when the same server restarts', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', 'insert into t values (7)']);
     const [life] = await sql(on.primary, 'SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8 AS life');
@@ -271,7 +271,7 @@ describe('a commit that was on its way', () => {
     expect(await sql(on.primary, 'SELECT i FROM t')).toEqual([{ i: 7 }]);
   });
 
-  test('has happened once when only the connection is lost, and is told when replicas have it', async () => {
+  test('takes effect exactly once when only the connection is lost, and is acknowledged once it is replicated', async () => {
     const c = await client(on);
     const { told } = await hang('replicated', () => answersOf(c, ['!insert into t values (7) returning i']));
     const [waiting] = await sql(on.primary, "SELECT client_port AS port FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
@@ -283,12 +283,12 @@ describe('a commit that was on its way', () => {
     expect(await sql(on.primary, 'SELECT i FROM t')).toEqual([{ i: 7 }]);
   });
 
-  test('waits for replicas though it is asked for on the connection of a client who does not', async () => {
+  test('waits for replicas even if its status is checked on a backend with synchronous_commit off', async () => {
     await on.proxy.reload(optionsWith({ ...OPTIONS, poolSize: 1 }));
     const [c, hasty] = [await client(on), await client(on)];
     await answersOf(c, ['begin', 'insert into t values (7)']);
     const { told } = await hang('lost', () => answersOf(c, ['commit']));
-    // It is the first to get the connection that replaces the lost one.
+    // This client is the first to get the connection that replaces the lost one.
     const set = hasty.query('set synchronous_commit = off');
     const [waiting] = await sql(on.primary, "SELECT pid, client_port AS port FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
     const handles = (process as unknown as { _getActiveHandles(): unknown[] })._getActiveHandles();
@@ -304,7 +304,7 @@ describe('a commit that was on its way', () => {
     expect(await told).toEqual(['COMMIT [] I']);
   });
 
-  test('of a read that has just been made to write is not made twice', async () => {
+  test('of a read that a recent schema change turned into a write is not repeated', async () => {
     await waitForNoReplica();
     await sql(on.primary, 'CREATE VIEW seen AS SELECT 1 AS i');
     await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO post DEFAULT VALUES RETURNING 1'");
@@ -322,7 +322,7 @@ describe('a commit that was on its way', () => {
     expect(await sql(n2, 'SELECT count(*)::int AS n FROM post')).toEqual([{ n: 1 }]);
   });
 
-  test('of a read that writes though its comment asks for a replica is not made twice', async () => {
+  test('of a read that writes despite its replica hint is not repeated', async () => {
     await sql(on.primary, "CREATE FUNCTION adds() RETURNS int LANGUAGE sql AS 'INSERT INTO post DEFAULT VALUES RETURNING 1'");
     await replicasCaughtUp(on);
     const c = await client(on);
@@ -333,7 +333,7 @@ describe('a commit that was on its way', () => {
     expect([await told, await sql(n2, 'SELECT count(*)::int AS n FROM post')]).toEqual([[expect.stringMatching(/^08007 /)], [{ n: 1 }]]);
   });
 
-  test('with continuity commits: only what has become of it is told', async () => {
+  test("with continuity 'commits' has its status reported, but is not replayed", async () => {
     const c = await client(on);
     await answersOf(c, ["set understudy.continuity = 'commits'", 'begin', 'insert into t values (7)']);
     const { told } = await hang('lost', () => answersOf(c, ['commit']));
@@ -343,7 +343,7 @@ describe('a commit that was on its way', () => {
   });
 });
 
-test('what was sent behind a BEGIN does not commit by itself when the router fails the start of its transaction', async () => {
+test('statements pipelined behind BEGIN do not autocommit when the router fails the start of their transaction', async () => {
   const starts = [
     [[frontend.query('begin'), frontend.query('insert into t values (7)')], 'CZEZ'],
     [[run('begin'), run('insert into t values (7)'), frontend.SYNC], 'EZ'],
@@ -367,7 +367,7 @@ test('what was sent behind a BEGIN does not commit by itself when the router fai
   expect(await rows()).not.toContain(8);
 });
 
-test('a transaction goes on that has come back to a savepoint from a failure in the router', async () => {
+test('a transaction that rolled back to a savepoint after a router error is replayed', async () => {
   const c = await client(on);
   await definitionsKnown(c);
   const refused = ["set understudy.route = 'nowhere'", 'insert into t values (8)'];
@@ -376,7 +376,7 @@ test('a transaction goes on that has come back to a savepoint from a failure in 
   expect([await answersOf(c, ['commit']), (await rows()).slice(0, 2)]).toEqual([['COMMIT [] I'], [7, 100]]);
 });
 
-test('what was lost while definitions were in doubt is done again only if the new ones allow it', async () => {
+test('work that was lost while the catalog was stale is replayed only if the new catalog allows it', async () => {
   const define = (body: string): string => `CREATE OR REPLACE FUNCTION acts() RETURNS void LANGUAGE plpgsql AS $$ BEGIN ${body}; END $$`;
   await sql(on.primary, define('NULL'));
   const [open, begun, harmless] = [await client(on), await client(on), await client(on)];
@@ -398,7 +398,7 @@ test('what was lost while definitions were in doubt is done again only if the ne
   expect((await told).map(each => each.at(-1))).toEqual([rolledBack, rolledBack, expect.stringMatching(/INSERT.* T$/)]);
 });
 
-test('a new row keeps its number also where its INSERT came in one group with the BEGIN', async () => {
+test('a new row keeps its sequence value when its INSERT was in the same request as BEGIN', async () => {
   await sql(on.primary, 'INSERT INTO post DEFAULT VALUES');
   const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
   c.send(run('begin'), run("insert into post (title) values ('a') returning id"), frontend.SYNC);
@@ -409,7 +409,7 @@ test('a new row keeps its number also where its INSERT came in one group with th
   expect([types(await c.untilReady()), await sql(n2, 'SELECT max(id) AS id FROM post')]).toEqual(['CZ', [{ id: 2 }]]);
 });
 
-test('what a new function has set is not lost in silence with the transaction that was sent behind it', async () => {
+test('a setting made by a new function is not lost silently with the transaction pipelined behind it', async () => {
   await waitForNoReplica();
   await definitionsKnown(await client(on));
   await withholdDefinitions();

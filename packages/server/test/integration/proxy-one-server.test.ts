@@ -9,7 +9,7 @@ import { client, lastRoute, openCluster, openProxyOn, type ProxyBench, secondPro
 
 const { bind, execute, parse, query, SYNC } = frontend;
 
-/** The same is done through the router and at the server itself, and all that a client hears must be alike. */
+/** These tests do the same through the router and directly on the server. The client must receive the same messages both ways. */
 let on: ProxyBench;
 
 beforeAll(async () => {
@@ -24,7 +24,7 @@ async function alike(run: (port: number) => Promise<unknown>): Promise<void> {
   expect(await run(on.port)).toEqual(direct);
 }
 
-/** What a client hears of each exchange, times apart. */
+/** Returns the messages that a client receives for each exchange, with durations masked. */
 async function heard(
   port: number,
   exchanges: readonly (readonly Buffer[])[],
@@ -47,7 +47,7 @@ async function heard(
 const simple = (...texts: readonly string[]): Buffer[][] => texts.map(text => [query(text)]);
 const extended = (text: string, name = ''): Buffer[] => [parse(name, text), bind('', name), execute(), SYNC];
 
-describe('the router’s own statements are not heard', () => {
+describe('internal queries of the router are invisible', () => {
   const exchanges = [
     ...simple('SELECT 1', 'SET work_mem = 100', 'CREATE TEMP TABLE own (i int)', 'DROP TABLE own'),
     extended('SELECT 2'),
@@ -63,24 +63,24 @@ describe('the router’s own statements are not heard', () => {
     ['the texts of statements', ['SET client_min_messages = log', 'SET log_min_duration_statement = 0']],
     ['debug messages', ['SET client_min_messages = debug2']],
     ['warnings of escapes', ['SET standard_conforming_strings = off', "SET app.path = E'a\\\\b'"]],
-  ])('by a client that wants to hear %s', async (_name, before) => {
+  ])('to a client that asks for %s', async (_name, before) => {
     await alike(port => heard(port, exchanges, before));
   });
 
-  test('nor is it heard that a library takes away what another client has set', async () => {
+  test('as is the warning when a loaded library removes a setting of another client', async () => {
     await alike(async port => {
       const all: unknown[] = [];
       for (let i = 0; i < 4; i++) {
         all.push(await heard(port, simple(`SET plpgsql.nothing = ${i}`)).catch(() => 'reserved'));
         all.push(await heard(port, simple('CREATE TEMP TABLE called AS SELECT one()')));
       }
-      // The library may be there already, where another client has called for it.
+      // Ignore the results of SET: another client may already have loaded the library on the backend.
       return all.filter((_, i) => i % 2 === 1);
     });
   });
 });
 
-describe('a read-only transaction on a replica ends as it does on a server', () => {
+describe('a read-only transaction on a replica ends as it does on a plain server', () => {
   test.each([
     ['with a function that may do anything', ['BEGIN READ ONLY', 'SELECT one()', 'COMMIT', 'SELECT 1', 'SELECT 2']],
     ['with a block of code', ['BEGIN READ ONLY', 'DO $$ BEGIN PERFORM 1; END $$', 'COMMIT', 'SELECT 1', 'SELECT 2']],
@@ -94,7 +94,7 @@ describe('a read-only transaction on a replica ends as it does on a server', () 
   });
 });
 
-describe('what is no login is answered as a server answers it', () => {
+describe('an invalid startup packet gets the same response as from PostgreSQL', () => {
   const said = async (port: number, bytes: Buffer): Promise<string> => {
     const socket = connect(port, '127.0.0.1');
     const parts: Buffer[] = [];
@@ -118,8 +118,8 @@ describe('what is no login is answered as a server answers it', () => {
   });
 });
 
-describe('processes', () => {
-  test('a client knows its own notifications by the process that it was told, and others’ from them', async () => {
+describe('backend processes', () => {
+  test('a client can tell its own notifications from others by the process ID that it got at login', async () => {
     const [one, other] = await Promise.all([1, 2].map(() => WireClient.login(on.port, 'postgres', CREDENTIALS.superuser)));
     const senders: number[] = [];
     for (const text of ['LISTEN news', 'NOTIFY news', "SELECT pg_notify('news', 'again')"]) {
@@ -133,7 +133,7 @@ describe('processes', () => {
     await Promise.all([one?.end(), other?.end()]);
   });
 
-  /** All that a client hears until its connection is closed. */
+  /** Returns all messages that the client receives until its connection closes. */
   const last = async (c: WireClient): Promise<string[]> => {
     const all: string[] = [];
     for (;;) {
@@ -153,7 +153,7 @@ describe('processes', () => {
       ["SET idle_in_transaction_session_timeout = '50ms'", 'BEGIN; CREATE TEMP TABLE left_open (i int)'],
     ],
     ['by the time limit of transactions', ['BEGIN; SELECT 1', "SELECT set_config('transaction_timeout', '50ms', true), pg_sleep(10)"]],
-  ])('a session that is ended %s ends for its client', async (_name, texts) => {
+  ])('a session that is terminated %s disconnects its client', async (_name, texts) => {
     await alike(async port => {
       const c = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
       for (const text of texts.slice(0, -1)) {
@@ -168,7 +168,7 @@ describe('processes', () => {
   test.each([
     ['pg_cancel_backend', 'canceling statement due to user request'],
     ['pg_terminate_backend', 'terminating connection due to administrator command'],
-  ])('a long read is found through the address, whichever server answers it, and ended by %s', async (by, why) => {
+  ])('a long read on any server shows in pg_stat_activity through the proxy, and can be ended by %s', async (by, why) => {
     const [reader, operator] = await Promise.all([client(on), client(on)]);
     const reading = reader.query('SELECT pg_sleep($1), pg_is_in_recovery() LIMIT 1', [60]).then(
       () => 'answered',
@@ -184,7 +184,7 @@ describe('processes', () => {
     expect(await reading).toBe(why);
   });
 
-  /** A read goes on for as long as its client takes no rows. Once `isDue`, its table is changed: that must wait for it. */
+  /** Keeps a read running by not consuming its rows. Once `isReadRunning` is true, alters its table and checks that the ALTER waits for the read. */
   async function changeUnderRead(
     table: string,
     isDue: (operator: pg.Client) => Promise<unknown>,
@@ -203,12 +203,12 @@ describe('processes', () => {
     await changing;
   }
 
-  test('a table that a long read is at is changed after it', async () => {
+  test('ALTER TABLE waits for a long read of the table', async () => {
     const shown = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%' AND wait_event = 'PgSleep'";
     await changeUnderRead('long', async operator => (await operator.query(shown)).rowCount);
   });
 
-  test('a table that a read has just begun with is changed after it', async () => {
+  test('ALTER TABLE waits for a read that has just started', async () => {
     const running = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%young' AND now() - query_start > '50 ms'";
     await changeUnderRead('young', async () => (await sql(on.replicas[0] as Member, running)).length);
   });
@@ -217,7 +217,7 @@ describe('processes', () => {
     ['paged', "SELECT i, repeat('x', 50000) FROM paged LIMIT 1000 OFFSET 0"],
     ['tagged', "SELECT i, repeat('x', 50000) FROM tagged; /* controller='export' */"],
     ['copied', "COPY (SELECT i, repeat('x', 50000) FROM copied) TO STDOUT (FORMAT csv)"],
-  ])('a table is changed after a read that is %s', async (table, text) => {
+  ])('ALTER TABLE waits for a read that is %s', async (table, text) => {
     const running = `SELECT FROM pg_stat_activity WHERE query LIKE '%FROM ${table}%' AND state = 'active' AND now() - query_start > '50 ms'`;
     await changeUnderRead(table, async () => (await sql(on.replicas[0] as Member, running)).length, text);
   });
@@ -230,7 +230,7 @@ describe('processes', () => {
       return false;
     }, 'a replica has the transaction');
 
-  test('a long read outlasts a time limit that its transaction has lifted', async () => {
+  test('a long read outlasts a statement_timeout that its transaction has disabled', async () => {
     const reader = await client(on);
     await reader.query('SET statement_timeout = 1000');
     await beginOnReplica(reader);
@@ -247,7 +247,7 @@ describe('processes', () => {
     ['by_path', ['SET LOCAL search_path = nowhere, by_path']],
     ['by_role', ['SET LOCAL ROLE by_role']],
     ['by_savepoint', ['SET search_path = by_savepoint', 'SAVEPOINT s', 'SET LOCAL search_path = nowhere', 'ROLLBACK TO s']],
-  ])('a long read holds the table that its transaction has made the name mean: %s', async (tenant, texts) => {
+  ])('a long read locks the table that the name resolves to in its transaction: %s', async (tenant, texts) => {
     await sql(on.primary, `CREATE ROLE ${tenant}; CREATE SCHEMA AUTHORIZATION ${tenant} CREATE TABLE own (i int)`);
     const reader = await client(on);
     await eventually(async () => (await reader.query(`TABLE ${tenant}.own`)) && (await lastRoute(reader)).startsWith('n2'), 'it is known');
@@ -261,7 +261,7 @@ describe('processes', () => {
     await reader.end();
   });
 
-  test('a long read of a router that is gone holds nothing on the primary', async () => {
+  test('a long read holds no locks on the primary after its router stops', async () => {
     const leaving = await secondProxy(on, {});
     const reader = await client(leaving);
     await beginOnReplica(reader);
@@ -273,7 +273,7 @@ describe('processes', () => {
   });
 });
 
-test('when all server connections are in use a superuser gets in, and nobody else', async () => {
+test('only a superuser gets in when all server connections are in use', async () => {
   const busy = await secondProxy(on, { maxServerConnections: 2, maxClients: 4, queueTimeoutMs: 6_000 });
   await sql(on.primary, "CREATE ROLE plain LOGIN PASSWORD 'pw'");
   const plain = { user: 'plain', password: 'pw' };
@@ -287,7 +287,7 @@ test('when all server connections are in use a superuser gets in, and nobody els
   await refused;
 });
 
-test('a connection that is too old is replaced when it is free', async () => {
+test('a connection past its lifetime is replaced when it is idle', async () => {
   const young = await secondProxy(on, { serverLifetimeMs: 0 });
   const c = await client(young);
   const process = async (): Promise<unknown> => (await c.query('SELECT pg_backend_pid() AS p')).rows[0]?.p;

@@ -4,7 +4,7 @@ import { type ProxyOptions } from '../../src/proxy/options.ts';
 import { eventually, sql } from './postgres-fixture.ts';
 import { client, lastRoute, openProxyBench, optionsWith, type ProxyBench, secondProxy } from './proxy-fixture.ts';
 
-/** One connection to each server, so that every pair of clients must share it. */
+/** One connection per server, so that all clients must share it. */
 const ONE: Partial<ProxyOptions> = { poolSize: 1 };
 
 describe('backends shared by sessions', () => {
@@ -21,7 +21,7 @@ describe('backends shared by sessions', () => {
     return row === undefined ? undefined : Object.values(row)[0];
   };
   const onPrimary = (text: string): string => `/* understudy:primary */ ${text}`;
-  /** Connections of clients to the primary. */
+  /** Returns the number of client backends on the primary. */
   const backends = async (): Promise<number> => {
     const [row] = await sql(
       on.primary,
@@ -30,7 +30,7 @@ describe('backends shared by sessions', () => {
     return Number(row?.['n']);
   };
 
-  test('clients that only wait cost no backend, and many that work share one', async () => {
+  test('idle clients use no backend, and many active clients share one', async () => {
     const clients = await Promise.all(Array.from({ length: 20 }, () => client(on)));
     expect(await backends()).toBe(1);
     await clients[0]?.query('CREATE TABLE shared (i int, by int)');
@@ -49,7 +49,7 @@ describe('backends shared by sessions', () => {
   });
 
   describe('settings', () => {
-    test('stay with their client, whatever serves it', async () => {
+    test('follow their client to any backend', async () => {
       const [a, b] = [await client(on), await client(on, { options: '-c work_mem=9MB', application_name: 'b' })];
       const workMem = (c: pg.Client): Promise<unknown> => answer(c, onPrimary("SELECT current_setting('work_mem')"));
       const byDefault = await workMem(a);
@@ -66,12 +66,12 @@ describe('backends shared by sessions', () => {
       expect(await answer(a, onPrimary("SELECT current_setting('app.tenant')"))).toBe('a');
     });
 
-    test("an application's own outlive a look at the whole session, and are taken off for others", async () => {
+    test('custom settings survive a full session audit, and are reset for other clients', async () => {
       const [a, b] = [await client(on), await client(on)];
       const own = (c: pg.Client, name: string): Promise<unknown> => answer(c, onPrimary(`SELECT current_setting('app.${name}', true)`));
       await a.query("SET app.kept = 'of a'");
       await a.query("SET app.empty = ''");
-      // The session is looked at whole when it may have made or dropped such things.
+      // The router audits the whole session after statements that may have created or dropped session state.
       await a.query('CREATE TEMP TABLE looked (i int)');
       await a.query('DISCARD TEMP');
       await a.query("BEGIN; SELECT pg_advisory_lock(1); SET app.late = 'too'; SELECT pg_advisory_unlock(1); COMMIT");
@@ -89,7 +89,7 @@ describe('backends shared by sessions', () => {
       for (const name of ['late', 'beside']) expect([name, (await own(a, name)) || null]).toEqual([name, null]);
     });
 
-    test('a role is taken off before another client comes', async () => {
+    test('a role is reset before another client gets the backend', async () => {
       const [a, b] = [await client(on), await client(on)];
       await a.query('CREATE ROLE guest');
       await a.query('SET ROLE guest');
@@ -100,7 +100,7 @@ describe('backends shared by sessions', () => {
       expect(await answer(a, onPrimary('SELECT session_user::text'))).toBe('guest');
     });
 
-    test('what a function hides does not reach the next client', async () => {
+    test('settings made inside a function do not leak to the next client', async () => {
       const [a, b] = [await client(on), await client(on)];
       await a.query(
         "CREATE FUNCTION hide() RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM set_config('app.secret', 'a', false); PERFORM set_config('work_mem', '13MB', false); END $$",
@@ -111,7 +111,7 @@ describe('backends shared by sessions', () => {
       expect(await answer(a, onPrimary("SELECT current_setting('work_mem')"))).toBe('13MB');
     });
 
-    test('what a trigger leaves does not reach the next client, nor what a function leaves that a trigger calls', async () => {
+    test('state left by a trigger, or by a function that it calls, does not leak to the next client', async () => {
       const [a, b] = [await client(on), await client(on)];
       await a.query(
         `CREATE TABLE fired (i int);
@@ -121,7 +121,7 @@ describe('backends shared by sessions', () => {
          CREATE TRIGGER fires AFTER INSERT ON fired FOR EACH ROW EXECUTE FUNCTION fire()`,
       );
       await a.query('INSERT INTO fired VALUES (1)');
-      // The lock that the trigger took is the session's: it stays on its connection until it has given it back.
+      // The trigger took a session-level lock, so the client stays pinned to its backend until it unlocks.
       expect(await answer(a, onPrimary('SELECT pg_advisory_unlock(99)'))).toBe(true);
       expect((await answer(b, onPrimary("SELECT current_setting('app.trigger', true)"))) || null).toBeNull();
       expect(await answer(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('14MB');
@@ -129,7 +129,7 @@ describe('backends shared by sessions', () => {
       await a.query('DROP TABLE fired');
     });
 
-    test('statements are read under the settings of their own client', async () => {
+    test('statements are parsed with the settings of their own client', async () => {
       const [a, b] = [await client(on), await client(on)];
       const named = { name: 'day', text: onPrimary("SELECT to_char('01/02/2020'::date, 'Mon')") };
       const month = async (c: pg.Client): Promise<unknown> => (await c.query(named)).rows[0]?.to_char;
@@ -139,7 +139,7 @@ describe('backends shared by sessions', () => {
   });
 
   describe('session state', () => {
-    test('holds the backend while it is there, and no longer', async () => {
+    test('pins the backend for exactly as long as it exists', async () => {
       const [a, b] = [await client(on), await client(on)];
       const states: readonly (readonly [make: string, drop: string])[] = [
         ['CREATE TEMP TABLE mine (i int)', 'DROP TABLE mine'],
@@ -156,7 +156,7 @@ describe('backends shared by sessions', () => {
           done = true;
           return one;
         });
-        // The other client's turn does not come while this one is served again and again.
+        // The other client keeps waiting while this one runs several more queries.
         for (let i = 0; i < 3; i++) await a.query(onPrimary('SELECT 2'));
         expect([make, done]).toEqual([make, false]);
         await a.query(drop);
@@ -164,7 +164,7 @@ describe('backends shared by sessions', () => {
       }
     });
 
-    test('that was rolled back holds nothing', async () => {
+    test('that was rolled back does not pin the backend', async () => {
       const [a, b] = [await client(on), await client(on)];
       await a.query('BEGIN');
       await a.query('CREATE TEMP TABLE undone (i int)');
@@ -172,7 +172,7 @@ describe('backends shared by sessions', () => {
       expect(await answer(b, onPrimary('SELECT 1 AS one'))).toBe(1);
     });
 
-    test('of a client that leaves is wiped, an open transaction with it', async () => {
+    test('of a disconnected client is discarded, along with its open transaction', async () => {
       const a = await client(on);
       await a.query('CREATE TABLE kept (i int)');
       await a.query('CREATE TEMP TABLE left_over (i int)');
@@ -186,13 +186,13 @@ describe('backends shared by sessions', () => {
       expect(await answer(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('17MB');
     });
 
-    test('sequences: currval is the own one, or an error, never that of another client', async () => {
+    test('sequences: currval returns the value of the same client or an error, never the value of another client', async () => {
       const [a, b] = [await client(on), await client(on)];
       await a.query('CREATE SEQUENCE numbers');
       await a.query("SELECT nextval('numbers')");
       await b.query("SELECT nextval('numbers')");
       await expect(a.query("SELECT currval('numbers')")).rejects.toMatchObject({ code: '55000' });
-      // From now on this client is known to ask such questions, and keeps its backend.
+      // The router now knows that this client calls currval, and pins its backend.
       const later = b.query("SELECT nextval('numbers')");
       expect(await answer(a, "SELECT nextval('numbers')")).toBe('3');
       expect(await answer(a, "SELECT currval('numbers')")).toBe('3');
@@ -202,7 +202,7 @@ describe('backends shared by sessions', () => {
   });
 
   describe('prepared statements', () => {
-    test('of one name and other texts do not meet', async () => {
+    test('with the same name but different texts do not collide', async () => {
       const clients = await Promise.all(Array.from({ length: 4 }, () => client(on)));
       for (let round = 0; round < 3; round++) {
         const rows = await Promise.all(
@@ -212,7 +212,7 @@ describe('backends shared by sessions', () => {
       }
     });
 
-    test('of the same text are one on the server, those without a name too', async () => {
+    test('with the same text share one statement on the server, including unnamed ones', async () => {
       const [a, b] = [await client(on), await client(on)];
       const text = onPrimary('SELECT $1::int + 1000 AS sum');
       for (const c of [a, b, a, b]) expect(await answer(c, text, [1])).toBe(1001);
@@ -224,7 +224,7 @@ describe('backends shared by sessions', () => {
       expect(own).toBe(1);
     });
 
-    test('outlive a change of what they select from', async () => {
+    test('survive a change to the table that they read', async () => {
       const [a, b] = [await client(on), await client(on)];
       await a.query('CREATE TABLE growing (i int)');
       await a.query('INSERT INTO growing VALUES (1)');
@@ -234,7 +234,7 @@ describe('backends shared by sessions', () => {
         expect((await c.query(named)).rows).toEqual([{ i: 1 }]);
         expect((await unnamed(c)).rows).toEqual([{ i: 1 }]);
       }
-      // Not through the proxy: it cannot know.
+      // Bypass the proxy, so that it cannot know about the change.
       await sql(on.primary, "ALTER TABLE growing ADD COLUMN t text DEFAULT 'new'");
       for (const c of [a, b]) {
         expect((await unnamed(c)).rows).toEqual([{ i: 1, t: 'new' }]);
@@ -243,7 +243,7 @@ describe('backends shared by sessions', () => {
     });
   });
 
-  test('a read goes to the replica while its client holds the primary', async () => {
+  test('a read goes to the replica while its client is pinned to the primary', async () => {
     const c = await client(on);
     await c.query('LISTEN here');
     await c.query('SELECT 1');
@@ -252,12 +252,12 @@ describe('backends shared by sessions', () => {
   });
 
   describe('limits and modes', () => {
-    test('who waits too long for a backend is told so', async () => {
+    test('a client that waits too long for a backend gets an error', async () => {
       const other = await secondProxy(on, ONE);
       const [a, b] = [await client(other), await client(other)];
       await a.query('BEGIN');
       await a.query('SELECT 1');
-      // Short for this wait alone: the time to open a connection counts, too.
+      // Shorten the timeout only for this wait, because it also covers the time to open a connection.
       await other.proxy.reload(optionsWith({ ...ONE, queueTimeoutMs: 200 }));
       await expect(b.query(onPrimary('SELECT 1'))).rejects.toMatchObject({ code: '53300' });
       await other.proxy.reload(optionsWith(ONE));
@@ -265,7 +265,7 @@ describe('backends shared by sessions', () => {
       expect(await answer(b, onPrimary('SELECT 1 AS one'))).toBe(1);
     });
 
-    test('pool mode session: a client keeps its backend until it leaves', async () => {
+    test('pool mode session: a client keeps its backend until it disconnects', async () => {
       const other = await secondProxy(on, { ...ONE, poolMode: 'session' });
       const a = await client(other);
       const b = await client(other);
@@ -276,7 +276,7 @@ describe('backends shared by sessions', () => {
       expect(await waiting).not.toBe('19MB');
     });
 
-    test('pool mode transaction: nothing is kept for a client, and nothing left to others', async () => {
+    test('pool mode transaction: session state is neither kept for its client nor leaked to others', async () => {
       const other = await secondProxy(on, { ...ONE, poolMode: 'transaction' });
       const [a, b] = [await client(other), await client(other)];
       await a.query('CREATE TEMP TABLE brief (i int)');
@@ -284,7 +284,7 @@ describe('backends shared by sessions', () => {
       expect(await answer(a, onPrimary("SELECT to_regclass('brief')"))).toBeNull();
     });
 
-    test('few prepared statements are kept on a backend, all keep working', async () => {
+    test('a backend caches a limited number of prepared statements, and all of them keep working', async () => {
       const other = await secondProxy(on, { ...ONE, maxServerStatements: 5 });
       const c = await client(other);
       for (let round = 0; round < 2; round++) {
@@ -295,7 +295,7 @@ describe('backends shared by sessions', () => {
       expect(Number(await answer(c, onPrimary('SELECT count(*)::int FROM pg_prepared_statements')))).toBeLessThanOrEqual(7);
     });
 
-    test('a backend that nobody uses is closed', async () => {
+    test('an idle backend is closed', async () => {
       const before = await backends();
       const other = await secondProxy(on, { serverIdleMs: 100 });
       const c = await client(other);

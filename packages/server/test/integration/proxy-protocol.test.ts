@@ -12,7 +12,7 @@ const { bind, close, copyFail, describe: ask, execute, FLUSH, parse, query, SYNC
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 const portal = (name: string) => ({ kind: 'portal', name }) as const;
 
-/** The traps of the protocol, as bytes. The proxy must answer each as PostgreSQL does. */
+/** Edge cases of the protocol, as raw messages. The proxy must respond to each as PostgreSQL does. */
 const TRAPS: Exchanges = {
   'trap 1: several Syncs in one packet': [
     step(3, parse('', 'select 1'), bind('', ''), execute(), SYNC, SYNC, parse('', 'select 2'), bind('', ''), execute(), SYNC),
@@ -324,7 +324,7 @@ const TRAPS: Exchanges = {
   'notices come in order': [step(1, query("do $$ begin raise notice 'one'; raise notice 'two'; end $$"))],
 };
 
-describe('the traps of the protocol, answered as PostgreSQL answers them', () => {
+describe('protocol edge cases get the same responses as from PostgreSQL', () => {
   let on: ProxyBench;
 
   beforeAll(async () => {
@@ -354,7 +354,7 @@ describe('the traps of the protocol, answered as PostgreSQL answers them', () =>
   test.each(Object.entries({ ...TRAPS, ...BEHIND_A_COPY, ...FAILED, ...CHANGES }))('%s', async (_name, steps) => {
     const direct = await answers(on.primary.spec.settings.port, steps);
     const proxied = await answers(on.port, steps);
-    // A notification names the process that sent it.
+    // A notification includes the PID of its sender, which differs between the two runs.
     const still = (lines: readonly string[]): string[] => lines.map(line => (line.startsWith('A ') ? `A ${line.slice(6)}` : line));
     expect(still(proxied)).toEqual(still(direct));
   });

@@ -14,7 +14,7 @@ afterAll(() => on?.close());
 
 const count = async (c: pg.Client): Promise<number> => (await c.query('SELECT count(*)::int AS n FROM t')).rows[0]?.n;
 
-/** Runs the statements, and says which member answered the last one. */
+/** Runs the statements, rolls back, and returns the ID of the member that served the last one. */
 async function memberOf(c: pg.Client, ...statements: readonly string[]): Promise<string> {
   for (const statement of statements) await c.query(statement);
   const member = (await lastRoute(c)).slice(0, 2);
@@ -23,7 +23,7 @@ async function memberOf(c: pg.Client, ...statements: readonly string[]): Promise
 }
 
 describe('a read-only transaction', () => {
-  test('runs on a replica from its BEGIN to its end, and sees what was acknowledged before', async () => {
+  test('runs entirely on a replica, and sees all earlier acknowledged writes', async () => {
     const [writer, reader] = await Promise.all([client(on), client(on)]);
     for (const begin of ['BEGIN READ ONLY', 'START TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY']) {
       await writer.query('INSERT INTO t VALUES (1)');
@@ -37,7 +37,7 @@ describe('a read-only transaction', () => {
     }
   });
 
-  test('at repeatable read keeps its snapshot', async () => {
+  test('keeps its snapshot at repeatable read', async () => {
     const [writer, reader] = await Promise.all([client(on), client(on)]);
     await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
     const before = await count(reader);
@@ -47,7 +47,7 @@ describe('a read-only transaction', () => {
     await reader.query('COMMIT');
   });
 
-  test('keeps it for a statement that is too large to be sent at once', async () => {
+  test('keeps its snapshot for a statement that is too large to be sent at once', async () => {
     const [writer, reader] = await Promise.all([client(on), client(on)]);
     await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
     const before = await count(reader);
@@ -57,7 +57,7 @@ describe('a read-only transaction', () => {
     await reader.query('COMMIT');
   });
 
-  test('that must move is not told another time by a view', async () => {
+  test('that must move to the primary fails instead of getting a different now() from a view', async () => {
     await sql(on.primary, 'CREATE VIEW moment AS SELECT now()::text AS at; CREATE SEQUENCE counter');
     const reader = await client(on);
     await eventually(async () => (await memberOf(reader, 'BEGIN READ ONLY', 'TABLE moment')) === 'n2', 'a replica answers');
@@ -66,7 +66,7 @@ describe('a read-only transaction', () => {
     await reader.query('ROLLBACK');
   });
 
-  test('refuses to write as PostgreSQL does, and goes on only after its end', async () => {
+  test('rejects writes as PostgreSQL does, and stays aborted until it ends', async () => {
     const c = await client(on);
     await c.query('BEGIN READ ONLY');
     await expect(c.query('INSERT INTO t VALUES (4)')).rejects.toMatchObject({ code: '25006' });
@@ -77,7 +77,7 @@ describe('a read-only transaction', () => {
     expect(await count(c)).toBeGreaterThan(0);
   });
 
-  test('is told from others, by itself and by the defaults of the session', async () => {
+  test('is recognized by its own modes and by the session defaults', async () => {
     const c = await client(on);
     expect(await memberOf(c, 'BEGIN READ ONLY', 'SELECT 1')).toBe('n2');
     expect(await memberOf(c, 'BEGIN', 'SELECT 1')).toBe('n1');
@@ -91,7 +91,7 @@ describe('a read-only transaction', () => {
     expect(await memberOf(c, 'BEGIN', 'SELECT 1')).toBe('n1');
   });
 
-  test('keeps what it sets for the session when it commits, and not when it does not', async () => {
+  test('keeps its session settings on commit, and reverts them on rollback', async () => {
     const c = await client(on);
     const workMem = async (): Promise<unknown> => (await c.query('SHOW work_mem')).rows[0]?.work_mem;
     await c.query('BEGIN READ ONLY');
@@ -105,7 +105,7 @@ describe('a read-only transaction', () => {
     expect(await workMem()).toBe('7MB');
   });
 
-  test('goes on elsewhere when its replica is taken away', async () => {
+  test('continues elsewhere when its replica is removed', async () => {
     const c = await client(on);
     await c.query('BEGIN READ ONLY');
     await c.query('SELECT 1');
@@ -118,7 +118,7 @@ describe('a read-only transaction', () => {
   });
 });
 
-describe('wishes in a transaction', () => {
+describe('router settings in a transaction', () => {
   test('follow the rules of SET', async () => {
     const c = await client(on);
     const level = async (): Promise<unknown> => (await c.query('SHOW understudy.consistency')).rows[0]?.['understudy.consistency'];
@@ -137,7 +137,7 @@ describe('wishes in a transaction', () => {
     expect(await level()).toBe('session');
   });
 
-  test('a token is taken at the login too, and refused when it is of another cluster', async () => {
+  test('a token is also accepted at login, and rejected if it is from another cluster', async () => {
     const writer = await client(on);
     await writer.query('INSERT INTO t VALUES (5)');
     const token = String((await writer.query('SHOW understudy.token')).rows[0]?.['understudy.token']);

@@ -27,7 +27,7 @@ afterAll(() => on?.close());
 
 const fingerprint = async (): Promise<unknown> => Object.values((await sql(on.primary, ASK_FINGERPRINT))[0] ?? {})[0];
 
-describe('the fingerprint of the definitions', () => {
+describe('the catalog fingerprint', () => {
   test.each([
     'CREATE OR REPLACE TRIGGER fired BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION two()',
     'ALTER TABLE parted ATTACH PARTITION part FOR VALUES IN (1)',
@@ -47,9 +47,9 @@ describe('the fingerprint of the definitions', () => {
     expect(await fingerprint()).not.toBe(before);
   });
 
-  test('stays with what applications do all day', async () => {
+  test('does not change with routine application work', async () => {
     const c = await direct(on);
-    // The first one makes a schema.
+    // The first temporary table creates a temporary schema.
     await c.query('CREATE TEMP TABLE first (i int)');
     const before = await fingerprint();
     for (const statement of [
@@ -74,15 +74,15 @@ test.each([
   ],
   ['a table that hides another', 'SELECT word FROM words', "CREATE TABLE other.words AS SELECT 'new' AS word", 'new'],
   ['a better overload', 'SELECT word(1)', "CREATE FUNCTION word(int) RETURNS text STABLE LANGUAGE sql AS $$ SELECT 'new' $$", 'new'],
-])('a text that comes again and again is read anew after %s', async (_, text, change, expected) => {
+])('a frequently repeated query is parsed again after %s', async (_, text, change, expected) => {
   const config = { options: '-c search_path=other,public' };
-  // Another role has other connections.
+  // A different role uses a different pool.
   const [c, migrator] = [await client(on, config), await client(on, { ...config, user: 'migrator', password: 'secret' })];
   const ask = async (): Promise<unknown> => {
     const query = { text: `/* understudy:primary */ ${text}`, rowMode: 'array' as const, queryMode: 'extended' };
     return (await c.query(query)).rows[0]?.[0];
   };
-  // While definitions are in doubt nothing is shared.
+  // The router shares no prepared statements while its catalog is stale.
   const known = (): Promise<unknown> =>
     eventually(async () => (await migrator.query(text)) && (await lastRoute(migrator)).startsWith('n2'), 'the definitions are known');
   await known();
@@ -92,7 +92,7 @@ test.each([
   expect([await ask(), await ask(), await ask()]).toEqual([expected, expected, expected]);
 });
 
-test('a view that takes the name of a table past the router is followed to what it does', async () => {
+test('a view that replaces a table without the router seeing it is classified by what it does', async () => {
   await sql(
     on.primary,
     'CREATE TABLE numbers AS SELECT 1::bigint AS n; CREATE SEQUENCE s; CREATE VIEW drawn AS SELECT last_value AS n FROM s',
@@ -100,17 +100,17 @@ test('a view that takes the name of a table past the router is followed to what 
   const c = await client(on);
   const read = async (): Promise<string> => `${(await c.query('SELECT n FROM numbers')).rows[0].n} from ${await lastRoute(c)}`;
   await eventually(async () => (await read()).startsWith('1 from n2'), 'a replica answers');
-  // A replica knows a sequence 32 numbers ahead.
+  // A replica sees a sequence 32 values ahead of the primary.
   await sql(on.primary, "SELECT nextval('s'), nextval('s'); ALTER TABLE numbers RENAME TO old; ALTER VIEW drawn RENAME TO numbers");
   await eventually(async () => (await read()).startsWith('2 from n1'), 'the primary answers');
 });
 
-test('a text that comes again and again is read anew when the configuration has given another time zone', async () => {
+test('a frequently repeated query is parsed again after a configuration reload changes the time zone', async () => {
   await sql(on.primary, 'CREATE TABLE events (at timestamptz, i int)');
   const c = await client(on);
   const isLocal = async (): Promise<boolean> =>
     (await c.query("INSERT INTO events VALUES ('2020-01-01', $1) RETURNING at::time = '00:00' AS local", [1])).rows[0].local;
-  // While definitions are in doubt nothing is shared.
+  // The router shares no prepared statements while its catalog is stale.
   await eventually(async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'), 'the definitions are known');
   for (let i = 0; i < 4; i++) await isLocal();
   await sql(on.primary, "ALTER SYSTEM SET timezone = 'Asia/Kathmandu'");
@@ -118,16 +118,16 @@ test('a text that comes again and again is read anew when the configuration has 
   const offset = async (): Promise<unknown> =>
     (await c.query("INSERT INTO events VALUES (now()) RETURNING to_char(at, 'OF') AS o")).rows[0].o;
   await eventually(async () => (await offset()) === '+05:45', 'the server has read its configuration');
-  // After a pause the text is parsed once: what is kept shows in the runs that follow.
+  // After a pause the query is parsed once anyway, so a stale cached statement would only show in the following runs.
   await eventually(async () => (await isLocal()) && (await isLocal()) && (await isLocal()), 'the constant is read in the new zone');
 });
 
-test('definitions that have changed and cannot be read are not taken for known', async () => {
+test('a catalog that has changed but cannot be read is treated as stale', async () => {
   await sql(on.primary, "CREATE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
   const c = await client(on);
   const isAnsweredBy = async (id: string): Promise<boolean> => (await c.query('SELECT memory()')) && (await lastRoute(c)).startsWith(id);
   await eventually(() => isAnsweredBy('n2'), 'a replica answers');
-  // The fingerprint does without this table.
+  // The fingerprint query does not read this table, but loading the catalog does.
   await sql(
     on.primary,
     "REVOKE SELECT ON pg_language FROM PUBLIC; CREATE OR REPLACE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$",
@@ -141,7 +141,7 @@ test('definitions that have changed and cannot be read are not taken for known',
   await eventually(async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'), 'the definitions are known');
 });
 
-test('definitions that another session commits in a second phase are known at once', async () => {
+test('a schema change that another session commits with COMMIT PREPARED takes effect immediately', async () => {
   await sql(on.primary, "CREATE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
   const [c, preparer, committer] = [await client(on), await client(on), await client(on)];
   await preparer.query(`BEGIN; CREATE OR REPLACE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$;

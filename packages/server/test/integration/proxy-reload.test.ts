@@ -4,7 +4,7 @@ import type { TlsMaterial } from '../../src/proxy/door/client-tls.ts';
 import { eventually } from './postgres-fixture.ts';
 import { client, lastRoute, openProxyBench, optionsWith, type ProxyBench } from './proxy-fixture.ts';
 
-describe('a proxy that takes on other options while it runs', () => {
+describe('reloading the options of a running proxy', () => {
   let on: ProxyBench;
   let first: TlsMaterial;
   let authority: { readonly cert: string };
@@ -23,7 +23,7 @@ describe('a proxy that takes on other options while it runs', () => {
 
   const secured = (ca: string): Parameters<typeof client>[1] => ({ host: 'localhost', ssl: { ca } });
 
-  test('a new certificate is shown to new clients; those that are there go on, in the middle of a transaction', async () => {
+  test('new clients get the new certificate, and existing clients continue, even in the middle of a transaction', async () => {
     const c = await client(on, secured(authority.cert));
     await c.query('BEGIN');
     await c.query('CREATE TABLE kept (i int)');
@@ -37,12 +37,12 @@ describe('a proxy that takes on other options while it runs', () => {
     await on.proxy.reload(optionsWith({ tls: first }));
   });
 
-  test('a certificate that is not usable changes nothing', async () => {
+  test('an invalid certificate changes nothing', async () => {
     await expect(on.proxy.reload(optionsWith({ tls: { ...first, cert: 'none' }, maxClients: 1 }))).rejects.toThrow();
     await Promise.all([client(on, secured(authority.cert)), client(on, secured(authority.cert))]);
   });
 
-  test('function lists count for statements that are known already', async () => {
+  test('function lists also apply to statements that were already classified', async () => {
     const c = await client(on);
     await c.query(
       'CREATE FUNCTION made_of_strings() RETURNS int LANGUAGE plpgsql AS $$ DECLARE n int; BEGIN EXECUTE concat($a$SELECT $a$, 1) INTO n; RETURN n; END $$',
@@ -58,7 +58,7 @@ describe('a proxy that takes on other options while it runs', () => {
     expect(await route()).toMatch(/^n1/);
   });
 
-  test('a smaller pool closes what is too much, a larger one opens more', async () => {
+  test('a smaller pool closes excess connections, and a larger one opens more', async () => {
     const clients = await Promise.all(Array.from({ length: 4 }, () => client(on)));
     const holdAll = (): Promise<unknown> => Promise.all(clients.map(c => c.query('BEGIN; SELECT 1')));
     const commitAll = (): Promise<unknown> => Promise.all(clients.map(c => c.query('COMMIT')));
@@ -76,7 +76,7 @@ describe('a proxy that takes on other options while it runs', () => {
     await commitAll();
   });
 
-  test('a time limit that did not exist holds for clients that are there', async () => {
+  test('a new timeout applies to existing clients', async () => {
     const c = await client(on);
     const ended = new Promise(resolve => c.once('end', resolve));
     await c.query('BEGIN');

@@ -14,7 +14,7 @@ import { lastRoute, openCluster, optionsWith } from './proxy-fixture.ts';
 const addressOf = (member: Member): { host: string; port: number } => ({ host: '127.0.0.1', port: member.spec.settings.port });
 const nameOf = (member: Member): string => `127.0.0.1:${member.spec.settings.port}`;
 
-/** A plain primary and a replica of it, and the means to put proxies in front of them. */
+/** An unmanaged primary and its replica, with helpers to start proxies in front of them. */
 class Servers {
   readonly bench: Bench;
   readonly primary: Member;
@@ -32,7 +32,7 @@ class Servers {
     return new Servers(bench, primary, replicas[0] as Member);
   }
 
-  /** Ends what a test has opened. */
+  /** Closes the proxies and clients that a test opened. */
   async closeProxies(): Promise<void> {
     for (const close of this.#closing.splice(0).reverse()) await close();
   }
@@ -71,7 +71,7 @@ class Servers {
   }
 }
 
-describe('a proxy in front of servers that nobody tells it of', () => {
+describe('a proxy that discovers the roles of external servers', () => {
   let on: Servers;
 
   beforeAll(async () => {
@@ -80,7 +80,7 @@ describe('a proxy in front of servers that nobody tells it of', () => {
   afterEach(() => on.closeProxies());
   afterAll(() => on.bench.close());
 
-  it('sends writes to the one that is the primary and reads to the one that is not, which shows what was written', async () => {
+  it('sends writes to the primary and reads to the replica, with read-your-writes', async () => {
     const c = await on.client(await on.proxy());
     await c.query('create table t(i int)');
     for (let i = 0; i < 20; i++) {
@@ -93,7 +93,7 @@ describe('a proxy in front of servers that nobody tells it of', () => {
     expect(rows.map(({ member, role }) => `${member} ${role}`)).toEqual([`${nameOf(on.primary)} primary`, `${nameOf(on.replica)} replica`]);
   });
 
-  it('a connection of its own that is ended holds nothing up and ends no transaction', async () => {
+  it('losing an internal connection blocks no request and ends no transaction', async () => {
     const c = await on.client(await on.proxy());
     await c.query('create table kept(i int)');
     await c.query('begin');
@@ -104,7 +104,7 @@ describe('a proxy in front of servers that nobody tells it of', () => {
     expect((await c.query('select count(*)::int as n from kept')).rows).toEqual([{ n: 2 }]);
   });
 
-  it('finds the members of a Patroni cluster by its REST API, those that come later too', async () => {
+  it('finds the members of a Patroni cluster through its REST API, including those added later', async () => {
     const members = [addressOf(on.primary)];
     const api: Server = createServer((_request, response) => response.end(JSON.stringify({ members })));
     await new Promise<void>(resolve => api.listen(0, '127.0.0.1', resolve));
@@ -119,10 +119,10 @@ describe('a proxy in front of servers that nobody tells it of', () => {
     await eventually(async () => (await c.query('select pg_is_in_recovery() as r')).rows[0].r === true, 'the new member takes reads');
   });
 
-  it('waits for a primary when there is none yet, and takes the first that opens', async () => {
+  it('waits when there is no primary yet, and uses the first one that starts', async () => {
     await on.primary.server.fence();
     const port = await on.proxy();
-    // What was committed before its time it could not know: a strong read waits for the primary as well.
+    // Read with eventual consistency. The proxy cannot know what was committed before it started, so a strong read would also wait for the primary.
     const c = await on.client(port, { options: '-c understudy.consistency=eventual' });
     expect((await c.query('select pg_is_in_recovery() as r')).rows).toEqual([{ r: true }]);
     const writing = c.query('create table later(i int)');
@@ -131,10 +131,10 @@ describe('a proxy in front of servers that nobody tells it of', () => {
     expect(await lastRoute(c)).toContain(nameOf(on.primary));
   });
 
-  describe('who may log in', () => {
+  describe('the source of client credentials', () => {
     beforeAll(async () => {
       await sql(on.primary, "create role app login password 'app-secret'");
-      // What Understudy has made in its own clusters is not there.
+      // External servers do not have the objects that Understudy creates in its own clusters.
       await sql(on.primary, 'drop schema understudy cascade', 'understudy_agent');
       await replicasCaughtUp({ primary: on.primary, replicas: [on.replica] });
     });
@@ -142,12 +142,12 @@ describe('a proxy in front of servers that nobody tells it of', () => {
     const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
     const superuser = { router, secrets: { kind: 'catalog' } } as const;
     const listed = (passwords: Record<string, string>): Partial<ProxyOptions> => ({
-      // Where those who are listed may connect, too: that is how a password is checked.
+      // The listed users must be able to connect to this database too, because that is how their passwords are checked.
       router: { user: 'understudy_router', password: CREDENTIALS.router, database: 'postgres' },
       secrets: { kind: 'users', passwords } satisfies SecretSource,
     });
 
-    it('is read from pg_authid by a role that may', async () => {
+    it('is pg_authid if the router role may read it', async () => {
       const port = await on.proxy(superuser);
       const c = await on.client(port, { user: 'app', password: 'app-secret' });
       expect((await c.query('select current_user as u, pg_is_in_recovery() as r')).rows).toEqual([{ u: 'app', r: true }]);
@@ -155,26 +155,26 @@ describe('a proxy in front of servers that nobody tells it of', () => {
       await expect(on.client(port, { user: 'nobody-at-all', password: 'wrong' })).rejects.toMatchObject({ code: '28P01' });
     });
 
-    it('is listed by the operator, with passwords, where nobody may read secrets', async () => {
+    it('is a user list with passwords if the router role may not read verifiers', async () => {
       const port = await on.proxy(listed({ app: 'app-secret', stale: 'no-such-role' }));
       for (let i = 0; i < 2; i++) {
         const c = await on.client(port, { user: 'app', password: 'app-secret' });
         expect((await c.query('select current_user as u, pg_is_in_recovery() as r')).rows).toEqual([{ u: 'app', r: true }]);
       }
       await expect(on.client(port, { user: 'app', password: 'wrong' })).rejects.toMatchObject({ code: '28P01' });
-      // On the list only, on the servers only, and on neither.
+      // A user that is only on the list, one that is only on the servers, and one that is on neither.
       await expect(on.client(port, { user: 'stale', password: 'no-such-role' })).rejects.toMatchObject({ code: '28P01' });
       await expect(on.client(port)).rejects.toMatchObject({ code: '28P01' });
       await expect(on.client(port, { user: '__proto__', password: 'x' })).rejects.toMatchObject({ code: '28P01' });
     });
 
-    it('is listed with the verifiers that the servers have', async () => {
+    it('can be a user list with the same verifiers as on the servers', async () => {
       const [role] = await sql(on.primary, "select rolpassword from pg_authid where rolname = 'app'");
       const c = await on.client(await on.proxy(listed({ app: String(role?.['rolpassword']) })), { user: 'app', password: 'app-secret' });
       expect((await c.query('select current_user as u')).rows).toEqual([{ u: 'app' }]);
     });
 
-    it('is asked about at the start: what the servers say decides how, or why not', async () => {
+    it('is chosen at startup by checking the servers, or the reason for failure is reported', async () => {
       const judge = async (options: Partial<ProxyOptions>, passwords: Record<string, string> | null = null): Promise<unknown> => {
         const complete = optionsWith(options);
         const checks = await Promise.all([on.primary, on.replica].map(member => checkServer(addressOf(member), complete)));
@@ -193,7 +193,7 @@ describe('a proxy in front of servers that nobody tells it of', () => {
   });
 });
 
-describe('a promotion that nobody tells the proxy of', () => {
+describe('an external promotion', () => {
   let on: Servers;
 
   beforeAll(async () => {
@@ -202,7 +202,7 @@ describe('a promotion that nobody tells the proxy of', () => {
   afterEach(() => on.closeProxies());
   afterAll(() => on.bench.close());
 
-  it('is followed: held writes go on, reads never fail, an open transaction goes on, the old primary is not believed again', async () => {
+  it('is followed: held writes resume, reads never fail, an open transaction continues, and the old primary is never used again', async () => {
     const port = await on.proxy();
     const writer = await on.client(port);
     const reader = await on.client(port);

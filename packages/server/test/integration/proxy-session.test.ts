@@ -20,7 +20,7 @@ describe('sessions through the proxy', () => {
     return row === undefined ? undefined : Object.values(row)[0];
   };
 
-  describe('settings hold on every server that a session is served by', () => {
+  describe('settings apply on every server that serves a session', () => {
     const onReplica = (name: string): string =>
       `SELECT current_setting('${name}', true) || CASE WHEN pg_is_in_recovery() THEN ' on a replica' ELSE ' on the primary' END`;
 
@@ -87,7 +87,7 @@ describe('sessions through the proxy', () => {
       );
     });
 
-    test('serializable by default keeps reads on the primary, where they are possible', async () => {
+    test('a serializable default keeps reads on the primary, because replicas do not support it', async () => {
       const c = await client(on);
       await c.query("SET default_transaction_isolation = 'serializable'");
       expect(await answer(c, 'SELECT pg_is_in_recovery()')).toBe(false);
@@ -97,7 +97,7 @@ describe('sessions through the proxy', () => {
   });
 
   describe('state on one backend', () => {
-    test('temporary tables hold reads on the primary until they are dropped with DISCARD', async () => {
+    test('temporary tables keep reads on the primary until DISCARD drops them', async () => {
       const c = await client(on);
       await c.query('CREATE TEMP TABLE mine AS SELECT 1 AS i');
       expect(await answer(c, 'SELECT i FROM mine')).toBe(1);
@@ -114,7 +114,7 @@ describe('sessions through the proxy', () => {
       expect(await answer(b, 'SELECT pg_try_advisory_lock(7)')).toBe(true);
     });
 
-    test('LISTEN hears what others NOTIFY, without a query of its own', async () => {
+    test('an idle client receives notifications after LISTEN', async () => {
       const [a, b] = [await client(on), await client(on)];
       await a.query('LISTEN door');
       const heard = once(a, 'notification');
@@ -131,7 +131,7 @@ describe('sessions through the proxy', () => {
   });
 
   describe('routing', () => {
-    test('a function that writes is run on the primary once a replica has refused it, and then at once', async () => {
+    test('a function that writes is retried on the primary after a replica rejects it, and goes there directly from then on', async () => {
       const c = await client(on);
       await c.query('CREATE TABLE log (t text)');
       await c.query('CREATE FUNCTION sly() RETURNS int LANGUAGE plpgsql STABLE AS $$ BEGIN PERFORM sly_inner(); RETURN 1; END $$');
@@ -141,7 +141,7 @@ describe('sessions through the proxy', () => {
       const refusals = (): number => on.proxy.stats().retries['25006'] ?? 0;
       expect(await answer(c, '/* understudy:replica */ SELECT sly()')).toBe(1);
       expect(await answer(c, 'SELECT count(*)::int FROM log')).toBe(1);
-      // News of the database's functions, which come by themselves, may make the proxy judge the statement anew once more.
+      // A background refresh of the catalog may make the proxy reclassify the statement once more.
       await eventually(async () => {
         const before = refusals();
         expect(await answer(c, '/* understudy:replica */ SELECT sly()')).toBe(1);
@@ -149,7 +149,7 @@ describe('sessions through the proxy', () => {
       }, 'the refusal is remembered');
     });
 
-    test('functions of the database run on replicas if they do nothing but read, whatever they are declared to be', async () => {
+    test('user-defined functions run on replicas if they only read, regardless of their declared volatility', async () => {
       const c = await client(on);
       await c.query('CREATE FUNCTION calm() RETURNS bool LANGUAGE sql STABLE AS $$ SELECT pg_is_in_recovery() $$');
       await c.query('CREATE FUNCTION wild() RETURNS bool LANGUAGE sql VOLATILE AS $$ SELECT pg_is_in_recovery() $$');
@@ -173,7 +173,7 @@ describe('sessions through the proxy', () => {
       expect(await answer(c, 'SHOW understudy.route')).toBe('auto');
     });
 
-    test('a token carries a write to another session', async () => {
+    test('a token makes a write visible to another session', async () => {
       const [writer, reader] = [await client(on), await client(on)];
       await reader.query("SET understudy.consistency = 'session'");
       await writer.query('CREATE TABLE carried (i int)');
@@ -186,7 +186,7 @@ describe('sessions through the proxy', () => {
       await expect(reader.query("SET understudy.token = 'u1:1:1:0/0'")).rejects.toMatchObject({ code: '22023' });
     });
 
-    test('prepared statements run wherever their reads go', async () => {
+    test('prepared statements work on whichever server a read goes to', async () => {
       const c = await client(on);
       const named = { name: 'where', text: 'SELECT pg_is_in_recovery() AS r, $1::int AS i' };
       expect((await c.query({ ...named, values: [1] })).rows).toEqual([{ r: true, i: 1 }]);
@@ -208,7 +208,7 @@ describe('sessions through the proxy', () => {
     test.each([
       [0, 4],
       [2, 32],
-    ])('ends a statement (protocol 3.%i, a key of %i bytes), and a wrong key does not', async (minor, bytes) => {
+    ])('cancels a statement (protocol 3.%i, a key of %i bytes), but not with a wrong key', async (minor, bytes) => {
       const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, {}, minor);
       const key = c.key;
       if (key === null) throw new Error('no key');
@@ -239,7 +239,7 @@ describe('sessions through the proxy', () => {
     const ROW_BYTES = 1_000_000;
     const ROWS = 300;
 
-    test('trap 18: a reader that stops reading does not fill the memory, and gets everything in the end', async () => {
+    test('trap 18: backpressure bounds memory while a client stops reading, and the client still gets everything', async () => {
       const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
       c.socket.pause();
       global.gc?.();

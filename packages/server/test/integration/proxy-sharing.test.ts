@@ -9,13 +9,13 @@ import { client, openProxyBench, type ProxyBench, secondProxy } from './proxy-fi
 const { bind, close, describe: ask, execute, parse, query, SYNC } = frontend;
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 
-/** Clients at once, and what they have to share: whatever one leaves behind on a server connection, another one finds. */
+/** More concurrent clients than pooled connections, so that any state that one client leaves on a backend is found by another. */
 const CLIENTS = 6;
 const SHARED = { poolSize: 3 };
-/** Clients that may hold a connection for themselves and leave one to share. */
+/** Number of clients that can pin a connection while one connection is left to share. */
 const HOLDERS = 2;
 
-describe('clients that share few server connections see nothing of each other', () => {
+describe('clients that share a few backends are isolated from each other', () => {
   let on: ProxyBench;
 
   beforeAll(async () => {
@@ -36,12 +36,12 @@ describe('clients that share few server connections see nothing of each other', 
     opened.push(made);
     return made;
   };
-  // A test that fails half-way must not keep connections from those after it.
+  // A test that fails midway must not keep connections that later tests need.
   afterEach(async () => {
     for (const { socket } of opened.splice(0)) socket.destroy();
     await ended(on.clients.splice(0));
   });
-  /** The first column of every row of an exchange, and the SQLSTATE of every error. */
+  /** Sends the messages, and returns the first column of every row and the SQLSTATE of every error in the response. */
   const told = async (c: WireClient, ...send: Buffer[]): Promise<string[]> => {
     c.send(...send);
     const received = await c.untilReady(send.filter(m => m[0] === 0x51 || m[0] === 0x53).length);
@@ -68,7 +68,7 @@ describe('clients that share few server connections see nothing of each other', 
       }
     };
 
-    test('trap 24: of every kind, reported or not, hold for their own client and nobody else', async () => {
+    test('trap 24: of every kind, reported or not, apply only to their own client', async () => {
       const clients = await several();
       await Promise.all(
         clients.map(async (c, i) => {
@@ -76,7 +76,7 @@ describe('clients that share few server connections see nothing of each other', 
             await c.query(`SELECT set_config('${name}', $1, false)`, [valueOf(name, i)]);
             for (const seen of NAMES.slice(0, NAMES.indexOf(name) + 1)) {
               expect(await answer(c, `SELECT current_setting('${seen}')`)).toBe(valueOf(seen, i));
-              // In a transaction the primary answers, outside of one a replica may.
+              // In a transaction the query runs on the primary; outside of one it may run on a replica.
               await c.query('BEGIN');
               expect(await answer(c, `SELECT current_setting('${seen}')`)).toBe(valueOf(seen, i));
               await c.query(`SET LOCAL work_mem = '99MB'`);
@@ -97,7 +97,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended([...clients, fresh]);
     });
 
-    test('trap 24: a search_path never leads another client to another table', async () => {
+    test('trap 24: the search_path of one client never affects the table that another reads', async () => {
       const [maker] = await several(1);
       for (let i = 0; i < CLIENTS; i++) await maker?.query(`CREATE SCHEMA own${i}; CREATE TABLE own${i}.things AS SELECT ${i} AS owner`);
       const clients = await several();
@@ -111,7 +111,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended(clients);
     });
 
-    test('trap 25: SET that is rolled back, also to a savepoint, is forgotten, whoever is served in between', async () => {
+    test('trap 25: a SET that is rolled back, also to a savepoint, is undone even when other clients run in between', async () => {
       const clients = await several();
       await Promise.all(
         clients.map(async (c, i) => {
@@ -137,7 +137,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended(clients);
     });
 
-    test('trap 25: options of the startup message hold, with escapes and several at once', async () => {
+    test('trap 25: options in the startup message apply, with escapes and several at once', async () => {
       const clients = await Promise.all(
         Array.from({ length: CLIENTS }, (_, i) =>
           client(on, { options: `-c work_mem=${i + 30}MB -c app.name=a\\ b${i} --statement_timeout=${i + 1}min` }),
@@ -160,7 +160,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended(clients);
     });
 
-    test('trap 28: DISCARD ALL and RESET ALL of one client leave the others theirs', async () => {
+    test('trap 28: DISCARD ALL and RESET ALL of one client do not reset the settings of others', async () => {
       const clients = await several();
       await Promise.all(clients.map((c, i) => c.query(`SET work_mem = '${i + 40}MB'`)));
       await clients[0]?.query('DISCARD ALL');
@@ -171,7 +171,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended(clients);
     });
 
-    test('trap 33: row security with SET LOCAL ROLE and a tenant of the transaction', async () => {
+    test('trap 33: row-level security works with SET LOCAL ROLE and a per-transaction tenant', async () => {
       const [maker] = await several(1);
       await maker?.query(
         `CREATE ROLE tenant; CREATE TABLE notes (tenant text, body text); GRANT SELECT ON notes TO tenant;
@@ -209,7 +209,7 @@ describe('clients that share few server connections see nothing of each other', 
       expect(await answer(await client(on), "SELECT current_user || ' ' || session_user")).toBe('postgres postgres');
     });
 
-    test('what one client may not set, or not take back any more, is nobody else’s trouble', async () => {
+    test('a setting that one client may not set, or may no longer reset, does not affect other clients', async () => {
       await sql(on.primary, "CREATE ROLE plain LOGIN PASSWORD 'plain'; CREATE TABLE for_all (i int); GRANT ALL ON for_all TO public");
       const asPlain = (): Promise<pg.Client> => client(on, { user: 'plain', password: 'plain' });
       const NAME = 'session_replication_role';
@@ -233,17 +233,17 @@ describe('clients that share few server connections see nothing of each other', 
       await ended([once, other]);
     });
 
-    test('trap 27: clients with the same settings cost the servers no SET of their own', async () => {
+    test('trap 27: clients with the same settings cause no extra SET on the servers', async () => {
       await sql(on.primary, 'CREATE DATABASE quiet');
       const options = { database: 'quiet', options: '-c DateStyle=iso -c extra_float_digits=2' };
       const [a, b] = [await client(on, options), await client(on, options)];
       await a.query('CREATE TABLE t (i int)');
-      // Connections tell the statistics what they have done when they are told to, not some time; at once, so that each takes another one.
+      // Force the backends to flush their statistics now. The two queries run concurrently, so that each uses a different backend.
       const transactions = async (): Promise<number> => {
         await Promise.all([a, b].map(c => c.query('SELECT pg_stat_force_next_flush(), pg_sleep(0.05)')));
         return Number((await sql(on.primary, "SELECT xact_commit AS n FROM pg_stat_database WHERE datname = 'quiet'"))[0]?.['n']);
       };
-      // Until it is known that no trigger of this database changes a session, each write is looked into.
+      // Until the router knows that no trigger in this database changes session state, it audits the session after every write.
       await eventually(async () => {
         const start = await transactions();
         for (let i = 0; i < 10; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
@@ -277,7 +277,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all(clients.map(c => c.end()));
     });
 
-    test('trap 10: an unnamed statement is still there in the next group, whoever came in between', async () => {
+    test('trap 10: an unnamed statement survives until the next request, even when other clients run in between', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
       for (let round = 0; round < 10; round++) {
         await Promise.all(clients.map((c, i) => told(c, parse('', `SELECT $1::int + ${i}`), ask(statement('')), SYNC)));
@@ -289,7 +289,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all(clients.map(c => c.end()));
     });
 
-    describe('trap 10: what another client has left unnamed on the connection is not there', () => {
+    describe('trap 10: the unnamed statement that another client left on the backend is not visible', () => {
       const BIND = [bind('', ''), execute(), SYNC];
       const text = "SELECT 'of its own'";
       const GROUPS: Readonly<Record<string, readonly (readonly Buffer[])[]>> = {
@@ -313,17 +313,17 @@ describe('clients that share few server connections see nothing of each other', 
         const direct = await WireClient.login(on.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser);
         const [owner, other] = await Promise.all([login(), login()]);
         for (const [i, group] of groups.entries()) {
-          // A text that comes but once is not given a name: it is the unnamed statement of the one connection that both share.
+          // A query text seen only once gets no name on the server, so it becomes the unnamed statement of the one shared backend.
           expect(await told(owner, parse('', `SELECT 'of the owner ${name} ${i}'`), SYNC)).toEqual([]);
           expect(await answers(other, group)).toEqual(await answers(direct, group));
         }
         await Promise.all([owner, other, direct].map(c => c.end()));
-        // Each has connections of its own to servers that have few.
+        // Stop the extra proxy, because it holds connections and the servers have few.
         await on.others.pop()?.stop();
       });
     });
 
-    test('trap 7: what is sent ahead of the answer to a Parse that fails finds no statement', async () => {
+    test('trap 7: messages pipelined behind a failing Parse find no statement', async () => {
       const [c, direct] = [await wire(), await WireClient.login(on.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser)];
       const answers = async (to: WireClient): Promise<string[]> => {
         to.send(parse('s', 'SELECT no_such_column'), parse('', "SELECT 'passed over'"), SYNC);
@@ -352,7 +352,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all(clients.map(c => c.end()));
     });
 
-    test('trap 12: DEALLOCATE ALL and DISCARD ALL of one client leave the statements of others', async () => {
+    test('trap 12: DEALLOCATE ALL and DISCARD ALL of one client keep the statements of others', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
       await Promise.all(clients.map((c, i) => told(c, parse('s', `SELECT ${i}`), SYNC)));
       expect(await told(clients[0] as WireClient, query('DEALLOCATE ALL'))).toEqual([]);
@@ -364,7 +364,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all(clients.map(c => c.end()));
     });
 
-    test('trap 13: a PREPARE that fails, or that another client made, is nothing to execute', async () => {
+    test('trap 13: a PREPARE that failed, or that belongs to another client, cannot be executed', async () => {
       const [a, b, c] = await Promise.all([wire(), wire(), wire()]);
       for (let round = 0; round < 10; round++) {
         const name = `p${round}`;
@@ -385,7 +385,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all([a, b, c].map(x => x.end()));
     });
 
-    test('trap 7: a Parse that fails does not spoil the same statement for others', async () => {
+    test('trap 7: a failed Parse does not break the same statement for other clients', async () => {
       const [a, b] = await Promise.all([wire(), wire()]);
       const text = 'SELECT i FROM made_later';
       expect(await told(a, parse('s', text), SYNC)).toEqual(['error 42P01']);
@@ -398,13 +398,13 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all([a.end(), b.end()]);
     });
 
-    test('trap 14: after a change of the table, statements prepared anew work for everybody', async () => {
+    test('trap 14: statements prepared again after a table change work for all clients', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
       const [maker] = await several(1);
       await maker?.query('CREATE TABLE shifting AS SELECT 1 AS a');
       await Promise.all(clients.map(c => told(c, parse('s', 'SELECT * FROM shifting'), bind('', 's'), execute(), SYNC)));
       await maker?.query('ALTER TABLE shifting ADD COLUMN b int DEFAULT 2');
-      // PostgreSQL itself refuses the old plan (0A000); a statement of another name has the same text and must be right at once.
+      // PostgreSQL itself rejects the old plan (0A000). A statement with the same text but another name must work immediately.
       await Promise.all(
         clients.map(async c => {
           c.send(parse('s2', 'SELECT * FROM shifting'), ask(statement('s2')), bind('', 's2'), execute(), SYNC);
@@ -419,7 +419,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all(clients.map(c => c.end()));
     });
 
-    test('trap 15: a client may keep more statements than a server connection does', async () => {
+    test('trap 15: a client may keep more statements than a backend caches', async () => {
       const [a, b] = await Promise.all([wire(), wire()]);
       const COUNT = 1_200;
       for (let from = 0; from < COUNT; from += 200) {
@@ -448,7 +448,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended([fresh]);
     });
 
-    test('advisory locks: held until unlocked, gone with their client', async () => {
+    test('advisory locks are held until they are unlocked or their client disconnects', async () => {
       const [a, b, ...others] = (await several()) as [pg.Client, pg.Client, ...pg.Client[]];
       await a.query('SELECT pg_advisory_lock(11)');
       for (const c of [b, ...others]) expect(await answer(c, 'SELECT pg_try_advisory_lock(11)')).toBe(false);
@@ -487,7 +487,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended([a, b]);
     });
 
-    test('trap 8: a portal with a row limit goes on where it was', async () => {
+    test('trap 8: a portal with a row limit resumes where it stopped', async () => {
       const clients = await Promise.all(Array.from({ length: HOLDERS }, () => wire()));
       await Promise.all(clients.map(c => told(c, query('BEGIN'))));
       await Promise.all(
@@ -502,7 +502,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all(clients.map(c => c.end()));
     });
 
-    test('trap 45: a client that leaves in a transaction leaves nothing of it', async () => {
+    test('trap 45: the open transaction of a client that disconnects leaves no trace', async () => {
       const [maker] = await several(1);
       await maker?.query('CREATE TABLE left_behind (i int primary key)');
       for (let round = 0; round < 10; round++) {
@@ -524,7 +524,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended(clients);
     });
 
-    test('trap 20: a COPY that fails or is given up leaves the connection usable for the next', async () => {
+    test('trap 20: a failed or abandoned COPY leaves the backend usable for the next client', async () => {
       const [maker] = await several(1);
       await maker?.query('CREATE TABLE copied (i int)');
       const data = (text: string): Buffer => frame(0x64, Buffer.from(text));
@@ -547,7 +547,7 @@ describe('clients that share few server connections see nothing of each other', 
       await ended(clients);
     });
 
-    test('trap 43: a connection that its server has closed is not handed out', async () => {
+    test('trap 43: a connection that its server has closed is not checked out', async () => {
       const clients = await several();
       await Promise.all(clients.map(c => c.query('SELECT 1')));
       for (const server of [on.primary, ...on.replicas]) {
@@ -580,7 +580,7 @@ describe('clients that share few server connections see nothing of each other', 
       await Promise.all([...victims, ...cancellers].map(c => c.end()));
     });
 
-    test('trap 23: a storm of cancels, right and wrong, costs nobody else anything', async () => {
+    test('trap 23: a flood of valid and invalid cancel requests does not affect other clients', async () => {
       const [target, bystander] = await Promise.all([wire(), wire()]);
       target.send(query('SELECT pg_sleep(60)'));
       await eventually(
@@ -600,13 +600,13 @@ describe('clients that share few server connections see nothing of each other', 
   });
 
   describe('streams', () => {
-    test('trap 17: a client that only writes, then only reads, gets every answer', async () => {
+    test('trap 17: a client that sends everything before it reads gets every response', async () => {
       const c = await wire();
       const COUNT = 400;
       const payload = 'x'.repeat(50_000);
       c.socket.pause();
       for (let i = 0; i < COUNT; i++) c.send(parse('', 'SELECT $1::text'), bind('', '', [`${i}${payload}`]), execute(), SYNC);
-      // All of it is more than any buffer on the way: nothing moves until somebody reads.
+      // The data exceeds all buffers in between, so everything stalls until the client reads.
       await eventually(
         async () =>
           (
@@ -623,7 +623,7 @@ describe('clients that share few server connections see nothing of each other', 
       await c.end();
     });
 
-    test('trap 16: a Bind of 65,535 parameters, and messages that come byte by byte', async () => {
+    test('trap 16: a Bind with 65,535 parameters, and messages that arrive byte by byte', async () => {
       const c = await wire();
       const COUNT = 65_535;
       const list = Array.from({ length: COUNT }, (_, i) => `$${i + 1}::int`).join(',');
@@ -650,7 +650,7 @@ describe('clients that share few server connections see nothing of each other', 
       await c.end();
     });
 
-    test('trap 19: one row of 100 MB passes through in pieces', async () => {
+    test('trap 19: a row of 100 MB is streamed through in chunks', async () => {
       const c = await wire();
       const BYTES = 100_000_000;
       c.send(query(`SELECT repeat('x', ${BYTES})`));
@@ -661,7 +661,7 @@ describe('clients that share few server connections see nothing of each other', 
   });
 
   describe('logins', () => {
-    test("trap 39: one that fails is nobody else's failure, and its reason is the server's own", async () => {
+    test('trap 39: a failed login does not affect others, and reports the error of the server', async () => {
       for (const text of [
         "CREATE ROLE reader LOGIN PASSWORD 'pw'",
         'CREATE DATABASE closed',
@@ -686,7 +686,7 @@ describe('clients that share few server connections see nothing of each other', 
       expect(await answer(await client(on, { user: 'reader', password: 'pw' }), 'SELECT current_user::text')).toBe('reader');
     });
 
-    test('trap 16: a startup message that comes byte by byte, and one of nearly the greatest size', async () => {
+    test('trap 16: a startup message that arrives byte by byte, and one close to the maximum size', async () => {
       const c = await wire({ options: `-c app.long=${'x'.repeat(9_000)}` });
       expect(await told(c, query("SELECT length(current_setting('app.long'))"))).toEqual(['9000']);
       await c.end();

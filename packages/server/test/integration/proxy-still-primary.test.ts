@@ -17,7 +17,7 @@ async function proven(): Promise<number> {
   return Number(rows.find(({ name }) => name === 'floors.proven')?.value);
 }
 
-/** Reads until one of them needed no question to the primary. */
+/** Reads repeatedly until a read needs no probe of the primary. */
 async function untilProven(): Promise<void> {
   await eventually(async () => {
     for (let i = 0; i < 50; i++) await count();
@@ -27,14 +27,14 @@ async function untilProven(): Promise<void> {
   }, 'a read needs no question to the primary');
 }
 
-/** With a delay, a read that does not ask the primary when it should gets an old answer. */
+/** Sets the replica's apply delay. With a delay, a read that wrongly skips the probe returns stale data. */
 async function delayReplay(by: string): Promise<void> {
   await sql(n2, `ALTER SYSTEM SET recovery_min_apply_delay = '${by}'`);
   await sql(n2, 'SELECT pg_reload_conf()');
   await eventually(async () => (await sql(n2, 'SHOW recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === by, 'the delay');
 }
 
-/** What the replica answers without a question to the primary, and will go on answering. */
+/** Waits until reads skip the probe, then delays replay. Returns the row count, which the replica will keep returning. */
 async function lastOnReplica(): Promise<number> {
   await untilProven();
   const last = await count();
@@ -50,7 +50,7 @@ async function leave(of: pg.Client): Promise<void> {
   await eventually(async () => !existsSync(`/proc/${pid}`), 'its process is gone');
 }
 
-describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where the router is alone with a primary on its machine', () => {
+describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, when the router is the only client of a primary on the same machine', () => {
   beforeAll(async () => {
     on = await openProxyBench(1, { freshWaitMs: 50 });
     n2 = on.replicas[0] as Member;
@@ -62,7 +62,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
   afterAll(() => on?.close());
   afterEach(() => delayReplay('0'));
 
-  test('see what a client has written that came past the router and is gone again', async () => {
+  test('see the write of a direct client that has disconnected', async () => {
     const before = await lastOnReplica();
     const stranger = await direct(on);
     await stranger.query('SET synchronous_commit = off; INSERT INTO t VALUES (1)');
@@ -70,7 +70,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     expect(await count()).toBe(before + 1);
   });
 
-  test('see what a client has written that came past the router and stays', async () => {
+  test('see the write of a direct client that is still connected', async () => {
     const before = await lastOnReplica();
     const stranger = await direct(on);
     await stranger.query('INSERT INTO t VALUES (2)');
@@ -78,7 +78,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     await leave(stranger);
   });
 
-  test('see what was written past the router while other reads are under way', async () => {
+  test('see a direct write while other reads are in flight', async () => {
     const endless = (await client(on)).query('/* understudy:replica */ SELECT pg_sleep(3600)').catch(() => undefined);
     const sleeping = `FROM pg_stat_activity WHERE wait_event = 'PgSleep'`;
     await eventually(async () => (await sql(n2, `SELECT ${sleeping}`)).length === 1, 'it is under way');
@@ -91,7 +91,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     await endless;
   });
 
-  test('ask the primary as long as a stranger is connected, however idle', async () => {
+  test('probe the primary while a direct client is connected, even an idle one', async () => {
     const stranger = await direct(on);
     const before = await proven();
     for (let i = 0; i < 500; i++) await count();
@@ -100,7 +100,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     await untilProven();
   });
 
-  test('see what was written through the router, also in a transaction that was open all the time', async () => {
+  test('see a write through the router, also from a transaction that was open the whole time', async () => {
     const writer = await client(on);
     await writer.query('BEGIN; INSERT INTO t VALUES (3)');
     const before = await lastOnReplica();
@@ -108,7 +108,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     expect(await count()).toBe(before + 1);
   });
 
-  test('ask the primary as long as a statement of the router is at work there', async () => {
+  test('probe the primary while a routed statement is running there', async () => {
     const [holder, waiter] = [await client(on), await client(on)];
     await holder.query('SELECT pg_advisory_lock(1)');
     await waiter.query('BEGIN; SELECT pg_advisory_xact_lock(2)');
@@ -123,7 +123,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     await waiter.query('COMMIT');
   });
 
-  test('ask the primary as long as it works for a client of the router that has left', async () => {
+  test('probe the primary while it runs a statement for a client that has disconnected', async () => {
     const [holder, leaver] = [await client(on), await client(on)];
     await holder.query('SELECT pg_advisory_lock(3)');
     await leaver.query('BEGIN; SELECT pg_advisory_xact_lock(4)');
@@ -138,7 +138,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     await holder.query('SELECT pg_advisory_unlock(3)');
   });
 
-  test('ask the primary while somebody logs in who may turn out to be more than a replica', async () => {
+  test('probe the primary while a login is in progress that may turn out not to be a replica', async () => {
     await untilProven();
     let tellPassword: ((password: string) => void) | undefined;
     const password = (): Promise<string> => new Promise(resolve => (tellPassword = resolve));
@@ -155,7 +155,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, where th
     expect(after).toBe(before);
   });
 
-  test('see what was written through another router', async () => {
+  test('see a write through another router', async () => {
     const writer = await client(await secondProxy(on, {}));
     await writer.query('INSERT INTO t SELECT 4 WHERE false');
     for (let i = 0; i < 300; i++) await count();

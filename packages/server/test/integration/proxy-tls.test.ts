@@ -42,17 +42,17 @@ describe('TLS at the proxy', () => {
     await rm(directory, { recursive: true, force: true });
   });
 
-  test('a client that verifies the certificate is served, with the password bound to the channel', async () => {
+  test('a client that verifies the certificate connects with channel binding', async () => {
     const config = { host: 'localhost', ssl: { ca: authority.cert }, enableChannelBinding: true } as Parameters<typeof client>[1];
     const c = await client(on, config);
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
 
-  test('a client that trusts somebody else is not', async () => {
+  test('a client that trusts a different authority cannot connect', async () => {
     await expect(client(on, { host: 'localhost', ssl: true })).rejects.toThrow(/self.signed|certificate/);
   });
 
-  test('a client without TLS is served too', async () => {
+  test('a client without TLS can connect too', async () => {
     const c = await client(on);
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
@@ -70,7 +70,7 @@ describe('TLS at the proxy', () => {
     await expect(once(old, 'secureConnect')).rejects.toThrow();
   });
 
-  test.each(['TLSv1.2', 'TLSv1.3'] as const)('trap 37: %s, begun at once, needs the protocol to be named', async version => {
+  test.each(['TLSv1.2', 'TLSv1.3'] as const)('trap 37: direct %s requires ALPN', async version => {
     const versions = { minVersion: version, maxVersion: version };
     const named = connectTls({ host: 'localhost', port: on.port, ca: authority.cert, ALPNProtocols: ['postgresql'], ...versions });
     await once(named, 'secureConnect');
@@ -125,7 +125,7 @@ describe('mutual TLS at the proxy', () => {
 
   afterAll(() => on?.close());
 
-  test('a certificate of the authority lets a client try its password', async () => {
+  test('a certificate from the authority lets a client proceed to password authentication', async () => {
     const own = await issueCertificate(authority, ['ann'], Date.now());
     const c = await client(on, { host: 'localhost', ssl: { ca: authority.cert, ...own } });
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
@@ -134,13 +134,13 @@ describe('mutual TLS at the proxy', () => {
     });
   });
 
-  test('none, or one of somebody else, does not', async () => {
+  test('a client with no certificate, or one from another authority, is rejected', async () => {
     const stranger = await issueCertificate(await createAuthority('other', Date.now()), ['ann'], Date.now());
     await expect(client(on, { host: 'localhost', ssl: { ca: authority.cert } })).rejects.toThrow();
     await expect(client(on, { host: 'localhost', ssl: { ca: authority.cert, ...stranger } })).rejects.toThrow();
   });
 
-  test('nor does a connection without TLS, which may only cancel', async () => {
+  test('a connection without TLS may only send a cancel request', async () => {
     const c = await WireClient.raw(on.port);
     c.send(startupMessage(new Map([['user', 'postgres']])));
     const { type, frame } = await c.next();
@@ -151,7 +151,7 @@ describe('mutual TLS at the proxy', () => {
   });
 });
 
-test("a key that is not the certificate's is found at once", async () => {
+test('a key that does not match the certificate is detected immediately', async () => {
   const authority = await createAuthority('test', Date.now());
   const [one, other] = [await issueCertificate(authority, ['a'], Date.now()), await issueCertificate(authority, ['b'], Date.now())];
   await expect(ClientTls.create({ cert: one.cert, key: other.key, ...PLAIN })).rejects.toThrow(/key values mismatch/);

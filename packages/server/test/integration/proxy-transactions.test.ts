@@ -12,7 +12,7 @@ beforeAll(async () => {
     `CREATE TABLE t (i int); INSERT INTO t VALUES (1), (2); CREATE SEQUENCE numbers; CREATE UNLOGGED TABLE quick AS SELECT 3 AS x;
      CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1'; CREATE FUNCTION fails() RETURNS int LANGUAGE sql AS 'SELECT 1 / 0'`,
   );
-  // What this client has drawn stays on the connection that the others get.
+  // This leaves a lastval on the backend that the other clients will get.
   await (await client(on)).query("SELECT nextval('numbers')");
 });
 
@@ -20,7 +20,7 @@ afterAll(() => on?.close());
 
 const HOLD = 'declare c cursor with hold for select 1 union all select 2';
 
-describe('a transaction has the answers of one server', () => {
+describe('a transaction gets the same results as on a plain server', () => {
   test.each([
     [
       'modes after BEGIN',
@@ -63,7 +63,7 @@ describe('a transaction has the answers of one server', () => {
     expect(router).toEqual(plain);
   });
 
-  test('an error of the router itself fails the transaction', async () => {
+  test('an error from the router itself aborts the transaction', async () => {
     const c = await client(on);
     await answersOf(c, ['begin', 'insert into t values (77)']);
     expect(await answersOf(c, ["set understudy.consistency = 'no such level'", 'select 1'])).toEqual([
@@ -74,7 +74,7 @@ describe('a transaction has the answers of one server', () => {
   });
 });
 
-test('a snapshot that one transaction exports is joined by others', async () => {
+test('a snapshot exported by one transaction can be imported by others', async () => {
   for (const begin of ['begin isolation level repeatable read', 'begin isolation level repeatable read read only']) {
     const lead = await client(on);
     await lead.query(begin);
@@ -90,7 +90,7 @@ test('a snapshot that one transaction exports is joined by others', async () => 
   }
 });
 
-test('BEGIN costs no server: it goes with the first statement', async () => {
+test('BEGIN needs no server, because it is sent with the first statement', async () => {
   const c = await client(on);
   const whole = on.topology.current();
   on.topology.set({ ...whole, primary: { kind: 'absent', reason: 'for this test' } });
@@ -100,14 +100,14 @@ test('BEGIN costs no server: it goes with the first statement', async () => {
   expect(await written).toEqual(['INSERT [] T', 'ROLLBACK [] I']);
 });
 
-describe('a read-only transaction goes on when its replica is lost', () => {
+describe('a read-only transaction whose replica is lost', () => {
   const takeAway = async (): Promise<void> => {
     const whole = on.topology.current();
     on.topology.set({ ...whole, replicas: [] });
     on.topology.set(whole);
   };
 
-  test('where all that it was told still holds', async () => {
+  test('continues if the replay returns the same results', async () => {
     const c = await client(on);
     await answersOf(c, ['begin isolation level repeatable read read only', 'savepoint a', 'select i from t order by i']);
     expect(await lastRoute(c)).toMatch(/^n2/);
@@ -115,7 +115,7 @@ describe('a read-only transaction goes on when its replica is lost', () => {
     expect(await answersOf(c, ['select 4', 'commit'])).toEqual(['SELECT [[4]] T', 'COMMIT [] I']);
   });
 
-  test('and is told to begin anew where it does not', async () => {
+  test('fails with 40001 if the replay returns different results', async () => {
     const [c, other] = [await client(on), await direct(on)];
     await answersOf(c, ['begin isolation level repeatable read read only', 'select count(*) from t']);
     await other.query('insert into t values (6)');
@@ -129,8 +129,8 @@ describe('a read-only transaction goes on when its replica is lost', () => {
   });
 });
 
-test('without its BEGIN nothing of a transaction runs', async () => {
-  // A standby refuses to begin a transaction that writes: what comes right behind must not run by itself.
+test('no statement of a transaction runs if its BEGIN fails', async () => {
+  // A standby refuses to begin a read-write transaction. The statement sent right behind BEGIN must not run in autocommit mode.
   const [replica] = on.replicas;
   const c = await direct(on, { port: replica?.spec.settings.port ?? 0 });
   await expect(c.query('begin read write')).rejects.toMatchObject({ code: '0A000' });

@@ -15,10 +15,10 @@ beforeAll(async () => {
 });
 afterAll(() => bench?.close());
 
-test('a refused question has failed its transaction by the time that the asker hears of it', async () => {
+test('when an internal query is rejected, the connection already shows its transaction as aborted', async () => {
   const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
   const connection = await openAsRouter({ host: '127.0.0.1', port }, { ...optionsWith({}), router });
-  // The server sends its error and that it is ready one by one: how they arrive is chance.
+  // The server sends ErrorResponse and ReadyForQuery separately. Repeat, because they may or may not arrive together.
   for (let time = 0; time < 50; time += 1) {
     await connection.ask('BEGIN');
     await expect(connection.ask('SELECT 1 / 0')).rejects.toThrow(StatementRefused);

@@ -1,12 +1,11 @@
+// Gives each test a fresh cluster by copying the files of one that was prepared once.
+
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 import { type Bench, type Member, openBench } from './postgres-fixture.ts';
 import { openCluster, type OpenCluster, startReplica } from './proxy-fixture.ts';
 
-/**
- * Servers that were stopped as each of some tests is to find them: to copy their files and start the copies costs a fraction of making them anew,
- * where a test kills its primary.
- */
+/** A cluster that is prepared once and then shut down. Tests that kill their primary each start a copy of it, which is much faster than creating a new cluster. */
 export class StoppedCluster {
   readonly #bench: Bench;
   readonly #members: readonly Member[];
@@ -19,17 +18,17 @@ export class StoppedCluster {
   static async make(replicaCount: number, prepare: (primary: Member) => Promise<unknown>): Promise<StoppedCluster> {
     const { bench, primary, replicas } = await openCluster(replicaCount);
     await prepare(primary);
-    // A primary that shuts down gives its replicas its last record.
+    // Stop the primary first: a clean shutdown sends its last WAL record to the replicas.
     for (const { server } of [primary, ...replicas]) await server.stop(20_000);
     return new StoppedCluster(bench, [primary, ...replicas]);
   }
 
-  /** Running copies, with ports of their own. */
+  /** Copies the servers and starts the copies on new ports. */
   async open(): Promise<OpenCluster> {
     const bench = await openBench('embedded');
     const copy = async (of: Member): Promise<Member> => {
       const member = await bench.member(of.id);
-      // With owners and modes, and without copying the bytes where the file system can.
+      // `cp -a` keeps owners and modes, and avoids copying the bytes on file systems that support it.
       await promisify(execFile)('cp', ['-a', of.spec.paths.memberDirectory, member.spec.paths.memberDirectory]);
       return member;
     };

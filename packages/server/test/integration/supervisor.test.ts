@@ -48,18 +48,18 @@ async function serversOf(...ids: readonly string[]): Promise<number> {
   return found.flat().length;
 }
 
-/** What must be so after every end: no process, no lock, no runtime file. */
+/** Checks what must hold after every stop: no processes, no lock and no runtime file. */
 async function expectNothingLeft(): Promise<void> {
   expect(await serversOf('n1', 'n2', 'n3')).toBe(0);
   expect(lockHolder(paths.lock)).toBeNull();
   expect(existsSync(paths.runtime)).toBe(false);
 }
 
-// Each test starts the cluster that the one before has left.
+// Each test starts the cluster that the previous test left behind.
 describe('a supervisor', () => {
   beforeAll(newDirectory);
 
-  test('that is stopped while a member is being copied leaves nothing behind, and the next one finishes the work', async () => {
+  test('that is stopped during a clone leaves nothing running, and the next one finishes the clone', async () => {
     const first = await start();
     await eventually(
       async () => first.facade.eventsAfter(0, 1000).some(({ kind }) => kind === 'clone-started'),
@@ -75,7 +75,7 @@ describe('a supervisor', () => {
     await expectNothingLeft();
   });
 
-  test('leaves no server behind whose agent was dead at the moment of the stop', async () => {
+  test('stops a server whose agent was dead when the stop began', async () => {
     const supervisor = await start();
     const { members } = await supervisor.whenHealthy(60_000);
     for (const { agentPid } of members) process.kill(agentPid!, 'SIGKILL');
@@ -84,7 +84,7 @@ describe('a supervisor', () => {
     await expectNothingLeft();
   });
 
-  test('gives a name again only when nothing is left of its last bearer', async () => {
+  test('reuses a member name only after the previous member is completely removed', async () => {
     const supervisor = await start();
     await supervisor.whenHealthy(60_000);
     for (let round = 0; round < 2; round++) {
@@ -95,7 +95,7 @@ describe('a supervisor', () => {
     }
   });
 
-  test('two replicas that join at once get ports of their own', async () => {
+  test('gives different ports to two replicas that are added concurrently', async () => {
     const supervisor = await start();
     await supervisor.whenHealthy(60_000);
     const add = () => supervisor.facade.perform({ kind: 'add-replica' }, 60_000);
@@ -106,7 +106,7 @@ describe('a supervisor', () => {
   });
 });
 
-test('a replica that is closed when its primary is lost takes over with every acknowledged commit', async () => {
+test('a replica that accepts no connections when its primary is lost takes over with every acknowledged commit', async () => {
   await newDirectory();
   const supervisor = await start();
   await supervisor.whenHealthy(60_000);
@@ -119,7 +119,7 @@ test('a replica that is closed when its primary is lost takes over with every ac
   };
   const [writer, other, replica] = [await open('primary'), await open('primary'), await open('replica')];
   await other.query('CREATE TABLE t (i int)');
-  // More than PostgreSQL keeps in memory of one transaction: whoever starts from a checkpoint within it is closed until it ends.
+  // Use more subtransactions than PostgreSQL caches. A replica that starts from a checkpoint inside this transaction accepts no connections until it ends.
   await writer.query(`BEGIN; ${Array.from({ length: 70 }, (_, i) => `SAVEPOINT s${i}; INSERT INTO t VALUES (-1)`).join('; ')}`);
   await other.query('CHECKPOINT');
   const { rows } = await other.query('SELECT pg_current_wal_flush_lsn() AS lsn');
@@ -141,10 +141,10 @@ test('a replica that is closed when its primary is lost takes over with every ac
   await Promise.all([writer, other, replica, after].map(client => client.end().catch(() => undefined)));
 });
 
-describe('a directory', () => {
+describe('a cluster directory', () => {
   beforeEach(newDirectory);
 
-  test('that another supervisor holds is not touched, whatever its ports', async () => {
+  test('that another supervisor has locked is not touched, even with different ports', async () => {
     const cluster = await prepareCluster(settings(), paths.root);
     const before = readFileSync(paths.marker, 'utf8');
     const again = prepareCluster(settings({ port: await freePort() }), paths.root);
@@ -154,7 +154,7 @@ describe('a directory', () => {
     cluster.lock.release();
   });
 
-  test('of a cluster is read under the lock only', async () => {
+  test('is read only while its lock is held', async () => {
     const first = await prepareCluster(settings(), paths.root);
     first.lock.release();
     const lock = lockDirectory(paths.lock);
@@ -169,7 +169,7 @@ describe('a directory', () => {
     second.lock.release();
   });
 
-  test('can be passed through by the account of PostgreSQL, and its secrets read by nobody, under any umask', async () => {
+  test('can be traversed by the PostgreSQL account and keeps its secrets private, under any umask', async () => {
     const umask = process.umask(0o077);
     try {
       const cluster = await prepareCluster(settings(), paths.root);
@@ -182,8 +182,8 @@ describe('a directory', () => {
     expect([paths.secrets, paths.state].map(mode)).toEqual(['600', '600']);
   });
 
-  test('in which data from elsewhere has not arrived becomes no empty cluster', async () => {
-    // It says what it is, and holds nothing else.
+  test('with an unfinished import does not become an empty cluster', async () => {
+    // A backup that has its metadata file but no data.
     const directory = mkdtempSync(join(root, 'backup-'));
     writeFileSync(join(directory, 'backup.json'), JSON.stringify({ schema: 1, serverVersion: '18.0' }));
     const restoring = prepareCluster(settings(), paths.root, { origin: { kind: 'backup', directory }, progress: () => undefined });
@@ -192,7 +192,7 @@ describe('a directory', () => {
     expect(existsSync(paths.state)).toBe(false);
   });
 
-  test('stays untouched when a port of a new cluster is taken', async () => {
+  test('is not created when a port of the new cluster is in use', async () => {
     const holder = await prepareCluster(settings(), paths.root);
     holder.lock.release();
     const elsewhere = clusterPaths(join(root, 'never-made'));

@@ -25,7 +25,7 @@ describe('the log', () => {
     log.event(draft('server-exited', 'It was killed.'));
   };
 
-  it('is one object a line where nobody looks', () => {
+  it('writes one JSON object per line when the output is not a terminal', () => {
     const lines = logged({}, false, say).trimEnd().split('\n');
     expect(lines.map(line => JSON.parse(line) as object)).toEqual([
       { time: expect.stringMatching(/^\d{4}-\d\d-\d\dT[\d:.]+Z$/), level: 'info', name: 'member n1', message: 'It runs.' },
@@ -42,7 +42,7 @@ describe('the log', () => {
     ]);
   });
 
-  it('is lines for eyes on a terminal, and as it is told to be otherwise', () => {
+  it('writes plain lines on a terminal, unless a format is set', () => {
     const pretty = 'It runs.\nserver-exited  It was killed.\n';
     expect(logged({}, true, say)).toBe(pretty);
     expect(logged({ format: 'pretty' }, false, say)).toBe(pretty);
@@ -54,7 +54,7 @@ describe('the log', () => {
     ['info', 2],
     ['warn', 1],
     ['error', 0],
-  ] as const)('at level %s says %d of three lines', (level, count) => {
+  ] as const)('at level %s writes %d of three lines', (level, count) => {
     const text = logged({ level }, true, log => {
       log.event(draft('following'));
       log.info('It runs.');
@@ -63,7 +63,7 @@ describe('the log', () => {
     expect(text.split('\n').length - 1).toBe(count);
   });
 
-  it('says loudly what costs data or needs a person', () => {
+  it('logs events at error level if they risk data or need an operator', () => {
     const loud = (Object.keys(EVENT_KINDS) as EventKind[]).filter(kind => levelOf(kind) === 'error');
     expect(loud).toEqual(['protection-lost', 'data-lost', 'alarm', 'backup-unproven', 'archive-failing', 'archive-gap']);
   });

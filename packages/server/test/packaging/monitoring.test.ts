@@ -5,9 +5,9 @@ import { fullName, type MetricName, METRICS, specOf } from '../../src/api/metric
 
 const read = (file: string): string => readFileSync(new URL(`../../../../docs/monitoring/${file}`, import.meta.url), 'utf8');
 
-/** Labels that Prometheus itself puts on. */
+/** Labels that Prometheus adds when it scrapes. */
 const SCRAPED = ['job', 'instance'];
-/** Series of each metric, with the labels that may be asked of it. */
+/** The series of each metric, with the labels that queries may use. */
 const SERIES = new Map(
   (Object.keys(METRICS) as MetricName[]).flatMap(name => {
     const { type, labels } = specOf(name);
@@ -35,7 +35,7 @@ const dashboard = (JSON.parse(read('grafana.json')) as Dashboard).panels.flatMap
 );
 const alerts = (parse(read('alerts.yaml')) as Rules).groups.flatMap(({ rules }) => rules.map(({ alert, expr }) => [alert, expr] as const));
 
-describe('what watches a cluster asks for nothing that it does not say', () => {
+describe('the monitoring files use only exported metrics and labels', () => {
   test.each([...dashboard, ...alerts])('%s: %s', (_name, expr) => {
     const asked = [...expr.matchAll(/\b(understudy_\w+)(?:\{([^}]*)\})?/g)];
     if (asked.length === 0) expect(expr).toContain('up{job="understudy"}');
@@ -46,18 +46,18 @@ describe('what watches a cluster asks for nothing that it does not say', () => {
     }
   });
 
-  test('every alert says what it means and what to do', () => {
+  test('every alert has a summary and a description', () => {
     for (const { rules } of (parse(read('alerts.yaml')) as Rules).groups) {
       for (const { annotations } of rules) expect(Object.keys(annotations)).toEqual(['summary', 'description']);
     }
   });
 
-  test('the dashboard shows every number of the router and of the members', () => {
+  test('the dashboard shows every router and member metric', () => {
     const shown = dashboard.map(([, expr]) => expr).join('\n');
     const missing = (Object.keys(METRICS) as MetricName[])
       .filter(name => name.startsWith('router_') || name.startsWith('member_'))
       .filter(name => !shown.includes(fullName(name)));
-    // Facts for alerts and joins rather than pictures.
+    // These are meant for alerts and joins rather than graphs.
     expect(missing).toEqual([
       'member_up',
       'member_timeline',

@@ -12,8 +12,8 @@ import { testDirectory } from '../store/fixture.ts';
 const PACKAGING = fileURLToPath(new URL('../../../../packaging/', import.meta.url));
 const read = (file: string): string => readFileSync(join(PACKAGING, file), 'utf8');
 
-/** No container engine is at hand: what can be known without one is checked here. */
-describe('what is packaged', () => {
+/** The tests have no container engine, so they check the files statically. */
+describe('packaging files', () => {
   const program = createProgram({ env: {}, cwd: '/' } as CommandContext, () => undefined, '0');
   const commands = program.commands.map(command => command.name());
 
@@ -25,7 +25,7 @@ describe('what is packaged', () => {
     if (understudy !== undefined) expect(commands).toContain(understudy);
     const text = read(`systemd/${unit}`);
     expect(text).toMatch(/^WorkingDirectory=\/etc\/understudy$/m);
-    // The first machine is started while nobody else is there, tries as long as it takes, and leaves the way to PostgreSQL's data open.
+    // The first machine starts before the others, so its units must retry indefinitely. PostgreSQL's account must be able to traverse the state directory.
     expect(text).toMatch(/^Type=exec$/m);
     expect(text).toMatch(/^StartLimitIntervalSec=0$/m);
     // By default systemd waits for 90 s.
@@ -33,7 +33,7 @@ describe('what is packaged', () => {
     expect(text).toMatch(/^StateDirectory=understudy\nStateDirectoryMode=0711$/m);
   });
 
-  test('the port that systemd holds open for a proxy is the one that init writes, and its service brings it along', () => {
+  test("the proxy's socket unit has the port that init writes, and the service requires it", () => {
     const socket = read('systemd/understudy-proxy.socket');
     const layout = { cluster: 'main', etcd: [], members: [], proxies: ['10.0.0.1'], dataDirectory: '/d', provider: 'embedded' } as const;
     const { port } = parse(filesOf(layout, '10.0.0.1').get('proxy.yaml')!) as { port: number };
@@ -43,7 +43,7 @@ describe('what is packaged', () => {
     expect(service).toMatch(/^Also=understudy-proxy\.socket$/m);
   });
 
-  test('the image runs nothing as root, and from no moving base', () => {
+  test('the image does not run as root, and pins its base image', () => {
     const lines = read('docker/Dockerfile').split('\n');
     const bases = lines.filter(line => line.startsWith('FROM '));
     expect(bases.length).toBeGreaterThan(0);
@@ -52,7 +52,7 @@ describe('what is packaged', () => {
     expect(lines).toContain('ENTRYPOINT ["understudy"]');
   });
 
-  test('nothing gets into the image but the packages: no checkout, and no secrets that lie in it', () => {
+  test('only the packages are copied into the image, not the checkout or its secrets', () => {
     const copied = read('docker/Dockerfile').match(/^(COPY|ADD) (?!--from=).+$/gm);
     expect(copied).toEqual(['COPY understudy-packages/ /tmp/packages/']);
     const context = read('../.dockerignore')
@@ -75,7 +75,7 @@ describe('what is packaged', () => {
     }
   });
 
-  test('the Kubernetes manifests hang together, and their configuration is taken', () => {
+  test('the Kubernetes manifests are consistent, and their configuration is valid', () => {
     const documents = parseAllDocuments(read('kubernetes/understudy.yaml')).map(document => {
       expect(document.errors).toEqual([]);
       return document.toJS() as { kind: string; metadata: { name: string }; spec: Record<string, never>; data?: Record<string, string> };
@@ -115,7 +115,7 @@ describe('what is packaged', () => {
         file === 'member.yaml' ? 'machine' : 'off',
       ]);
     }
-    // What asks the API of a member does so as it is served.
+    // Probes must use the scheme that the member's API serves.
     const probes = [...read('kubernetes/understudy.yaml').matchAll(/httpGet: (\{.*\})/g)].map(([, probe]) => parse(probe!) as object);
     expect(probes).toHaveLength(2);
     for (const probe of probes) expect(probe).toMatchObject({ port: 'api', scheme: 'HTTPS' });

@@ -6,7 +6,7 @@ import { withoutIncludes } from '../../src/postgres/adoption/release.ts';
 import { ownHbaLines } from '../../src/postgres/settings-files.ts';
 import { DEFAULT_SETTINGS, ISOLATED, renderConfig, renderDefaults } from '../../src/postgres/settings.ts';
 
-test('lines of ours come to a file, are replaced there, and go without a trace', () => {
+test('a managed block can be added, replaced, and removed without a trace', () => {
   for (const text of ['', 'port = 5432\n', 'port = 5432', '# a\n\n\nb\n']) {
     const once = withBlock(text, 'end', 'why', ['include = x']);
     expect(withBlock(once, 'end', 'why', ['include = x'])).toBe(once);
@@ -18,7 +18,7 @@ test('lines of ours come to a file, are replaced there, and go without a trace',
   }
 });
 
-test('a released server keeps what it runs with, and gets back what was taken out, but for replication', () => {
+test('a released server keeps its running settings and gets its original ones back, except for replication settings', () => {
   const now = "# written by ALTER SYSTEM\nwork_mem = '9MB'\nmax_wal_senders = '5'\n";
   const before = "wal_keep_size = '1GB'\nwork_mem = '1MB'\nprimary_conninfo = 'host=old'\nsynchronous_standby_names = 'r1'\n";
   const settings = new Map([
@@ -32,7 +32,7 @@ test('a released server keeps what it runs with, and gets back what was taken ou
   expect(again).toBe(releasedAutoConf(now, before, settings));
 });
 
-test('an adopted server keeps its addresses, its sockets and its room, and its own defaults', () => {
+test('an adopted server keeps its listen addresses, its higher limits and its own defaults', () => {
   const adopted = { listenAddresses: '*', socketDirectories: ['/run/postgresql'], maxWalSenders: 50, maxReplicationSlots: 4 };
   const settings = { ...DEFAULT_SETTINGS, port: 5432, operator: { work_mem: '5MB' }, adopted };
   const text = renderConfig(15, settings, ISOLATED, '/pass');
@@ -41,7 +41,7 @@ test('an adopted server keeps its addresses, its sockets and its room, and its o
   expect(renderDefaults(settings).split('\n').slice(1)).toEqual(["work_mem = '5MB'", '']);
 });
 
-test('what Understudy has made keeps its defaults in its own file', () => {
+test('releasing a server that Understudy created inlines the defaults into postgresql.conf', () => {
   const made =
     "port = 1\n\n# Added by Understudy: x\ninclude = 'understudy-defaults.conf'\ninclude_if_exists = 'user.conf'\ninclude = 'understudy.conf'\n";
   const plain = withoutIncludes(made, "max_connections = '200'\n");
@@ -49,14 +49,14 @@ test('what Understudy has made keeps its defaults in its own file', () => {
   expect(withoutIncludes(plain, '')).toBe(plain);
 });
 
-test('rules of ours name roles of ours only', () => {
+test("managed HBA rules match only Understudy's roles", () => {
   const roles = ['understudy_replication', 'understudy', 'understudy_router'];
   for (const streaming of ['password', 'certificate'] as const) {
     for (const line of ownHbaLines({ streaming, roles })) expect(line.split(/ +/)[2]).toMatch(/^understudy[a-z_,]*$/);
   }
 });
 
-test('the unit of systemd that a process belongs to', () => {
+test("finds the systemd unit in a process's cgroup file", () => {
   expect(serviceOf('0::/system.slice/understudy-member.service\n')).toBe('understudy-member.service');
   expect(serviceOf('0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n')).toBe('postgresql@15-main.service');
   expect(serviceOf('12:pids:/x.service\n1:name=systemd:/system.slice/a.service/sub\n')).toBe('a.service');

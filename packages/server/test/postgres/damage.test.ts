@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { pathsIn } from '../../src/postgres/damage.ts';
 import { isWholePage, pageChecksum } from '../../src/postgres/page-checksum.ts';
 
-test('a page is whole that agrees with its checksum at its place, or was never written', () => {
+test('a page is valid if its checksum matches at its block number, or if it is all zeros', () => {
   const page = Uint32Array.from({ length: 2048 }, (_, i) => i * 7919);
   page[2] = (page[2]! & 0xffff0000) | pageChecksum(page, 5);
   expect([isWholePage(page, 5), isWholePage(page, 6), isWholePage(new Uint32Array(2048), 5)]).toEqual([true, false, true]);
@@ -10,7 +10,7 @@ test('a page is whole that agrees with its checksum at its place, or was never w
   expect(isWholePage(page, 5)).toBe(false);
 });
 
-test('files that a log complains of', () => {
+test('finds the relation files in the error lines of a log', () => {
   const log = [
     'x [1] postgres@postgres ERROR:  invalid page in block 10 of relation base/5/16384',
     'x [1] postgres@postgres ERROR:  invalid page in block 10 of relation "base/5/16385"',

@@ -10,16 +10,16 @@ beforeEach(() => {
 });
 afterEach(() => rmSync(directory, { recursive: true, force: true }));
 
-test('a disk that takes a write is well', async () => {
+test('reports a disk that accepts a write as healthy', async () => {
   expect(await new DiskProbe(directory, directory, null).probe(10_000)).toMatchObject({ kind: 'well' });
 });
 
-test('a directory that is gone is no disk', async () => {
+test('reports a failure if the directory is missing', async () => {
   rmSync(directory, { recursive: true });
   expect(await new DiskProbe(directory, directory, null).probe(10_000)).toEqual({ kind: 'failed', errno: 'ENOENT' });
 });
 
-test('a link in the place of its file is not followed', async () => {
+test('does not follow a symbolic link in place of the probe file', async () => {
   const other = join(directory, 'other');
   writeFileSync(other, 'precious');
   symlinkSync(other, join(directory, 'understudy.probe'));
@@ -27,7 +27,7 @@ test('a link in the place of its file is not followed', async () => {
   expect(readFileSync(other, 'utf8')).toBe('precious');
 });
 
-test('its file gives way by a block, then as a whole, and a link in its place goes without what it leads to', async () => {
+test('releasing the reserve frees one block, then the whole file, and never touches the target of a link', async () => {
   const disk = new DiskProbe(directory, directory, null);
   const file = join(directory, 'understudy.probe');
   await disk.probe(10_000);

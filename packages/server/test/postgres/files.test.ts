@@ -19,7 +19,7 @@ beforeEach(async () => {
 
 afterEach(() => rm(directory, { recursive: true, force: true }));
 
-describe('canReach', () => {
+describe('canAccess', () => {
   const stranger = { name: 'stranger', uid: 54_321, gid: 54_321 };
 
   test('needs x on every parent', async () => {
@@ -32,13 +32,13 @@ describe('canReach', () => {
     expect(await canReach(stranger, join(directory, 'closed'), 'read')).toBe(false);
   });
 
-  test('judges a path that is not there by its nearest parent', async () => {
+  test('checks a missing path by its nearest existing parent', async () => {
     expect(await canReach(stranger, join(directory, 'a', 'b'), 'enter')).toBe(true);
     await chmod(directory, 0o700);
     expect(await canReach(stranger, join(directory, 'a', 'b'), 'enter')).toBe(false);
   });
 
-  test.runIf(has('root'))('reads the bits of the owner', async () => {
+  test.runIf(has('root'))("uses the owner's permission bits for the owner", async () => {
     await chmod(directory, 0o700);
     await chown(directory, stranger.uid, stranger.gid);
     expect(await canReach(stranger, directory, 'write')).toBe(true);
@@ -48,7 +48,7 @@ describe('canReach', () => {
 describe('chooseClusterDirectory', () => {
   const account = { name: 'stranger', uid: 54_321, gid: 54_321 };
 
-  test('takes the default where it can be reached', async () => {
+  test('uses the default directory if it is accessible', async () => {
     const path = join(directory, 'data');
     expect(await chooseClusterDirectory({ explicit: null, defaultDirectory: path, cluster: 'main', account })).toEqual({
       path,
@@ -56,7 +56,7 @@ describe('chooseClusterDirectory', () => {
     });
   });
 
-  test('moves an unreachable default and says why, but refuses an explicit one', async () => {
+  test('replaces an inaccessible default and gives the reason, but rejects an inaccessible explicit directory', async () => {
     await chmod(directory, 0o700);
     const path = join(directory, 'data');
     expect(await chooseClusterDirectory({ explicit: null, defaultDirectory: path, cluster: 'main', account })).toEqual({
@@ -69,7 +69,7 @@ describe('chooseClusterDirectory', () => {
   });
 });
 
-test('an atomic write leaves the file and nothing beside it', async () => {
+test('an atomic write leaves no temporary file behind', async () => {
   await writeFileAtomically(null, join(directory, 'f'), 'one');
   await writeFileAtomically(null, join(directory, 'f'), 'two');
   expect(await readFile(join(directory, 'f'), 'utf8')).toBe('two');
@@ -77,7 +77,7 @@ test('an atomic write leaves the file and nothing beside it', async () => {
   expect(await readdir(directory)).toEqual(['f']);
 });
 
-test('one name at a time may stream, and none after an isolation', async () => {
+test('only one password file exists at a time, and none after streaming is revoked', async () => {
   const passes = join(directory, 'pass');
   grantStreaming(null, passes, 'n2_t1', 'a:b\\c');
   expect(await readFile(passfilePath(passes, 'n2_t1'), 'utf8')).toBe('*:*:*:*:a\\:b\\\\c\n');
@@ -92,14 +92,14 @@ describe('timelines', () => {
   beforeEach(() => mkdir(join(directory, 'pg_wal')));
   const history = (name: string, text: string): Promise<void> => writeFileAtomically(null, join(directory, 'pg_wal', name), text);
 
-  test('numbers in between are skipped, and no number is taken twice', async () => {
+  test('reserving a timeline skips the numbers in between, and rejects a number that is in use', async () => {
     await history('00000002.history', '1\t0/3000148\tx\n');
     await reserveTimeline(null, directory, 2, 5);
     expect(await listHistoryFiles(directory)).toMatchObject({ newest: 2, skipped: expect.arrayContaining([3, 4]) });
     await expect(reserveTimeline(null, directory, 1, 2)).rejects.toMatchObject({ code: 'timeline-unavailable' });
   });
 
-  test('skipped numbers stay below a real history and go above it', async () => {
+  test('placeholders are kept below the newest real history, and removed above it', async () => {
     await reserveTimeline(null, directory, 1, 4);
     await history('00000004.history', '1\t0/3000148\tx\n');
     await reserveTimeline(null, directory, 4, 7);
@@ -109,7 +109,7 @@ describe('timelines', () => {
   });
 });
 
-test('a log that is too long is cut under its writer, its end is kept', async () => {
+test('a log over its limit is copied to .1 and truncated', async () => {
   const log = join(directory, 'log');
   await writeFileAtomically(null, log, 'x'.repeat(100));
   await limitLog(log, 1000);

@@ -19,7 +19,7 @@ describe('timeline histories', () => {
     ]);
   });
 
-  test('that are damaged are refused', () => {
+  test('are rejected if malformed', () => {
     expect(() => parseTimelineHistory('1\tnowhere\n')).toThrow(RangeError);
   });
 });
@@ -48,9 +48,9 @@ describe('pg_control', () => {
     });
   });
 
-  test('of PostgreSQL 19 has what a standby needs eight bytes later', () => {
+  test('of PostgreSQL 19 has the required standby settings eight bytes later', () => {
     const control = bytes(1905, 6);
-    // From wal_level on, as initdb of 19.0 wrote them.
+    // The fields from wal_level on, as written by initdb 19.0.
     for (const [i, value] of [1, 1, 100, 8, 10, 0, 128].entries()) control.writeInt32LE(value, 180 + 4 * i);
     expect(parseControlFile(control).needs).toMatchObject({ max_connections: 100, max_wal_senders: 10, max_locks_per_transaction: 128 });
   });
@@ -59,13 +59,13 @@ describe('pg_control', () => {
     ['cut off', Buffer.alloc(20)],
     ['of another byte order', bytes(1800, 6).swap32()],
     ['with an unknown state', bytes(1800, 99)],
-  ])('that is %s is refused', (_, damaged) => {
+  ])('that is %s is rejected', (_, damaged) => {
     expect(() => parseControlFile(damaged)).toThrow(/pg_control is not readable/);
   });
 });
 
 describe('a base backup', () => {
-  test('of 15 and later is told apart by its letters', () => {
+  test('from PostgreSQL 15 and later is decoded by message type', () => {
     const reader = new BackupStreamReader(18);
     reader.beginCopy();
     expect(reader.read(Buffer.from('nbase.tar\0\0'))).toEqual({ kind: 'begin', tablespace: null });
@@ -75,7 +75,7 @@ describe('a base backup', () => {
     expect(reader.read(Buffer.from('d{}'))).toEqual({ kind: 'manifest', data: Buffer.from('{}') });
   });
 
-  test('of 14 is told apart by its COPYs', () => {
+  test('from PostgreSQL 14 is decoded by its sequence of COPYs', () => {
     const reader = new BackupStreamReader(14);
     const tablespace = { oid: '16384', location: '/mnt/fast' };
     for (const announced of [tablespace, null]) reader.announce(announced);
@@ -89,7 +89,7 @@ describe('a base backup', () => {
     expect(baseBackupCommand(14)).not.toContain('(');
   });
 
-  test('with a tablespace says where, with an unknown letter fails', () => {
+  test('reports the location of a tablespace, and rejects an unknown message type', () => {
     const reader = new BackupStreamReader(18);
     expect(reader.read(Buffer.from('n16384.tar\0/mnt/fast\0'))).toEqual({
       kind: 'begin',
@@ -107,7 +107,7 @@ describe('a backup manifest', () => {
     return Buffer.from(`${head}"Manifest-Checksum": "${createHash('sha256').update(head).digest('hex')}"}\n`);
   };
 
-  test('gives the digests, also of names that are no UTF-8', () => {
+  test('yields the digests, including those of hex-encoded paths', () => {
     const { Path: _, ...encoded } = { ...file, 'Encoded-Path': Buffer.from('base/é').toString('hex') };
     expect([...parseManifest(manifest([file, encoded]))]).toEqual([
       ['base/1/2', digest],
@@ -115,14 +115,14 @@ describe('a backup manifest', () => {
     ]);
   });
 
-  test('is refused when a byte of it changed, or its end is missing', () => {
+  test('is rejected if it is modified or truncated', () => {
     const bytes = manifest([file]);
     expect(() => parseManifest(Buffer.from(bytes.toString().replace('"Size":3', '"Size":4')))).toThrow(/checksum/);
     expect(() => parseManifest(bytes.subarray(0, bytes.length - 10))).toThrow(RangeError);
     expect(() => parseManifest(manifest([{ ...file, 'Checksum-Algorithm': 'CRC32C' }]))).toThrow(/SHA256/);
   });
 
-  test('shows what is missing, changed or too much; WAL is not in it', () => {
+  test('reveals missing, changed and extra files, ignoring WAL', () => {
     const expected = new Map([
       ['a', digest],
       ['b', digest],
@@ -145,19 +145,19 @@ describe('a backup manifest', () => {
 });
 
 describe('processes', () => {
-  test('of Linux: names may hold anything, zombies are gone', () => {
+  test('parses /proc stat with any program name, and skips zombies', () => {
     const tail = `1 ${Array.from({ length: 17 }, (_, i) => i).join(' ')} 4242 0`;
     expect(parseStat(`77 (a) b (c) S ${tail}`)).toEqual({ pid: 77, parentPid: 1, command: 'a) b (c', startedAt: '4242' });
     expect(parseStat(`77 (postgres) Z ${tail}`)).toBeNull();
     expect(parseStat('')).toBeNull();
   });
 
-  test('of ps', () => {
+  test('parses the output of ps', () => {
     const text = '  501     1 S    Mon Nov  2 10:00:00 2026 postgres\n  502   501 Z    Mon Nov 22 10:00:01 2026 (postgres)\n';
     expect(parsePs(text)).toEqual([{ pid: 501, parentPid: 1, command: 'postgres', startedAt: 'Mon Nov  2 10:00:00 2026' }]);
   });
 
-  test('postmaster.pid grows line by line', () => {
+  test('parses a partly written postmaster.pid', () => {
     expect(parsePostmasterFile('')).toBeNull();
     expect(parsePostmasterFile('12\n/data\n')).toEqual({
       pid: 12,
@@ -174,7 +174,7 @@ describe('processes', () => {
   });
 });
 
-test('versions of every build are read', () => {
+test('parses the version output of release, distribution and beta builds', () => {
   expect(parseVersion('postgres (PostgreSQL) 18.4\n')).toEqual({ major: 18, text: '18.4' });
   expect(parseVersion('postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)\n')).toEqual({
     major: 15,
@@ -184,13 +184,13 @@ test('versions of every build are read', () => {
   expect(parseVersion('psql (PostgreSQL) 18.4\n')).toBeNull();
 });
 
-test('accounts are found by their whole name', () => {
+test('finds accounts by exact name', () => {
   const passwd = 'root:x:0:0::/root:/bin/sh\npostgresql:x:7:8::/:\npostgres:x:101:104:PostgreSQL:/var:/bin/bash\n';
   expect(findAccount(passwd, 'postgres')).toEqual({ name: 'postgres', uid: 101, gid: 104 });
   expect(findAccount(passwd, 'nobody')).toBeNull();
 });
 
-test('diverged WAL is every segment from the fork on, of this timeline and before', () => {
+test('diverged WAL is every segment from the fork on, on this and earlier timelines', () => {
   const names = [
     '000000010000000000000002',
     '000000010000000000000003',

@@ -7,14 +7,14 @@ it.each([
   ['de_DE@euro', 'de_DE@euro'],
   ['de_DE.ISO-8859-15@euro', 'de_DE.iso885915@euro'],
   ['C', 'C'],
-])('%s is the locale %s', (name, normal) => expect(normalLocale(name)).toBe(normal));
+])('normalizes the locale %s to %s', (name, normal) => expect(normalLocale(name)).toBe(normal));
 
 it.each([
   ['by PostgreSQL itself', { sortsByLibc: false, libcVersion: '2.28' }, '2.36', null],
   ['by the same rules', { sortsByLibc: true, libcVersion: '2.36' }, '2.36', null],
   ['by older rules', { sortsByLibc: true, libcVersion: '2.28' }, '2.36', 'by glibc 2.28, this one by glibc 2.36'],
   ['by unknown rules', { sortsByLibc: true, libcVersion: null }, '2.36', 'by another C library, this one by glibc 2.36'],
-])('of indexes that are sorted %s is told what matters', (_how, server, here, told) => {
+])('warns only if necessary about indexes that are sorted %s', (_how, server, here, told) => {
   const text = tellOrder(server, here);
   if (told === null) expect(text).toBeNull();
   else expect(text).toContain(told);

@@ -4,7 +4,7 @@ import { inBatches, planFiles, walRanges } from '../../src/postgres/rewind/plan.
 
 type Files = Record<string, number | null>;
 
-/** With blocks of 10 bytes, in files of 10 blocks. */
+/** Plans with blocks of 10 bytes and segment files of 10 blocks. */
 function planned(here: Files, source: Files, changes: Partial<Changes> = {}) {
   const all = { blocks: new Map(), newFrom: new Map(), databases: new Set<number>(), ...changes };
   const plan = planFiles(new Map(Object.entries(here)), new Map(Object.entries(source)), all, { blockBytes: 10, fileBytes: 100 });
@@ -12,7 +12,7 @@ function planned(here: Files, source: Files, changes: Partial<Changes> = {}) {
 }
 
 describe('the plan of a rewind', () => {
-  test('finds blocks in later files of a table, in tablespaces and among shared tables', () => {
+  test('finds blocks in later segments of a table, in tablespaces and in shared tables', () => {
     const files = { 'base/5/7': 100, 'base/5/7.1': 50, 'pg_tblspc/9/PG_18_1/5/7': 50, 'global/7': 50 };
     const blocks = new Map([
       ['1663/5/7', new Set([11, 9, 10, 15])],
@@ -27,7 +27,7 @@ describe('the plan of a rewind', () => {
     ]);
   });
 
-  test('keeps nothing behind the place at which a table was cut, though it has grown again', () => {
+  test('keeps nothing past the point where a table was truncated, even if it has grown again', () => {
     const files = { 'base/5/7': 100, 'base/5/7.1': 50 };
     expect(planned(files, files, { newFrom: new Map([['1663/5/7', 4]]) })).toMatchObject({
       cut: { 'base/5/7': 40, 'base/5/7.1': 0 },
@@ -35,18 +35,18 @@ describe('the plan of a rewind', () => {
     });
   });
 
-  test('keeps nothing of a database that both have made under one number', () => {
+  test('keeps nothing of a database that both servers created with the same OID', () => {
     const files = { 'base/5/7': 30, 'base/6/7': 30 };
     expect(planned(files, files, { databases: new Set([6]) }).fetch).toEqual(['base/6/7 0+30']);
   });
 
-  test('removes what is temporary or unlogged', () => {
+  test('removes temporary and unlogged files', () => {
     const passing = { 'base/5/t3_8': 10, 'base/pgsql_tmp': null, 'global/pg_internal.init': 10, 'base/5/7': 10, 'base/5/7_fsm': 10 };
     const files = { ...passing, 'base/5/7_init': 10 };
     expect(planned(files, files)).toMatchObject({ remove: Object.keys(passing), fetch: ['base/5/7_init 0+10'] });
   });
 
-  test('takes the segment in which a timeline ends from the next one', () => {
+  test('fetches the segment in which a timeline ends from the next timeline', () => {
     const layout = { timeline: 4, history: [{ timeline: 1, endLsn: 0x2000100n }], walSegmentBytes: 0x1000000 };
     expect(walRanges(layout, 0x1000500n, 0x2000200n).map(({ path, length }) => [path, length])).toEqual([
       ['pg_wal/000000010000000000000001', 0x1000000],
@@ -54,7 +54,7 @@ describe('the plan of a rewind', () => {
     ]);
   });
 
-  test('asks for no more at once than is allowed', () => {
+  test('splits ranges into batches within the size limit', () => {
     const batches = [
       ...inBatches(
         [

@@ -21,14 +21,14 @@ const following: ReplicationSettings = {
 };
 
 describe('renderConfig', () => {
-  test('blocks commits and follows nobody unless it is told otherwise', () => {
+  test('blocks commits and has no upstream when isolated', () => {
     const config = renderConfig(18, settings, ISOLATED, '/p');
     expect(config).toContain("synchronous_standby_names = 'ANY 1 (understudy_nobody)'\n");
     expect(config).toContain("primary_conninfo = ''\n");
     expect(config).toContain("restart_after_crash = 'off'\n");
   });
 
-  test('streams under the name of the term, with the password in a file', () => {
+  test("streams under a name that contains the term, with the password in a file", () => {
     const config = renderConfig(18, settings, following, '/pass/n2_t7.pgpass');
     expect(config).toMatch(/^primary_conninfo = '.*application_name=''n2_t7''.*'$/m);
     expect(config).toMatch(/^primary_conninfo = '.*passfile=''\/pass\/n2_t7\.pgpass''.*'$/m);
@@ -36,7 +36,7 @@ describe('renderConfig', () => {
     expect(config).not.toMatch(/password=/);
   });
 
-  test('synchronises slots only where PostgreSQL can', () => {
+  test('synchronizes slots only where PostgreSQL supports it', () => {
     expect(renderConfig(18, settings, following, '/p')).toContain("sync_replication_slots = 'on'");
     expect(renderConfig(18, settings, ISOLATED, '/p')).toContain("sync_replication_slots = 'off'");
     const cascading = { ...following, upstream: { ...following.upstream!, applicationName: 'n3_t7_from_n2' } };
@@ -48,24 +48,24 @@ describe('renderConfig', () => {
     expect(renderConfig(16, settings, leading, '/p')).not.toContain('synchronized_standby_slots');
   });
 
-  test('carries its replication settings, to be read back', () => {
+  test('embeds its replication settings so that they can be read back', () => {
     expect(readReplicationSettings(renderConfig(18, settings, following, '/p'))).toEqual(following);
     expect(readReplicationSettings('# something else\n')).toBeNull();
     expect(readReplicationSettings('# state: {broken\n')).toBeNull();
   });
 });
 
-test('a setting survives quotes and backslashes', () => {
+test('quoting a setting escapes quotes and backslashes', () => {
   expect(quoteSetting("it's C:\\x")).toBe("'it''s C:\\\\x'");
 });
 
 describe('conninfo', () => {
-  test('reads back what it writes', () => {
+  test('parses what it formats', () => {
     const options = { host: '::1', password: "a'b\\c d", application_name: '' };
     expect(parseConninfo(formatConninfo(options))).toEqual(options);
   });
 
-  test('reads what PostgreSQL shows', () => {
+  test('parses the unquoted form that PostgreSQL shows', () => {
     expect(parseConninfo('user=u passfile=/x/y application_name=n2_t7 fallback_application_name=walreceiver')).toMatchObject({
       application_name: 'n2_t7',
       user: 'u',
@@ -74,18 +74,18 @@ describe('conninfo', () => {
   });
 });
 
-test('only settings that failover rests on, and those at which a replica would stop, are taken out of postgresql.auto.conf', () => {
+test('only failover settings and recovery targets are removed from postgresql.auto.conf', () => {
   const text =
     "# comment\nwork_mem = '5MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nrecovery_target_time = '2026-12-24'\nmy.setting = 'x'\n";
   expect(withoutSettings(text, ownedSettings(18))).toBe("# comment\nwork_mem = '5MB'\nmy.setting = 'x'\n");
 });
 
-test('slots that nobody streams from are kept, where PostgreSQL would drop them', () => {
+test('disables the idle slot timeout on versions that have it', () => {
   const line = "idle_replication_slot_timeout = '0'\n";
   expect([17, 18].map(major => renderConfig(major, settings, ISOLATED, '/p').includes(line))).toEqual([false, true]);
 });
 
-test('everything that understudy.conf sets is refused to an operator, with the reason', () => {
+test('an operator cannot override any setting of understudy.conf, and gets the reason', () => {
   const tls = renderConfig(18, { ...settings, tlsDirectory: '/tls' }, ISOLATED, '/p');
   const owned = [...tls.matchAll(/^(\w+) = /gm)].map(match => match[1]!);
   expect(owned.length).toBeGreaterThan(30);
@@ -93,13 +93,13 @@ test('everything that understudy.conf sets is refused to an operator, with the r
   expect(postgresSettingFault('max_connections', '300')).toBeNull();
 });
 
-test('what an operator has set comes after the defaults', () => {
+test("the operator's settings come after the defaults", () => {
   const text = renderDefaults({ ...settings, operator: { shared_buffers: '1GB', 'my.setting': "it's" } });
   expect(text.indexOf("shared_buffers = '128MB'")).toBeLessThan(text.indexOf("shared_buffers = '1GB'"));
   expect(text).toContain("my.setting = 'it''s'\n");
 });
 
-describe('how much WAL may lie about', () => {
+describe('WAL size limits', () => {
   const GIB = 1024 ** 3;
 
   test.each([

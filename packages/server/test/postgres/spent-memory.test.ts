@@ -3,7 +3,7 @@ import { disposable, giveBack, SpentMemory } from '../../src/postgres/spent-memo
 
 const BYTES = 1024 * 1024;
 
-it('gives back only what is disposable and has been left behind', () => {
+it('frees only disposable buffers that the reader has moved past', () => {
   const parts = [disposable(Buffer.alloc(BYTES)), Buffer.alloc(BYTES), disposable(Buffer.alloc(BYTES))];
   const spent = new SpentMemory();
   for (const part of parts) for (const half of [part.subarray(0, 100), part.subarray(100)]) spent.reach(half);
@@ -12,7 +12,7 @@ it('gives back only what is disposable and has been left behind', () => {
   expect(parts.map(({ length }) => length)).toEqual([0, BYTES, BYTES]);
 });
 
-it('leaves the memory alone that small buffers share', () => {
+it('does not free the pool that small buffers share', () => {
   const small = Buffer.from('kept');
   giveBack(small.buffer);
   expect(small.toString()).toBe('kept');

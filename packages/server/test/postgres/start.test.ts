@@ -7,4 +7,4 @@ it.each([
     'start-failed',
     'FATAL:  could not create shared memory segment: No space left on device\nDETAIL:  Failed system call was shmget(key=1, size=56, 03600).',
   ],
-])('a start without space is %s', (code, log) => expect(startFailure(5432, log).code).toBe(code));
+])('classifies a start that fails with ENOSPC as %s', (code, log) => expect(startFailure(5432, log).code).toBe(code));

@@ -6,7 +6,7 @@ const PAGE_BYTES = 8192;
 const SEGMENT_BYTES = 4 * PAGE_BYTES;
 const START = 0x3000000n;
 
-/** A record of PostgreSQL's, as xlogrecord.h lays it out. */
+/** Builds a WAL record as laid out in xlogrecord.h. */
 function record(manager: number, data: Buffer, info = 0): Buffer {
   const length = data.length < 256 ? Buffer.from([255, data.length]) : Buffer.concat([Buffer.from([254]), u32(data.length)]);
   const header = Buffer.alloc(24);
@@ -25,11 +25,11 @@ function u32(value: number): Buffer {
 }
 
 const createTablespace = (location: string): Buffer => record(5, Buffer.concat([u32(16384), Buffer.from(`${location}\0`)]));
-/** What is left of one: the path has lost its first letter. */
+/** The patched record, in which the first byte of the path is zero. */
 const inside = (location: string): Buffer => createTablespace(`\0${location.slice(1)}`);
 const other = (bytes: number): Buffer => record(10, Buffer.alloc(bytes - 24 - (bytes - 26 < 256 ? 2 : 5), 7));
 
-/** Puts records on pages, one behind the other, until so many segments are full. */
+/** Writes records consecutively onto the pages of this many segments. */
 function layOut(records: readonly Buffer[], segments: number): readonly Buffer[] {
   const wal = Buffer.alloc(segments * SEGMENT_BYTES);
   let at = 0;
@@ -55,7 +55,7 @@ function layOut(records: readonly Buffer[], segments: number): readonly Buffer[]
   return Array.from({ length: segments }, (_, i) => wal.subarray(i * SEGMENT_BYTES, (i + 1) * SEGMENT_BYTES));
 }
 
-/** Each segment by itself, as a recovery is given them. */
+/** Patches each segment separately, as happens during recovery. */
 async function given(segments: readonly Buffer[]): Promise<readonly Buffer[]> {
   const whole = segments.map(each => Buffer.from(each));
   const bring = async (i: number): Promise<Buffer | null> => (whole[i] ? Buffer.from(whole[i]) : null);
@@ -70,7 +70,7 @@ async function given(segments: readonly Buffer[]): Promise<readonly Buffer[]> {
   );
 }
 
-/** Where two rows of segments differ first. */
+/** Returns the first differing byte of each pair of segments that differ. */
 function unlike(some: readonly Buffer[], others: readonly Buffer[]): readonly string[] {
   return some.flatMap((each, i) =>
     each.equals(others[i]!) ? [] : [`segment ${i}, byte ${each.findIndex((byte, at) => byte !== others[i]![at])}`],
@@ -78,13 +78,13 @@ function unlike(some: readonly Buffer[], others: readonly Buffer[]): readonly st
 }
 
 describe('CREATE TABLESPACE in the WAL of a copy', () => {
-  /** So many bytes of the first segment are free for the record that matters. */
+  /** Returns filler records that leave `free` bytes of the first segment for the record under test. */
   const before = (free: number): readonly Buffer[] => {
     const room = SEGMENT_BYTES - 40 - 3 * 24 - free;
     return [other(9000), other(room - 9000)];
   };
 
-  test.each(['/mnt/fast', `/mnt/${'long/'.repeat(80)}`])('names no directory, wherever the record lies (%s)', async location => {
+  test.each(['/mnt/fast', `/mnt/${'long/'.repeat(80)}`])('has its location cleared at any position of the record (%s)', async location => {
     for (let free = 8; free <= 600; free += 8) {
       const [told, kept] = [createTablespace(location), inside(location)].map(each =>
         layOut([...before(free), each, other(100), other(20_000)], 2),
@@ -93,11 +93,11 @@ describe('CREATE TABLESPACE in the WAL of a copy', () => {
     }
   });
 
-  test('leaves all others as they are, also those that go on over a whole segment, and what was never finished', async () => {
+  test('leaves other records unchanged, including ones that span a whole segment or were never finished', async () => {
     const drop = record(5, u32(16384), 0x10);
     const [told, kept] = [createTablespace, inside].map(make => layOut([other(100), other(3 * SEGMENT_BYTES), drop, make('/mnt/fast')], 4));
     expect(unlike(await given(told!), kept!)).toEqual([]);
-    // The server has crashed while it wrote: another record begins on the next page.
+    // The server crashed in the middle of a record, so another record starts on the next page.
     const [torn] = layOut([other(PAGE_BYTES), createTablespace('/mnt/fast')], 1);
     torn!.writeUInt16LE(0, PAGE_BYTES + 2);
     createTablespace('/mnt/slow').copy(torn!, PAGE_BYTES + 24);

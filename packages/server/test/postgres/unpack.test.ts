@@ -6,7 +6,7 @@ import { pack } from 'tar-stream';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { unpackStream } from '../../src/postgres/unpack.ts';
 
-describe('an archive that is unpacked as it comes', () => {
+describe('unpacking a tar stream', () => {
   let directory: string;
 
   beforeAll(() => {
@@ -23,7 +23,7 @@ describe('an archive that is unpacked as it comes', () => {
     return chunks;
   };
 
-  it('has every file', async () => {
+  it('unpacks every file', async () => {
     const digests = await unpackStream(Readable.from(await files('a', 'b')), directory, null);
     expect([...digests].map(([name, { size }]) => [name, size])).toEqual([
       ['a', 100_000],
@@ -31,7 +31,7 @@ describe('an archive that is unpacked as it comes', () => {
     ]);
   });
 
-  it('says why its source ended', async () => {
+  it('rejects with the error of the source stream', async () => {
     const cut = async function* (): AsyncGenerator<Buffer> {
       yield (await files('c'))[0]!;
       throw new Error('the line was cut');
@@ -39,7 +39,7 @@ describe('an archive that is unpacked as it comes', () => {
     await expect(unpackStream(Readable.from(cut()), directory, null)).rejects.toThrow('the line was cut');
   });
 
-  it('says why it could not be written', async () => {
+  it('rejects with the error of a failed write', async () => {
     writeFileSync(join(directory, 'file'), '');
     await expect(unpackStream(Readable.from(await files('d', 'file/e', 'f')), directory, null)).rejects.toMatchObject({ code: 'ENOTDIR' });
   });

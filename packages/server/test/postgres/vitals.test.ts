@@ -8,7 +8,7 @@ test.each([
   ['1000000 2500000 7\n', 2.5],
   ['', 0],
   ['garbage', 0],
-])('reads %j', (text, expected) => {
+])('parses the schedstat %j', (text, expected) => {
   expect(parseSchedstat(text)).toBe(expected);
 });
 
@@ -16,11 +16,11 @@ test.each([
   ['postgres: main: startup recovering 0000000100000000000000FE\0\0\0', '0000000100000000000000FE'],
   ['postgres: startup waiting for 0000000100000000000000FE', null],
   ['postgres: checkpointer ', null],
-])('the WAL file of a recovery in %j', (title, expected) => {
+])('parses the WAL file from the process title %j', (title, expected) => {
   expect(parseRecoveryTitle(title)).toBe(expected);
 });
 
-test.runIf(process.platform === 'linux')('tells a stopped process from one that sleeps, and nothing of one that is gone', async () => {
+test.runIf(process.platform === 'linux')('distinguishes a stopped process from a sleeping one, and returns null after it exits', async () => {
   const child = spawn('sleep', ['600']);
   await once(child, 'spawn');
   const { pid } = child as { pid: number };
@@ -33,8 +33,8 @@ test.runIf(process.platform === 'linux')('tells a stopped process from one that 
   expect([readVitals(pid), isStopped(pid)]).toEqual([null, false]);
 });
 
-test.runIf(has('taskset'))('counts the waiting of children too', async () => {
-  // Two busy children on one processor: each waits for the other.
+test.runIf(has('taskset'))('includes the CPU wait time of children', async () => {
+  // Two busy children share one CPU, so each waits for the other.
   const child = spawn('taskset', ['-c', '0', 'sh', '-c', 'while :; do :; done & while :; do :; done & wait'], { detached: true });
   await once(child, 'spawn');
   const { pid } = child as { pid: number };

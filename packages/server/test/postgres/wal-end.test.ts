@@ -10,7 +10,7 @@ const streaming: WalEndInputs = {
   newestTimeline: 1,
 };
 
-describe('walEnd', () => {
+describe('computeWalEnd', () => {
   test('is the received position while WAL streams in', () => {
     expect(walEnd(streaming)).toEqual({ timeline: 1, lsn: 200n });
   });
@@ -26,11 +26,11 @@ describe('walEnd', () => {
     });
   });
 
-  test('is the replayed position when streaming began anew at the start of a segment', () => {
+  test('is the replayed position when streaming restarted at the start of a segment', () => {
     expect(walEnd({ ...streaming, receiveLsn: 100n })).toEqual({ timeline: 1, lsn: 150n });
   });
 
-  test('lies on the received timeline, which may be newer than the replayed one', () => {
+  test('is on the received timeline, which may be newer than the replayed one', () => {
     expect(walEnd({ ...streaming, receivedTimeline: 2, newestTimeline: 2 })).toEqual({ timeline: 2, lsn: 200n });
   });
 

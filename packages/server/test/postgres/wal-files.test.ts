@@ -12,7 +12,7 @@ const CONTINUES = 1;
 const LONG = 2;
 const GIVEN_UP = 8;
 
-/** Writes the segment after the first as PostgreSQL does. */
+/** Builds the second WAL segment the way PostgreSQL writes it. */
 class Wal {
   readonly bytes: Buffer = Buffer.alloc(SEGMENT_BYTES);
   #at = 0;
@@ -22,7 +22,7 @@ class Wal {
     return BigInt(SEGMENT_BYTES + this.#at);
   }
 
-  /** `lostFrom`: so much of it is written, and on the next page another record begins. */
+  /** Appends a record. With `lostFrom`, it is aborted at the first page boundary after that many bytes. */
   record(payloadBytes: number, lostFrom: number = Number.POSITIVE_INFINITY): void {
     if (this.#at % PAGE_BYTES === 0) this.#page(0, 0);
     const bytes = Buffer.alloc(24 + payloadBytes, 7);
@@ -83,13 +83,13 @@ async function endOf({ bytes }: Wal, systemId: bigint = SYSTEM_ID) {
   return await readWalEnd(directory);
 }
 
-test('the WAL ends after the last whole record, over pages', async () => {
+test('the WAL ends after the last complete record, across pages', async () => {
   const wal = new Wal();
   for (const bytes of [10, 30_000, 0, 8100, 5]) wal.record(bytes);
   expect(await endOf(wal)).toEqual({ timeline: 1, lsn: wal.lsn });
 });
 
-test('a record of which a part is missing, or old, does not count', async () => {
+test('ignores a record that is partly missing or stale', async () => {
   const wal = new Wal();
   wal.record(100);
   const { lsn } = wal;
@@ -98,7 +98,7 @@ test('a record of which a part is missing, or old, does not count', async () => 
   expect(await endOf(wal)).toEqual({ timeline: 1, lsn });
 });
 
-test('what follows a record that a primary gave up when it crashed counts', async () => {
+test('includes the records after one that a crashed primary aborted', async () => {
   const wal = new Wal();
   wal.record(100);
   wal.record(20_000, 8000);
@@ -106,7 +106,7 @@ test('what follows a record that a primary gave up when it crashed counts', asyn
   expect(await endOf(wal)).toEqual({ timeline: 1, lsn: wal.lsn });
 });
 
-test('nothing is said of WAL of another cluster, or of none', async () => {
+test('returns null for empty WAL, and for WAL of another cluster', async () => {
   const wal = new Wal();
   expect(await endOf(wal)).toBeNull();
   wal.record(100);

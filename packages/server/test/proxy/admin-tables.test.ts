@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest';
 import { type ClientFacts, showTable } from '../../src/proxy/telling/admin-tables.ts';
 
 describe('the tables of several workers', () => {
-  it('clients stand one below the other, each with its worker', () => {
+  it('lists the clients of all workers, each with its worker number', () => {
     const client = (worker: number): ClientFacts => ({
       user: 'u',
       database: 'd',
@@ -19,7 +19,7 @@ describe('the tables of several workers', () => {
     expect(rows[0]).toEqual(['u', 'd', 'a', '10.0.0.1:5', 'on', '1.5', 'idle', 'n2: fresh', '1']);
   });
 
-  it('what is counted is added up', () => {
+  it('sums the counters', () => {
     const server = (member: string, reads: number) => ({ member, role: 'replica' as const, address: 'h:1', timeline: 1, reads });
     expect(showTable('servers', [[server('n2', 3), server('n3', 1)], [server('n2', 4)]]).rows).toEqual([
       ['n2', 'replica', 'h:1', '1', '7'],

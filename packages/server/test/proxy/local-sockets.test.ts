@@ -11,7 +11,7 @@ test('each server is reached by the socket in the directory of its member', () =
   expect(seen.replicas).toMatchObject([{ host: '127.0.0.1', port: 5434, socket: '/data/members/n2/.s.PGSQL.5434' }]);
 });
 
-test('so is one that is being promoted', () => {
+test('a server that is being promoted also gets its socket', () => {
   const seen = withSockets(topology({ kind: 'absent', reason: 'an election', next: server('n2', 5434) }), '/data/members');
   expect(seen.primary).toEqual({
     kind: 'absent',
@@ -20,6 +20,6 @@ test('so is one that is being promoted', () => {
   });
 });
 
-test('a path that is too long leaves the address', () => {
+test('falls back to TCP if the socket path is too long', () => {
   expect(withSockets(topology({ kind: 'absent', reason: '' }), `/${'d'.repeat(200)}`)).toEqual(topology({ kind: 'absent', reason: '' }));
 });

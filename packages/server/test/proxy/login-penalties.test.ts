@@ -4,12 +4,12 @@ import { DEFAULT_PENALTY_RULES, LoginPenalties } from '../../src/proxy/door/logi
 const open = (change = {}): LoginPenalties => new LoginPenalties({ ...DEFAULT_PENALTY_RULES, delayMs: 250, ...change });
 
 describe('failed logins', () => {
-  test('are answered later and later, up to a limit', () => {
+  test('are delayed with exponential backoff, up to a limit', () => {
     const penalties = open();
     expect([1, 2, 3, 4, 5, 6].map(() => penalties.failed('10.0.0.1', 'ann', 0))).toEqual([250, 500, 1000, 2000, 4000, 4000]);
   });
 
-  test('are forgiven with time', () => {
+  test('expire over time', () => {
     const penalties = open();
     for (let i = 0; i < 4; i++) penalties.failed('10.0.0.1', 'ann', 0);
     expect(penalties.failed('10.0.0.1', 'ann', 4_000)).toBe(250);
@@ -24,7 +24,7 @@ describe('failed logins', () => {
     expect(penalties.failed('10.0.0.2', 'ann', 0)).toBe(250);
   });
 
-  test('lead to a refusal without a look once they are too many, until some are forgiven', () => {
+  test('block further attempts once there are too many, until some expire', () => {
     const penalties = open({ maxFailures: 3 });
     for (let i = 0; i < 3; i++) {
       expect(penalties.refuses('10.0.0.1', 'ann', 0)).toBe(false);
@@ -42,7 +42,7 @@ describe('failed logins', () => {
     expect(penalties.failed('10.0.0.1', 'ann', 0)).toBe(500);
   });
 
-  test('take bounded memory: the oldest record goes', () => {
+  test('use bounded memory by evicting the oldest entry', () => {
     const penalties = open({ maxEntries: 100 });
     for (let i = 0; i < 1000; i++) penalties.failed(`10.0.${i >> 8}.${i & 255}`, 'ann', 0);
     expect(penalties.size).toBe(100);

@@ -7,7 +7,7 @@ import type { ServerAddress } from '@understudy/router/servers/dial';
 
 const ROUTER = { user: 'understudy_router', password: 'secret', database: 'postgres' };
 
-/** It takes connections and says nothing, as a machine does that has just vanished behind a network that keeps trying. */
+/** Accepts connections and never responds, like a machine that has just become unreachable. */
 class SilentServer {
   readonly #server: Server;
   readonly #sockets: Socket[] = [];
@@ -38,13 +38,13 @@ class SilentServer {
   }
 }
 
-describe('secrets of roles', () => {
+describe('VerifierStore', () => {
   const servers: SilentServer[] = [];
   afterEach(() => {
     for (const server of servers.splice(0)) server.close();
   });
 
-  it('a login that waits for a lost primary goes to the next server as soon as there is a new term', async () => {
+  it('a lookup that is stuck on a lost primary moves to the next server when a new term begins', async () => {
     servers.push(await SilentServer.start(), await SilentServer.start());
     const [lost, next] = servers as [SilentServer, SilentServer];
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };

@@ -26,7 +26,7 @@ const primary: MemberReport = reportOf('n1', {
   },
 });
 
-/** A store that says what it is told to say. */
+/** A store whose updates the test delivers by hand. */
 class ToldStore implements Pick<Store, 'watch'> {
   listener: StoreListener | null = null;
   watch(listener: StoreListener): () => void {
@@ -50,7 +50,7 @@ beforeEach(() => void vi.useFakeTimers());
 afterEach(() => void vi.useRealTimers());
 
 describe('the view of a router', () => {
-  test('is stale, with the primary held, when nobody has confirmed it for its time to live; one confirmation makes it good', async () => {
+  test('becomes stale and holds the primary after its TTL, and recovers with one confirmation', async () => {
     const topology = routerWith(() => Promise.resolve(false));
     await vi.advanceTimersByTimeAsync(TTL_MS - 1);
     expect(topology.current()).toMatchObject({ primary: { kind: 'open' } });
@@ -63,7 +63,7 @@ describe('the view of a router', () => {
     topology.stop();
   });
 
-  test('is good for as long as the store confirms it, and the primary is not asked', async () => {
+  test('stays valid without querying the primary while the store confirms it', async () => {
     const prove = vi.fn(() => Promise.resolve(false));
     const topology = routerWith(prove);
     for (let i = 0; i < 40; i++) {
@@ -75,14 +75,14 @@ describe('the view of a router', () => {
     topology.stop();
   });
 
-  test('is good without the store while the primary proves that it leads', async () => {
+  test('stays valid without the store while the primary proves its leadership', async () => {
     const topology = routerWith(() => Promise.resolve(true));
     await vi.advanceTimersByTimeAsync(TTL_MS * 20);
     expect(topology.current()).toMatchObject({ primary: { kind: 'open' } });
     topology.stop();
   });
 
-  test('goes by the moment of the question, not of the answer', async () => {
+  test('dates a proof from when it was requested, not when it arrived', async () => {
     const topology = routerWith(() => new Promise(resolve => setTimeout(() => resolve(true), TTL_MS * 3)));
     await vi.advanceTimersByTimeAsync(TTL_MS * 3.5);
     expect(topology.current().isStale).toBe(true);

@@ -9,11 +9,11 @@ import { filesOf } from '../../src/service/machine-files.ts';
 import { openWay } from '../../src/service/way.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-/** Somebody who is neither root nor whoever runs the tests. */
+/** An account that is neither root nor the user who runs the tests. */
 const POSTGRES = { name: 'postgres', uid: 65_533, gid: 65_533 };
 const modeOf = (path: string): number => statSync(path).mode & 0o777;
 
-describe('the way to the data', () => {
+describe('access to the data directory', () => {
   const machine = (beside: string): { above: string; root: string } => {
     const parent = testDirectory();
     chmodSync(parent, 0o755);
@@ -24,7 +24,7 @@ describe('the way to the data', () => {
     return { above, root };
   };
 
-  test('what etcd made first, for itself alone, is opened for passing through', async () => {
+  test('a private directory that etcd created is made traversable', async () => {
     const { above, root } = machine('e1');
     chmodSync(root, 0o700);
     chmodSync(above, 0o700);
@@ -33,7 +33,7 @@ describe('the way to the data', () => {
     expect(await openWay(POSTGRES, root)).toEqual([]);
   });
 
-  test("a directory with somebody else's things in it stays closed, and is named", async () => {
+  test('a directory with foreign files is not changed, and the error names it', async () => {
     const { above, root } = machine('letters');
     chmodSync(above, 0o700);
     const refusal = openWay(POSTGRES, root);
@@ -42,7 +42,7 @@ describe('the way to the data', () => {
     expect(modeOf(above)).toBe(0o700);
   });
 
-  test('whoever is not root runs PostgreSQL as himself, and nothing is changed', async () => {
+  test('nothing is changed when PostgreSQL runs as the current user', async () => {
     const { above, root } = machine('e1');
     chmodSync(above, 0o700);
     expect(await openWay(null, root)).toEqual([]);
@@ -50,7 +50,7 @@ describe('the way to the data', () => {
   });
 });
 
-test('modes that Kubernetes widens at each mount are what PostgreSQL takes again; stricter ones stay', async () => {
+test('modes that Kubernetes widens at each mount are restricted again, and stricter ones are kept', async () => {
   const directory = testDirectory();
   const cases: readonly (readonly [string, number, number, number])[] = [
     ['data', 0o2770, 0o750, 0o750],
@@ -72,7 +72,7 @@ test('modes that Kubernetes widens at each mount are what PostgreSQL takes again
   await restrictMode(join(directory, 'nothing'), 0o600);
 });
 
-describe('machines that are named by DNS', () => {
+describe('machines with DNS names', () => {
   test.each([
     ['10.0.0.1', [], '10.0.0.1'],
     ['::1', [], '::1'],
@@ -81,13 +81,13 @@ describe('machines that are named by DNS', () => {
     ['db1.example', ['127.0.1.1'], '0.0.0.0'],
     ['db1.example', ['10.0.0.1', '127.0.1.1'], '0.0.0.0'],
     ['db1.example', ['10.0.0.1'], 'db1.example'],
-    // A pod whose name is not told yet.
+    // A pod whose name does not resolve yet.
     ['member-0.members', [], '0.0.0.0'],
-  ])('%s, which is %j here, is listened on at %s', async (host, addresses, expected) => {
+  ])('%s, which resolves to %j, listens on %s', async (host, addresses, expected) => {
     expect(await listenAddress(host, async () => addresses)).toBe(expected);
   });
 
-  test('etcd is told addresses to listen on, and names to be known by', () => {
+  test('etcd listens on addresses and advertises names', () => {
     const etcd = ['db1.example', '10.0.0.2', '2001:db8::3'];
     const layout = { cluster: 'main', etcd, members: [], proxies: [], dataDirectory: '/d', provider: 'embedded' } as const;
     const files = etcd.map(address => parse(filesOf(layout, address).get('etcd.yaml')!) as Record<string, string>);

@@ -23,7 +23,7 @@ describe('sockets that systemd passes', () => {
     expect(passedCount(env, 7)).toBe(count);
   });
 
-  test('are not meant for children, whoever they were meant for', () => {
+  test('have their variables removed from the environment, even if meant for another process', () => {
     const env: Record<string, string | undefined> = {
       LISTEN_PID: '6',
       LISTEN_FDS: '1',
@@ -35,23 +35,23 @@ describe('sockets that systemd passes', () => {
     expect(env).toEqual({ PATH: '/bin' });
   });
 
-  test('are refused where there are several, for only one would be served', () => {
+  test('are refused if there are several, because only one would be served', () => {
     const env = { LISTEN_PID: '7', LISTEN_FDS: '2' };
     expect(() => takePassedSocket(env, 7)).toThrow(UnderstudyError);
     expect(env).toEqual({});
   });
 });
 
-describe('settings with such a socket', () => {
+describe('settings with an activated socket', () => {
   const passed = (host: string) => ({ fd: 3, host, port: 6432 });
 
-  test('have its port, and the address by which the machine is known', () => {
+  test("use the socket's port and keep the machine's address", () => {
     const settings = settingsOf({ host: '10.0.0.1', port: 5432 });
     expect(listeningOn(settings, passed('::'))).toEqual({ ...settings, port: 6432 });
     expect(listeningOn(settings, null)).toBe(settings);
   });
 
-  test('count as open to others where the socket is, so that TLS is offered', () => {
+  test("use the socket's address if it accepts remote clients, so that TLS is offered", () => {
     expect(listeningOn(settingsOf({}), passed('0.0.0.0')).host).toBe('0.0.0.0');
     expect(listeningOn(settingsOf({}), passed('127.0.0.1')).host).toBe('127.0.0.1');
   });

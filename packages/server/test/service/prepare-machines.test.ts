@@ -16,7 +16,7 @@ const LAYOUT: Layout = {
   provider: 'system',
 };
 
-test('each address gets what runs there, and its own certificate of one authority', async () => {
+test('each address gets the files of its components, and a certificate from the shared authority', async () => {
   const directory = testDirectory();
   expect(await prepareMachines(directory, LAYOUT, 'new')).toEqual({
     addresses: ['10.0.0.1', '10.0.0.2', '10.0.0.3', 'db3.example'],
@@ -38,7 +38,7 @@ test('each address gets what runs there, and its own certificate of one authorit
     expect(statSync(join(directory, secret)).mode & 0o077, secret).toBe(0);
 });
 
-test('its files are taken by the services, which agree on the cluster', async () => {
+test('the services accept the generated files and agree on the cluster', async () => {
   const directory = testDirectory();
   await prepareMachines(directory, LAYOUT, 'new');
   const member = loadServiceSettings(join(directory, 'db3.example'), 'member.yaml', {});
@@ -50,7 +50,7 @@ test('its files are taken by the services, which agree on the cluster', async ()
   expect(readFileSync(proxy.secrets)).toEqual(readFileSync(member.secrets));
 });
 
-test('an authority is never made over one that is there; renewing keeps it and the secrets', async () => {
+test('an existing authority is never overwritten, and renewing keeps it and the secrets', async () => {
   const directory = testDirectory();
   await expect(prepareMachines(directory, LAYOUT, 'renew')).rejects.toThrow(UnderstudyError);
   await prepareMachines(directory, LAYOUT, 'new');
@@ -64,13 +64,13 @@ test('an authority is never made over one that is there; renewing keeps it and t
   expect(read('10.0.0.1/machine.crt')).not.toBe(certificate);
 });
 
-test('renewing writes what nobody has edited, and leaves the rest with the new text beside it', async () => {
+test('renewing overwrites unedited files, and writes .new files next to edited ones', async () => {
   const directory = testDirectory();
   await prepareMachines(directory, LAYOUT, 'new');
   const read = (file: string): string => readFileSync(join(directory, file), 'utf8');
   const edited = `${read('10.0.0.1/member.yaml')}postgres:\n  max_connections: 300\n`;
   writeFileSync(join(directory, '10.0.0.1/member.yaml'), edited);
-  // A machine that is lost, and the one in its place.
+  // One etcd machine is lost and replaced by another.
   const layout = { ...LAYOUT, etcd: ['10.0.0.1', '10.0.0.2', '10.0.0.4'] };
   const { kept } = await prepareMachines(directory, layout, 'renew');
   expect(kept).toEqual(['10.0.0.1/member.yaml']);

@@ -22,20 +22,20 @@ function refusalOf(checks: readonly ServerCheck[]): string {
   return 'none';
 }
 
-describe('what servers say at the start of a proxy in front of them', () => {
-  it('one that answers is enough, and those that do not are named', () => {
+describe('the startup check of external servers', () => {
+  it('one responding server is enough, and unresponsive ones are named', () => {
     const ready = { kind: 'ready', secrets: { kind: 'function' }, silent: ['c:5432: connect ECONNREFUSED'] };
     expect(judgeChecks([silent, answer('a:5432')], 'r', null)).toEqual(ready);
     expect(judgeChecks([silent], 'r', null)).toEqual({ kind: 'wait', why: 'c:5432: connect ECONNREFUSED' });
   });
 
-  it('a replica that has not replayed the function yet keeps nobody waiting', () => {
+  it('a replica that has not replayed the function yet does not delay the start', () => {
     expect(judgeChecks([answer('a:5432', { secrets: null }), answer('b:5432')], 'r', null)).toMatchObject({
       secrets: { kind: 'function' },
     });
   });
 
-  it('a server that keeps its identity to itself is taken at its word', () => {
+  it('a server that refuses to report its system identifier is accepted', () => {
     expect(judgeChecks([answer('a:5432', { systemIdentifier: null }), answer('b:5432')], 'r', null).kind).toBe('ready');
   });
 
@@ -55,11 +55,11 @@ describe('what servers say at the start of a proxy in front of them', () => {
   });
 });
 
-describe('a list of roles', () => {
+describe('the users file', () => {
   const VERIFIER =
     'SCRAM-SHA-256$4096:c2FsdHNhbHRzYWx0$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=';
 
-  it('has a role and a password a line, as PgBouncer has it', () => {
+  it("has one role and password per line, in PgBouncer's format", () => {
     const text = `; a comment\n# another\n\n"app" "secret"\r\n"o""brien" "a ""quoted"" one" more\n"svc" "${VERIFIER}"\n`;
     expect(parseUsers(text)).toEqual({ app: 'secret', 'o"brien': 'a "quoted" one', svc: VERIFIER });
   });

@@ -24,8 +24,8 @@ function refusalOf(text: string): string {
   return 'none';
 }
 
-describe('the file of a service', () => {
-  test('needs a name, its secrets and etcd; paths count from its own directory', () => {
+describe("a service's configuration file", () => {
+  test("needs a name, secrets and etcd, and resolves paths against the file's directory", () => {
     const { directory, settings } = load(`${MINIMAL}data: data\nhost: 10.0.0.1\nfailover: { leaseMs: 2000 }\n`);
     expect(settings).toMatchObject({
       name: 'n1',
@@ -43,11 +43,11 @@ describe('the file of a service', () => {
     expect(settings.etcd).toMatchObject({ endpoints: ['http://10.0.0.1:2379'], prefix: '/understudy/main/', tls: null, login: null });
   });
 
-  test('gives way to the environment', () => {
+  test('is overridden by the environment', () => {
     expect(load(MINIMAL, { UNDERSTUDY_HTTP_PORT: '9000' }).settings.settings.httpPort).toBe(9000);
   });
 
-  test('takes what etcd is to be shown from files', () => {
+  test('reads the credentials for etcd from files', () => {
     const directory = testDirectory();
     mkdirSync(join(directory, 'tls'));
     for (const [name, text] of [
@@ -77,16 +77,16 @@ describe('the file of a service', () => {
     expect(refusalOf(text)).toMatch(code);
   });
 
-  test('says what a misspelt key may have meant', () => {
+  test('suggests a correction for a misspelt key', () => {
     expect(refusalOf(`${MINIMAL}priorty: 1\n`)).toContain('priority');
   });
 
-  test.each(['member', 'proxy'] as const)('has an example that is taken as it stands: %s', kind => {
+  test.each(['member', 'proxy'] as const)('has an example that is valid as generated: %s', kind => {
     const directory = testDirectory();
     for (const name of ['ca.crt', 'machine.crt', 'machine.key']) writeFileSync(join(directory, name), 'PEM');
     const text = exampleFile(kind);
     writeFileSync(join(directory, 'a.yaml'), text);
-    // Every setting that is commented out holds when it is switched on.
+    // Uncommenting every setting must give the same result.
     writeFileSync(
       join(directory, 'b.yaml'),
       text.replaceAll(/^# (?=[ ]*[a-zA-Z]+:( |$))/gm, '').replaceAll(/^ {2}(user|passwordFile):.*$/gm, ''),
@@ -104,7 +104,7 @@ test('a cascading replica names another member', () => {
   expect(refusalOf(`${MINIMAL}follows: N 2\n`)).toContain('follows must be the name of a member');
 });
 
-test('a delayed replica takes no reads unless its file says so', () => {
+test('a delayed replica serves no reads unless its file sets a weight', () => {
   const specFrom = (text: string): MemberSpec => specOf(load(`${MINIMAL}${text}`).settings);
   expect(specFrom('')).toMatchObject({ applyDelayMs: 0, readWeight: 100 });
   expect(specFrom('applyDelayMs: 3600000\n')).toMatchObject({ applyDelayMs: 3_600_000, readWeight: 0 });
@@ -112,22 +112,22 @@ test('a delayed replica takes no reads unless its file says so', () => {
   expect(refusalOf(`${MINIMAL}applyDelayMs: 1h\n`)).toContain('bad-config');
 });
 
-describe('a member that is started', () => {
+describe('a member that starts', () => {
   const told = (): MemberSpec => specOf(load(`${MINIMAL}host: 10.0.0.9\nmemberPort: 5433\nzone: west\n`).settings);
 
-  test('takes its new address, and stays what it was otherwise', () => {
+  test('updates its address and keeps its lifecycle', () => {
     const before = threeMembers();
     const leaving = { ...before, members: { ...before.members, n1: { ...before.members['n1']!, lifecycle: 'leaving' as const } } };
     expect(joined(leaving, told()).members['n1']).toMatchObject({ host: '10.0.0.9', zone: 'west', lifecycle: 'leaving' });
     expect(joined(before, told()).members['n2']).toBe(before.members['n2']);
   });
 
-  test('changes nothing when all is known', () => {
+  test('changes nothing if the state is up to date', () => {
     const once = joined(threeMembers(), told());
     expect(joined(once, told())).toBe(once);
   });
 
-  test('is refused where there are as many as there may be', () => {
+  test('is refused if the cluster has the maximum number of members', () => {
     const spec = told();
     let state = threeMembers();
     for (let i = 4; i <= 16; i++) state = joined(state, { ...spec, id: `n${i}` });
@@ -136,7 +136,7 @@ describe('a member that is started', () => {
   });
 });
 
-test('a member whose certificate is none does not start, and has touched nothing', async () => {
+test('a member with an invalid certificate does not start and creates no files', async () => {
   const directory = testDirectory();
   for (const name of ['ca.crt', 'machine.crt', 'machine.key']) writeFileSync(join(directory, name), 'PEM');
   createSecrets(join(directory, 'secrets.json'));

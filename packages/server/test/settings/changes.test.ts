@@ -12,17 +12,17 @@ function settings(values: object): Settings {
 describe('changed settings', () => {
   const told = (before: object, after: object): string | null => describeChange(settingsChange(settings(before), settings(after)));
 
-  it('nothing, when nothing differs', () => {
+  it('are not reported if nothing differs', () => {
     expect(told({ proxy: { poolSize: 50 }, routing: { allowFunctions: [] } }, {})).toBeNull();
   });
 
-  it("the router's own are taken on at once", () => {
+  it("apply immediately if they are the router's", () => {
     expect(told({}, { proxy: { poolSize: 9 }, consistency: 'session', routing: { denyFunctions: ['f'] }, tls: { mode: 'require' } })).toBe(
       'The router takes on consistency, routing.denyFunctions, tls.mode, proxy.poolSize.',
     );
   });
 
-  it('others, and the number of workers, with a restart', () => {
+  it('need a restart otherwise, as does the number of workers', () => {
     expect(told({}, { port: 6000, proxy: { workers: 2, lanes: 'off' }, failover: { leaseMs: 9999 } })).toBe(
       'The router takes on proxy.lanes. Only a restart takes on port, proxy.workers, failover.leaseMs.',
     );

@@ -34,7 +34,7 @@ function errorOf(overrides: Partial<SettingsInput>): UnderstudyError {
 }
 
 describe('loadSettings', () => {
-  it('takes flags before environment before file before defaults, and knows who said what', () => {
+  it('prefers flags over environment over file over defaults, and records each source', () => {
     const loaded = loadSettings(
       input({
         cwd: directoryWith('port: 1111\nreplicas: 3\nhttpPort: 3333\nfailover:\n  leaseMs: 900\n'),

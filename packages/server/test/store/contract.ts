@@ -1,8 +1,10 @@
+// The contract tests that every `Store` implementation must pass.
+
 import type { ClusterState, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
 import { reportOf, until } from './fixture.ts';
 
-/** Somebody who writes down what a store tells. */
+/** A store listener that records everything that it receives. */
 export class Witness {
   readonly states: VersionedState[] = [];
   readonly reports: MemberReport[] = [];
@@ -22,7 +24,7 @@ export class Witness {
 
 const paused = (state: ClusterState, atMs: number): ClusterState => ({ ...state, paused: { atMs } });
 
-/** What every store must do, whichever way it is reached. `makeStore` gives a new one that holds three members and no rule. */
+/** Registers the contract tests. `makeStore` must return a new store with three members and no rule. */
 export function storeContract(makeStore: () => Promise<Store> | Store): void {
   test('a change is read back, with a higher revision', async () => {
     const store = await makeStore();
@@ -34,7 +36,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect(await store.read()).toEqual(result.now);
   });
 
-  test('what a later release has added is kept by whoever changes something else', async () => {
+  test('unknown keys from a later release survive other changes', async () => {
     const store = await makeStore();
     const { revision, state } = await store.read();
     const { n1, ...others } = state.members;
@@ -44,7 +46,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect((await store.read()).state).toEqual(paused(later, 7));
   });
 
-  test('a change of an older revision is refused and shows the present one', async () => {
+  test('a change based on another revision conflicts and returns the current state', async () => {
     const store = await makeStore();
     const { revision, state } = await store.read();
     const { now } = await store.change(revision, paused(state, 7));
@@ -63,7 +65,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect(await store.read()).toEqual(won[0]!.now);
   });
 
-  test('counting up from many hands loses nothing', async () => {
+  test('concurrent increments lose no update', async () => {
     const store = await makeStore();
     const countUp = async (): Promise<void> => {
       for (;;) {
@@ -76,7 +78,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect((await store.read()).state.paused).toEqual({ atMs: 8 });
   });
 
-  test('who watches hears the present state and every later one in order', async () => {
+  test('a watcher receives the current state and all later ones in order', async () => {
     const store = await makeStore();
     const witness = new Witness();
     store.watch(witness);
@@ -89,7 +91,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect(witness.states.at(-1)?.state.paused).toEqual({ atMs: 4 });
   });
 
-  test('who watches hears reports, positions included, and who comes later hears the newest', async () => {
+  test('a watcher receives reports with their LSNs, and a late watcher receives the latest', async () => {
     const store = await makeStore();
     const early = new Witness();
     store.watch(early);
@@ -104,7 +106,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect(late.states).toHaveLength(1);
   });
 
-  test('who stops watching hears no more, while others do', async () => {
+  test('unsubscribing stops one listener and not the others', async () => {
     const store = await makeStore();
     const [gone, stays] = [new Witness(), new Witness()];
     const stop = store.watch(gone);
@@ -119,7 +121,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect(gone.reports).toHaveLength(0);
   });
 
-  test('a listener that throws keeps nobody else from hearing, and no change from being answered', async () => {
+  test('a listener that throws affects neither other listeners nor the change', async () => {
     const store = await makeStore();
     let thrown = 0;
     let armed = false;
@@ -140,7 +142,7 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
     expect(thrown).toBeGreaterThanOrEqual(2);
   });
 
-  test('after close nothing is heard and nothing is changed', async () => {
+  test('a closed store rejects changes and notifies no listener', async () => {
     const store = await makeStore();
     const witness = new Witness();
     store.watch(witness);

@@ -6,7 +6,7 @@ import { expect, test } from 'vitest';
 import { writeDurably } from '../../src/store/durable-file.ts';
 import { testDirectory } from './fixture.ts';
 
-test('replaces the content and the mode, and leaves nothing aside', () => {
+test('replaces the content and the mode, and leaves no temporary file', () => {
   const path = join(testDirectory(), 'file');
   writeFileSync(path, 'old', { mode: 0o644 });
   writeDurably(path, 'new');
@@ -15,7 +15,7 @@ test('replaces the content and the mode, and leaves nothing aside', () => {
   expect(readdirSync(join(path, '..'))).toEqual(['file']);
 });
 
-test('takes no part for the whole when there is no more room', () => {
+test('keeps the old content if the disk fills up during the write', () => {
   const directory = testDirectory();
   const path = join(directory, 'file');
   writeFileSync(path, 'old');
@@ -25,7 +25,7 @@ test('takes no part for the whole when there is no more room', () => {
     script,
     `import { writeDurably } from ${JSON.stringify(subject)};\nwriteDurably(${JSON.stringify(path)}, 'x'.repeat(100_000));\n`,
   );
-  // A limit of the file's size acts as a full disk does: the kernel takes what fits (32 blocks), and fails the next write.
+  // A file size limit acts like a full disk: the kernel writes what fits (32 blocks) and fails the next write.
   const limited = `trap '' XFSZ; ulimit -f 32; exec "$0" --import tsx "$1"`;
   const { status, stderr } = spawnSync('bash', ['-c', limited, process.execPath, script], {
     encoding: 'utf8',
@@ -37,7 +37,7 @@ test('takes no part for the whole when there is no more room', () => {
   expect(readdirSync(directory).sort()).toEqual(['file', 'write.ts']);
 });
 
-test('a reader never sees anything but a whole file', () => {
+test('a reader only ever sees a complete file', () => {
   const path = join(testDirectory(), 'file');
   const size = 300_000;
   for (const letter of ['a', 'b', 'c']) {

@@ -17,7 +17,7 @@ const pausedAt = (atMs: number) => ({ ...threeMembers(), paused: { atMs } });
 describe('the embedded store', () => {
   storeContract(() => newStore().store);
 
-  test('takes no two changes of one revision in the same turn', async () => {
+  test('accepts only one of two changes of the same revision in one tick', async () => {
     const { store, path } = newStore();
     const [first, second] = [store.change(1, pausedAt(1)), store.change(1, pausedAt(2))];
     expect((await first).kind).toBe('done');
@@ -25,7 +25,7 @@ describe('the embedded store', () => {
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 2, state: pausedAt(1) });
   });
 
-  test('tells nobody an older state after a newer one when a listener itself changes it', async () => {
+  test('never delivers an older state after a newer one when a listener changes the state', async () => {
     const { store } = newStore();
     const [before, after] = [new Witness(), new Witness()];
     store.watch(before);
@@ -41,7 +41,7 @@ describe('the embedded store', () => {
     expect(after.revisions).toEqual([1, 3]);
   });
 
-  test('tells nobody what a member that is gone had said', async () => {
+  test('does not deliver the report of a removed member', async () => {
     const { store } = newStore();
     await store.report(reportOf('n3'));
     const { n3: _gone, ...members } = threeMembers().members;
@@ -53,14 +53,14 @@ describe('the embedded store', () => {
 });
 
 describe('the state file', () => {
-  test('has it all after a change was answered, for nobody else to read', async () => {
+  test('is up to date when a change resolves, and is readable only by its owner', async () => {
     const { store, path } = newStore();
     await store.change(1, pausedAt(1));
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 2, state: pausedAt(1) });
     expect(statSync(path).mode & 0o777).toBe(0o600);
   });
 
-  test('keeps the one before beside it', async () => {
+  test('has the previous state beside it', async () => {
     const { store, path } = newStore();
     await store.change(1, pausedAt(1));
     await store.change(2, pausedAt(2));
@@ -69,14 +69,14 @@ describe('the state file', () => {
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
   });
 
-  test('is not made over one that is there', () => {
+  test('is not created over an existing file', () => {
     const { path } = newStore();
     const before = readFileSync(path, 'utf8');
     expect(() => EmbeddedStore.create(path, pausedAt(1))).toThrow(UnderstudyError);
     expect(readFileSync(path, 'utf8')).toBe(before);
   });
 
-  test('that cannot be written refuses the change, and goes on from where it was', async () => {
+  test('keeps its state if a change cannot be written', async () => {
     const directory = join(testDirectory(), 'inner');
     mkdirSync(directory);
     const path = join(directory, 'state.json');
@@ -93,14 +93,14 @@ describe('the state file', () => {
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 3, state: pausedAt(3) });
   });
 
-  test('that was taken away is written anew: what the supervisor holds counts', async () => {
+  test('is recreated from memory if it was deleted', async () => {
     const { store, path } = newStore();
     rmSync(path);
     expect((await store.change(1, pausedAt(1))).kind).toBe('done');
     expect(EmbeddedStore.open(path).current.revision).toBe(2);
   });
 
-  test('is changed even where the one before cannot be kept', async () => {
+  test('is changed even if the previous state cannot be saved', async () => {
     const { store, path } = newStore();
     mkdirSync(join(`${path}.previous`, 'in-the-way'), { recursive: true });
     expect((await store.change(1, pausedAt(1))).kind).toBe('done');
@@ -108,7 +108,7 @@ describe('the state file', () => {
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
   });
 
-  test('is not written through a symbolic link that somebody laid beside it', async () => {
+  test('is not written through a planted symbolic link', async () => {
     const { store, path } = newStore();
     const target = join(path, '..', 'precious');
     writeFileSync(target, 'precious');
@@ -131,7 +131,7 @@ describe('the state file', () => {
     throw new Error('it was opened');
   };
 
-  test('that is well formed is opened', () => {
+  test('is opened if it is well formed', () => {
     const path = join(testDirectory(), 'state.json');
     writeFileSync(path, good);
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 3, state: pausedAt(1) });
@@ -151,25 +151,25 @@ describe('the state file', () => {
     ['of half a revision', encodeState({ revision: 1.5, state: pausedAt(1) })],
     ['without a state', encodeState({ revision: 1 })],
     ['with a position that is none', encodeState({ revision: 1, state: pausedAt(1) }).replace('"main"', '"lsn:zz"')],
-  ])('that is %s is refused with what is wrong, and left alone', (_what, content) => {
+  ])('that is %s is rejected with a reason and left unchanged', (_what, content) => {
     const error = thrownBy(content);
     expect(error).toBeInstanceOf(UnderstudyError);
     expect(error.code).toBe('state-corrupt');
     expect(error.message).not.toContain('{');
   });
 
-  test('of a newer program says so', () => {
+  test('with a newer schema is rejected as state-newer', () => {
     expect(thrownBy(encodeState({ revision: 1, state: { ...pausedAt(1), schema: 2 } })).code).toBe('state-newer');
   });
 
-  test('of a later release, whose keys this one does not know, is read and keeps them', () => {
+  test('with unknown keys from a later release is read with those keys', () => {
     const later = { ...pausedAt(1), extra: 1 };
     const path = join(testDirectory(), 'state.json');
     writeFileSync(path, encodeState({ revision: 1, state: later }));
     expect(EmbeddedStore.open(path).current.state).toEqual(later);
   });
 
-  test('names the place that is wrong', () => {
+  test('with an invalid field is rejected with the path of that field', () => {
     expect(thrownBy(encodeState({ revision: 1, state: { ...pausedAt(1), name: 7 } })).message).toContain('name:');
   });
 });

@@ -1,3 +1,5 @@
+// Shared test helpers: temporary directories, a sample cluster state, member reports and in-process links.
+
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -7,7 +9,7 @@ import { onTestFinished } from 'vitest';
 import type { Link } from '../../src/store/link.ts';
 import { initialState, newMember } from '../../src/supervisor/members.ts';
 
-/** A directory for one test. */
+/** Creates a temporary directory that is removed when the test ends. */
 export function testDirectory(): string {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-test-'));
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }));
@@ -35,7 +37,7 @@ export function reportOf(id: string, change: Partial<MemberReport> = {}): Member
   };
 }
 
-/** Two ends of one channel between threads, which clones what it carries as the channel between processes does. */
+/** Returns both ends of a MessageChannel, which clones messages in the same way as the IPC channel between processes. */
 export function linkedEnds(): readonly [Link, Link] & { close(): void } {
   const { port1, port2 } = new MessageChannel();
   const close = (): void => port1.close();
@@ -54,7 +56,7 @@ function endOf(port: MessagePort): Link {
   };
 }
 
-/** Waits until it is so; fails after the deadline. */
+/** Polls until the condition holds. Throws after the timeout. */
 export async function until(condition: () => boolean, what: string, deadlineMs = 60_000): Promise<void> {
   const end = performance.now() + deadlineMs;
   while (!condition()) {

@@ -12,14 +12,14 @@ import { linkedEnds, reportOf, testDirectory, threeMembers, until } from './fixt
 
 const embedded = (): EmbeddedStore => EmbeddedStore.create(join(testDirectory(), 'state.json'), threeMembers());
 
-describe('the store at the other end of a link', () => {
+describe('the remote store', () => {
   storeContract(() => {
     const [here, there] = linkedEnds();
     serveStore(embedded(), there);
     return new RemoteStore(here);
   });
 
-  test('two of them see each other through the one store', async () => {
+  test("two clients see each other's updates", async () => {
     const store = embedded();
     const remotes = [1, 2].map(() => {
       const [here, there] = linkedEnds();
@@ -34,7 +34,7 @@ describe('the store at the other end of a link', () => {
     expect((await remotes[1]!.change(1, threeMembers())).kind).toBe('conflict');
   });
 
-  test('what fails there is an error here', async () => {
+  test('passes on errors from the served store', async () => {
     const store = embedded();
     const [here, there] = linkedEnds();
     serveStore(store, there);
@@ -44,7 +44,7 @@ describe('the store at the other end of a link', () => {
     expect((await remote.read()).revision).toBe(1);
   });
 
-  test('what waits for an answer fails when the link closes, and so does all that comes after', async () => {
+  test('rejects pending and later requests when the link closes', async () => {
     const ends = linkedEnds();
     const remote = new RemoteStore(ends[0]);
     const unanswered = [remote.read(), remote.change(1, threeMembers()), remote.report(reportOf('n1'))];
@@ -54,7 +54,7 @@ describe('the store at the other end of a link', () => {
     await expect(remote.read()).rejects.toThrow('closed');
   });
 
-  test('does not let requests without an answer pile up', async () => {
+  test('limits the number of pending requests', async () => {
     const sent: unknown[] = [];
     const silent: Link = { send: message => sent.push(message), onMessage: () => undefined, onClose: () => undefined };
     const remote = new RemoteStore(silent);
@@ -68,8 +68,8 @@ describe('the store at the other end of a link', () => {
   });
 });
 
-describe('the end that serves', () => {
-  test('hears no more of the store when the link is closed', async () => {
+describe('serveStore', () => {
+  test('stops forwarding updates when the link closes', async () => {
     const store = embedded();
     const sent: unknown[] = [];
     let close = (): void => undefined;
@@ -91,7 +91,7 @@ describe('the end that serves', () => {
     expect(sent).toHaveLength(1);
   });
 
-  test('keeps for a process that does not read only what is newest', async () => {
+  test('buffers only the latest updates for a process that does not read', async () => {
     const script = join(testDirectory(), 'deaf.cjs');
     writeFileSync(script, `process.send('up'); setInterval(() => undefined, 1000);`);
     const child = fork(script, { serialization: 'advanced', stdio: 'ignore', execArgv: [] });
@@ -122,7 +122,7 @@ describe('the end that serves', () => {
     expect(unsent).toBeGreaterThan(0);
   });
 
-  test('tells the newest when the other end reads again', async () => {
+  test('sends the latest updates when the other end reads again', async () => {
     const sent: { kind: string; report?: { sequence: number } }[] = [];
     const pending: (() => void)[] = [];
     const slow: Link = {
@@ -148,7 +148,7 @@ describe('the end that serves', () => {
   });
 });
 
-test('channels of one link do not hear each other', async () => {
+test('channels on one link are isolated from each other', async () => {
   const [here, there] = linkedEnds();
   const heard: unknown[] = [];
   channel(there, 'store').onMessage(message => heard.push(message));

@@ -1,4 +1,5 @@
-/** A child for the tests of Child: does what it is told over its link. */
+// A child process for the tests of SupervisedProcess. It writes output, crashes or exits as instructed over IPC.
+
 process.on('message', (said: { kind: string; bytes?: number }) => {
   switch (said.kind) {
     case 'talk':

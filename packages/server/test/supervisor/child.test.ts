@@ -34,8 +34,8 @@ function startChild(logFile: string): Lives {
 const upTimes = ({ heard }: Lives, times: number): Promise<void> =>
   until(() => heard.filter(m => m === 'up').length >= times, 'a child', 20_000);
 
-describe('a child', () => {
-  test('is started again when it dies, and told why', async () => {
+describe('a supervised process', () => {
+  test('is restarted when it dies, and the cause is reported', async () => {
     const lives = startChild(join(testDirectory(), 'child.log'));
     await upTimes(lives, 1);
     expect(lives.child.pid).toBe(lives.pids[0]);
@@ -47,7 +47,7 @@ describe('a child', () => {
     expect(new Set(lives.pids).size).toBe(3);
   });
 
-  test('that was asked to end ends by itself, is not started again, and may be stopped twice', async () => {
+  test('exits on request, is not restarted, and can be stopped twice', async () => {
     const lives = startChild(join(testDirectory(), 'child.log'));
     await upTimes(lives, 1);
     lives.links[0]!.send({ kind: 'end' });
@@ -58,7 +58,7 @@ describe('a child', () => {
     expect(isAlive(lives.pids[0]!)).toBe(false);
   });
 
-  test('that does not end is killed at the deadline', async () => {
+  test('is killed if it does not exit within the timeout', async () => {
     const lives = startChild(join(testDirectory(), 'child.log'));
     await upTimes(lives, 1);
     await lives.child.stop(10);
@@ -66,7 +66,7 @@ describe('a child', () => {
     expect(lives.exits).toEqual([]);
   });
 
-  test('that waits to be started again is not, once it is stopped', async () => {
+  test('is not restarted if it is stopped during the backoff', async () => {
     const lives = startChild(join(testDirectory(), 'child.log'));
     await upTimes(lives, 1);
     lives.links[0]!.send({ kind: 'crash' });
@@ -76,7 +76,7 @@ describe('a child', () => {
     expect(lives.pids).toHaveLength(1);
   });
 
-  test('for which there is no process is tried again', async () => {
+  test('is retried if it cannot be spawned', async () => {
     const real = process.execPath;
     process.execPath = '/nonexistent/node';
     onTestFinished(() => {
@@ -91,7 +91,7 @@ describe('a child', () => {
     await lives.child.stop(0);
   });
 
-  test('for which there is no process can be stopped', async () => {
+  test('can be stopped while it cannot be spawned', async () => {
     const real = process.execPath;
     process.execPath = '/nonexistent/node';
     onTestFinished(() => {
@@ -103,8 +103,8 @@ describe('a child', () => {
   });
 });
 
-describe("a child's log", () => {
-  test('holds what it says, for nobody else to read', async () => {
+describe('the log of a supervised process', () => {
+  test('contains its output, and is readable only by the owner', async () => {
     const log = join(testDirectory(), 'child.log');
     const lives = startChild(log);
     await upTimes(lives, 1);
@@ -113,16 +113,16 @@ describe("a child's log", () => {
     expect(statSync(log).mode & 0o777).toBe(0o600);
   });
 
-  test('that cannot be written stops neither the child nor us', async () => {
+  test('blocks neither process if it cannot be written', async () => {
     const lives = startChild(join(testDirectory(), 'missing', 'child.log'));
     await upTimes(lives, 1);
-    // More than a pipe holds: a child whose words nobody takes would stand still.
+    // More than a pipe's buffer, so the child would block if its output were not consumed.
     lives.links[0]!.send({ kind: 'talk', bytes: 1_000_000 });
     await until(() => lives.heard.includes('talked'), 'the child to go on');
     expect(lives.exits).toEqual([]);
   });
 
-  test('is set aside when it has grown long', async () => {
+  test('is rotated when it is large', async () => {
     const log = join(testDirectory(), 'child.log');
     writeFileSync(log, 'y'.repeat(9 * 1024 * 1024));
     const lives = startChild(log);

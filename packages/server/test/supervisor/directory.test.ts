@@ -17,8 +17,8 @@ const MARKER: Marker = { schema: 1, cluster: 'main', createdAtMs: 1, provider: '
 
 const paths = () => clusterPaths(join(testDirectory(), 'data'));
 
-describe('a directory is looked at', () => {
-  test('new: not there, empty, or with nothing but what a start makes before it is sure', () => {
+describe('inspecting a directory', () => {
+  test('new: missing, empty, or with only the log and run directories', () => {
     const p = paths();
     expect(inspectDirectory(p)).toEqual({ kind: 'new' });
     makeFolder(p.root);
@@ -27,7 +27,7 @@ describe('a directory is looked at', () => {
     expect(inspectDirectory(p)).toEqual({ kind: 'new' });
   });
 
-  test('ours: it has our marker', () => {
+  test('ours: it has the marker', () => {
     const p = paths();
     makeFolder(p.root);
     writeMarker(p, MARKER);
@@ -71,7 +71,7 @@ describe('a directory is looked at', () => {
   });
 });
 
-test('a data directory is only one with PostgreSQL in it', () => {
+test('a member has data only if its data directory has PG_VERSION', () => {
   const p = paths();
   expect(hasMemberData(p)).toBe(false);
   mkdirSync(join(p.members, 'n1', 'data'), { recursive: true });
@@ -91,13 +91,13 @@ test('data of another major version is refused, with both versions', () => {
   );
 });
 
-test('room is asked for where the directory will lie', () => {
+test('disk space is checked on the nearest existing parent', () => {
   const root = join(testDirectory(), 'not', 'yet', 'there');
   requireSpace(root, 0);
   expect(() => requireSpace(root, 1e9)).toThrow(expect.objectContaining({ code: 'disk-full' }));
 });
 
-test('a folder that is there keeps its mode, through a link too', () => {
+test('an existing directory is left as it is, even behind a symbolic link', () => {
   const root = testDirectory();
   mkdirSync(join(root, 'real'), { mode: 0o700 });
   symlinkSync(join(root, 'real'), join(root, 'link'));

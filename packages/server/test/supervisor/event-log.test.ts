@@ -21,7 +21,7 @@ const messages = (log: EventLog): readonly string[] => all(log).map(({ message }
 const LIMIT_BYTES = 8 * 1024 * 1024;
 
 describe('events', () => {
-  test('are numbered, told and kept in a file for nobody else to read', () => {
+  test('are numbered, published, and written to a file that only the owner can read', () => {
     const file = path();
     const log = new EventLog(file);
     const heard: ClusterEvent[] = [];
@@ -39,7 +39,7 @@ describe('events', () => {
     expect(statSync(file).mode & 0o777).toBe(0o600);
   });
 
-  test('are asked for by number: the newest of those behind it', () => {
+  test('are queried by ID, and the newest are returned', () => {
     const log = new EventLog(path());
     for (let i = 1; i <= 10; i++) log.append(draft(String(i)));
     expect(log.after(8, 100).map(({ id }) => id)).toEqual([9, 10]);
@@ -48,14 +48,14 @@ describe('events', () => {
     expect(log.after(0, 0)).toEqual([]);
   });
 
-  test('fill no more than their place in memory', () => {
+  test('are limited in memory', () => {
     const log = new EventLog(path());
     for (let i = 1; i <= 2100; i++) log.append(draft(String(i)));
     expect(all(log)).toHaveLength(2000);
     expect(all(log)[0]?.id).toBe(101);
   });
 
-  test('reach the others when one listener throws', () => {
+  test('reach the other listeners when one throws', () => {
     const log = new EventLog(path());
     const heard: number[] = [];
     log.subscribe(() => {
@@ -66,15 +66,15 @@ describe('events', () => {
     expect(heard).toEqual([1]);
   });
 
-  test('of a change that an operator made are told by nobody else', () => {
+  test("are derived from an operator's state change", () => {
     const log = new EventLog(path());
     log.appendChange(threeMembers(), { ...threeMembers(), paused: { atMs: 1 } }, 'Because.');
     expect(all(log)).toMatchObject([{ kind: 'paused', member: null, message: 'Because.' }]);
   });
 });
 
-describe('a log that is opened again', () => {
-  test('goes on with its numbers', () => {
+describe('a reopened log', () => {
+  test('continues its numbering', () => {
     const file = path();
     const first = new EventLog(file);
     first.append(draft('one'));
@@ -84,7 +84,7 @@ describe('a log that is opened again', () => {
     expect(second.append(draft('three')).id).toBe(3);
   });
 
-  test('leaves out a line that was cut off, and loses none behind it', () => {
+  test('skips a truncated line and keeps later events', () => {
     const file = path();
     const first = new EventLog(file);
     first.append(draft('one'));
@@ -97,7 +97,7 @@ describe('a log that is opened again', () => {
     expect(messages(new EventLog(file))).toEqual(['one', 'after', 'and after']);
   });
 
-  test.each(['null', '7', '"text"', '[]', '{}', '{"id":"x","kind":"decision"}', 'hello', ''])('leaves out a line that is %j', line => {
+  test.each(['null', '7', '"text"', '[]', '{}', '{"id":"x","kind":"decision"}', 'hello', ''])('skips a line that is %j', line => {
     const file = path();
     new EventLog(file).append(draft('one'));
     appendFileSync(file, `${line}\n`);
@@ -106,7 +106,7 @@ describe('a log that is opened again', () => {
     expect(log.append(draft('two')).id).toBe(2);
   });
 
-  test('starts where the file cannot be read', () => {
+  test('works if the file cannot be read', () => {
     const file = path();
     mkdirSync(file);
     const log = new EventLog(file);
@@ -116,7 +116,7 @@ describe('a log that is opened again', () => {
 });
 
 describe('the file', () => {
-  test('is set aside when it is long, and its numbers are not forgotten', () => {
+  test('is rotated when it is large, and the numbering continues', () => {
     const file = path();
     const log = new EventLog(file);
     log.append(draft('x'.repeat(LIMIT_BYTES)));
@@ -124,12 +124,12 @@ describe('the file', () => {
     expect(statSync(`${file}.1`).size).toBeGreaterThan(LIMIT_BYTES);
     expect(statSync(file).size).toBeLessThan(1000);
     expect(all(new EventLog(file)).map(({ id }) => id)).toEqual([1, 2]);
-    // A crash between the two leaves only the older one.
+    // A crash between the rotation and the next write leaves only the rotated file.
     rmSync(file);
     expect(new EventLog(file).append(draft('three')).id).toBe(2);
   });
 
-  test('never takes more than two generations', () => {
+  test('has at most one rotated copy', () => {
     const file = path();
     const log = new EventLog(file);
     for (let i = 0; i < 4; i++) log.append(draft('x'.repeat(LIMIT_BYTES)));
@@ -137,7 +137,7 @@ describe('the file', () => {
     expect(() => statSync(`${file}.2`)).toThrow('ENOENT');
   });
 
-  test('that cannot be written stops nothing, and is taken up when it can', () => {
+  test('causes no failure while it is unwritable, and is written again later', () => {
     const file = join(testDirectory(), 'later', 'events.jsonl');
     const log = new EventLog(file);
     log.append(draft('lost'));
@@ -147,7 +147,7 @@ describe('the file', () => {
     expect(messages(new EventLog(file))).toEqual(['kept']);
   });
 
-  test('that ends within a line is mended by the next event', () => {
+  test('is repaired by the next event if it ends in a partial line', () => {
     const file = path();
     writeFileSync(file, '{"id":5,"kind":"decision","mess');
     const log = new EventLog(file);

@@ -5,7 +5,7 @@ import { beginExchange, completeExchange, undoExchange } from '../../src/supervi
 import { type ClusterPaths, clusterPaths } from '../../src/supervisor/paths.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-/** A cluster of n1 and n2, and earlier data beside it. */
+/** Creates a cluster with members n1 and n2, and staged restore data. */
 function clusterWithEarlierData(): ClusterPaths {
   const paths = clusterPaths(testDirectory());
   for (const path of [join(paths.members, 'n1'), join(paths.members, 'n2'), join(paths.broughtBack, 'n1'), paths.run])
@@ -25,7 +25,7 @@ const expectAsItWas = (paths: ClusterPaths): void => {
   expect([join(paths.members, 'n2'), keptOf(paths), paths.exchange].map(existsSync)).toEqual([true, false, false]);
 };
 
-test('an exchange that was not completed is undone, with the state', () => {
+test('an uncommitted swap is rolled back, including the state', () => {
   const paths = clusterWithEarlierData();
   beginExchange(paths, next(paths), keptOf(paths));
   expect(dataOf(paths)).toBe('earlier');
@@ -34,7 +34,7 @@ test('an exchange that was not completed is undone, with the state', () => {
   expectAsItWas(paths);
 });
 
-test('an exchange that failed in the middle is undone', () => {
+test('a swap that failed midway is rolled back', () => {
   const paths = clusterWithEarlierData();
   renameSync(paths.broughtBack, `${paths.broughtBack}-gone`);
   expect(() => beginExchange(paths, next(paths), keptOf(paths))).toThrow(/ENOENT/);
@@ -42,7 +42,7 @@ test('an exchange that failed in the middle is undone', () => {
   expectAsItWas(paths);
 });
 
-test('a completed exchange stands', async () => {
+test('a committed swap is not rolled back', async () => {
   const paths = clusterWithEarlierData();
   beginExchange(paths, next(paths), keptOf(paths));
   await completeExchange(paths);

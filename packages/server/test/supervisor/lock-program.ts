@@ -1,6 +1,7 @@
+// A competing process for the lock tests. It tries to lock each given path as fast as it can, and reports the ones that it acquired.
+
 import { lockDirectory } from '../../src/supervisor/lock.ts';
 
-/** Tries to lock each of the given paths, one after the other as fast as it can, and says which it got. */
 process.once('message', (paths: readonly string[]) => {
   const won = paths.filter(path => {
     try {
@@ -12,6 +13,6 @@ process.once('message', (paths: readonly string[]) => {
   });
   process.send?.({ won });
 });
-// What it has won is its own only as long as it lives; the test ends it.
+// Stay alive, because locks are held only while the process lives. The test kills it.
 setInterval(() => undefined, 60_000);
 process.send?.('ready');

@@ -7,7 +7,7 @@ import { expect, onTestFinished, test } from 'vitest';
 import { isAlive, lockDirectory, lockHolder } from '../../src/supervisor/lock.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-/** A process id that nobody has: of a child that has ended and was waited for. */
+/** Returns an unused PID: that of a child that has exited and was reaped. */
 async function deadPid(): Promise<number> {
   const child = spawn('true');
   await once(child, 'exit');
@@ -42,13 +42,13 @@ test.each<[string, () => Promise<string> | string]>([
   expect(lockHolder(path)).toBe(process.pid);
 });
 
-test('a lock of a live process of which no start is known holds', () => {
+test('a lock of a live process without a recorded start time is respected', () => {
   const path = join(testDirectory(), 'lock');
   writeFileSync(path, `${process.ppid}\n`);
   expect(() => lockDirectory(path)).toThrow(`process ${process.ppid}`);
 });
 
-test('a lock that has been taken over is not released by the one before', () => {
+test('a lock that was taken over is not released by its previous holder', () => {
   const path = join(testDirectory(), 'lock');
   const lock = lockDirectory(path);
   writeFileSync(path, `${process.ppid}\n`);
@@ -56,11 +56,11 @@ test('a lock that has been taken over is not released by the one before', () => 
   expect(readFileSync(path, 'utf8')).toBe(`${process.ppid}\n`);
 });
 
-test('a directory that is not there is an error of its own', () => {
+test('a missing directory fails with ENOENT', () => {
   expect(() => lockDirectory(join(testDirectory(), 'missing', 'lock'))).toThrow('ENOENT');
 });
 
-test('a process that has ended counts as dead before anybody has waited for it', async () => {
+test('a zombie process counts as dead', async () => {
   const parent = spawn('bash', ['-c', 'true & echo $!; exec sleep 30'], { stdio: ['ignore', 'pipe', 'ignore'] });
   onTestFinished(() => void parent.kill('SIGKILL'));
   const [text] = (await once(parent.stdout, 'data')) as [Buffer];
@@ -71,7 +71,7 @@ test('a process that has ended counts as dead before anybody has waited for it',
   expect(isAlive(parent.pid!)).toBe(true);
 });
 
-test('of many that find the same stale lock, one takes it', async () => {
+test('exactly one of several processes takes over a stale lock', async () => {
   const directory = testDirectory();
   const stale = `${await deadPid()} 123\n`;
   const paths = Array.from({ length: 300 }, (_, i) => join(directory, `lock-${i}`));

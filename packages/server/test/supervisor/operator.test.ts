@@ -33,7 +33,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
     settings: settingsOf({ host, memberPort: 30_000 + Math.floor(Math.random() * 20_000) }),
     router: () => ({ host, port: 5432 }),
     newMembers: { where: 'here', takenPorts: () => [] },
-    // Nobody listens on port 1.
+    // Nothing listens on port 1.
     status: () =>
       status({
         members: [member('n1', { role: 'primary', port: 1 })],
@@ -50,7 +50,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
 
 type Made = ReturnType<typeof operator>;
 
-/** What an agent does: takes the wish off the list, then tells of it. */
+/** Acts like an agent: removes the intent from the state, then emits the events. */
 async function settle(
   { store, events }: Made,
   next: (state: ClusterState) => ClusterState,
@@ -66,14 +66,14 @@ async function settle(
 }
 
 describe('a change of the primary', () => {
-  test('answers with who leads', async () => {
+  test('returns the new primary', async () => {
     const made = operator();
     const wish = made.operator.perform(SWITCHOVER, 10_000);
     await settle(made, state => ({ ...state, rule: { ...RULE, term: 2, primary: 'n2', cohort: ['n3'] } }), 'Elected.', 0);
     expect(await wish).toEqual({ message: 'n2 is the primary of term 2.', member: 'n2', term: 2 });
   });
 
-  test('that is refused is never taken for done, though the reason comes after the refusal', async () => {
+  test('fails if it is refused, even when the event arrives after the state change', async () => {
     const made = operator();
     const wish = made.operator.perform(SWITCHOVER, 10_000);
     const refused = expect(wish).rejects.toMatchObject({ code: 'intent-refused', message: 'n2 is too far behind.' });
@@ -81,7 +81,7 @@ describe('a change of the primary', () => {
     await refused;
   });
 
-  test('that is done is not waited for when its agent died before it told', async () => {
+  test('succeeds even if the agent died before it sent the event', async () => {
     const made = operator();
     const wish = made.operator.perform(SWITCHOVER, 10_000);
     await until(() => made.store.current.state.intent !== null, 'the wish');
@@ -90,14 +90,14 @@ describe('a change of the primary', () => {
     expect(await wish).toMatchObject({ member: 'n2' });
   });
 
-  test('that nobody takes up is withdrawn when its time is over', async () => {
+  test('is withdrawn on timeout if no agent has started it', async () => {
     const made = operator();
     await expect(made.operator.perform(SWITCHOVER, 30)).rejects.toMatchObject({ code: 'timed-out' });
     expect(made.store.current.state.intent).toBeNull();
     expect(made.events.after(0, 10).map(({ kind }) => kind)).toEqual(['switchover-requested', 'intent-refused']);
   });
 
-  test('that has begun when its time is over is left to end', async () => {
+  test('is not withdrawn on timeout once its election has begun', async () => {
     const made = operator();
     const wish = made.operator.perform(SWITCHOVER, 300);
     const late = expect(wish).rejects.toMatchObject({ code: 'timed-out' });
@@ -123,7 +123,7 @@ describe('a change of the primary', () => {
 });
 
 describe('members', () => {
-  test('that join at once get names and ports of their own', async () => {
+  test('that are added concurrently get distinct IDs and ports', async () => {
     const made = operator();
     const late = Promise.allSettled([1, 2, 3].map(() => made.operator.perform({ kind: 'add-replica' }, 0)));
     await late;
@@ -135,7 +135,7 @@ describe('members', () => {
   test.each([
     ['add-replica', { kind: 'add-replica' }],
     ['remove-replica', { kind: 'remove-replica', id: 'n3' }],
-  ] as const)('do not change under a pause: %s', async (_what, request) => {
+  ] as const)('cannot change while the cluster is paused: %s', async (_what, request) => {
     const made = operator({ paused: { atMs: 1 } });
     await expect(made.operator.perform(request, 0)).rejects.toMatchObject({ code: 'cluster-paused' });
     expect(made.store.current.revision).toBe(1);
@@ -145,7 +145,7 @@ describe('members', () => {
     await expect(operator().operator.perform({ kind: 'remove-replica', id: 'n1' }, 0)).rejects.toMatchObject({ code: 'remove-primary' });
   });
 
-  test('one that leaves is marked, and gone when the rule-keepers have taken it off the list', async () => {
+  test('a removed member is marked as leaving until the agents drop it from the state', async () => {
     const made = operator();
     const removal = made.operator.perform({ kind: 'remove-replica', id: 'n3' }, 10_000);
     await until(() => made.store.current.state.members['n3']?.lifecycle === 'leaving', 'the mark');
@@ -156,14 +156,14 @@ describe('members', () => {
   });
 });
 
-test('pause and resume may be said twice', async () => {
+test('pause and resume are idempotent', async () => {
   const made = operator();
   for (const kind of ['pause', 'pause', 'resume', 'resume'] as const) await made.operator.perform({ kind }, 0);
   expect(made.store.current.state.paused).toBeNull();
   expect(made.events.after(0, 10).map(({ kind }) => kind)).toEqual(['paused', 'resumed']);
 });
 
-test('addresses fit into a URL', () => {
+test('addresses and passwords are escaped in URLs', () => {
   expect(operator({}, '::1').operator.url('router')).toBe('postgres://postgres:p%2Fw@[::1]:5432/postgres');
   expect(operator().operator.url('primary')).toBe('postgres://postgres:p%2Fw@127.0.0.1:1/postgres');
 });

@@ -7,7 +7,7 @@ const LIMIT_MS = 100;
 const primary = member('n1', { role: 'primary', inCohort: false });
 const away = { inCohort: false, role: 'none' } as const;
 
-/** At which look patience is over, with one just within the limit after the other; null: it never is. */
+/** Returns the index of the observation at which the timeout expires, or null. Observations are spaced just under the timeout apart. */
 function endOf(looks: readonly Partial<MemberStatus>[]): number | null {
   const patience = new Patience(0, LIMIT_MS);
   const end = looks.findIndex((n2, i) =>
@@ -19,7 +19,7 @@ function endOf(looks: readonly Partial<MemberStatus>[]): number | null {
 const cloning = (bytes: number): Partial<MemberStatus> => ({ state: 'cloning', copied: { bytes, totalBytes: 1000 } });
 const recovering = (file: string): Partial<MemberStatus> => ({ state: 'starting', replaying: file });
 
-test('a copy, a recovery and a replica that catches up are waited for as long as they get on', () => {
+test('a clone, a recovery and a catching-up replica do not time out while they advance', () => {
   const way = [
     { state: 'stopped' } as const,
     ...[1, 2, 3, 4, 5].map(cloning),
@@ -31,12 +31,12 @@ test('a copy, a recovery and a replica that catches up are waited for as long as
   expect(endOf(way)).toBeNull();
 });
 
-test('what stands still is not waited for', () => {
+test('a member without progress times out', () => {
   expect(endOf([cloning(5), cloning(5), cloning(5)])).toBe(2);
   expect(endOf([{ state: 'starting' }, { state: 'starting' }, { state: 'starting' }])).toBe(2);
 });
 
-test('neither is what begins again and again, nor a replica that falls behind', () => {
+test('a crash loop and a replica that falls behind time out', () => {
   const crash = [recovering('000000010000000000000001'), { state: 'stopped' } as const];
   expect(endOf([...crash, ...crash, ...crash])).toBe(2);
   const behind = [10, 20, 30].map(lagBytes => ({ state: 'running', role: 'replica', lagBytes }) as const);

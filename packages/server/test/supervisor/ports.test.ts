@@ -12,7 +12,7 @@ async function takePort(): Promise<number> {
 
 const wish = (port: number, explicit: boolean) => ({ port, explicit, flag: '--port' });
 
-test('a port is free until somebody listens', async () => {
+test('a port is free until a server listens on it', async () => {
   const port = await takePort();
   expect(await isPortFree('127.0.0.1', port)).toBe(false);
   const free = await choosePort('127.0.0.1', wish(port, false), new Set());
@@ -20,19 +20,19 @@ test('a port is free until somebody listens', async () => {
   expect(await isPortFree('127.0.0.1', free)).toBe(true);
 });
 
-test('a port that was asked for and is taken is an error with its flag', async () => {
+test('an explicit port that is in use is an error that names its flag', async () => {
   const port = await takePort();
   const error = await choosePort('127.0.0.1', wish(port, true), new Set()).catch((e: unknown) => e);
   expect(error).toMatchObject({ code: 'port-taken', details: { port, host: '127.0.0.1', flag: '--port' } });
 });
 
-test('ports that are promised to others are not given out', async () => {
+test('reserved ports are not chosen', async () => {
   const free = await choosePort('127.0.0.1', wish(await takePort(), false), new Set());
   expect(await choosePort('127.0.0.1', wish(free, false), new Set([free]))).toBeGreaterThan(free);
   await expect(choosePort('127.0.0.1', wish(free, true), new Set([free]))).rejects.toMatchObject({ code: 'port-taken' });
 });
 
-test('the search ends at the last port there is', async () => {
+test('the search stops at port 65535', async () => {
   const taken = new Set(Array.from({ length: 10 }, (_, i) => 65_526 + i));
   await expect(choosePort('127.0.0.1', wish(65_530, false), taken)).rejects.toMatchObject({
     code: 'no-free-port',
@@ -40,14 +40,14 @@ test('the search ends at the last port there is', async () => {
   });
 });
 
-test.each([true, false])('an address that is not of this machine is not called a taken port (asked for: %s)', async explicit => {
+test.each([true, false])('a non-local address is not reported as a port in use (explicit: %s)', async explicit => {
   await expect(choosePort('192.0.2.1', wish(5432, explicit), new Set())).rejects.toMatchObject({
     code: 'bad-option',
     message: expect.stringContaining('EADDRNOTAVAIL'),
   });
 });
 
-test('an address in a URL', () => {
+test('formats host and port for a URL', () => {
   expect(authority('127.0.0.1', 5432)).toBe('127.0.0.1:5432');
   expect(authority('::1', 5432)).toBe('[::1]:5432');
 });

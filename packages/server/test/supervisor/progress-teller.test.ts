@@ -19,7 +19,7 @@ function told(...reports: readonly Partial<MemberReport>[]): readonly string[] {
   return lines;
 }
 
-test('a first member makes a database and starts', () => {
+test('the first member runs initdb and starts', () => {
   expect(
     told(
       { server: absent, operation: { kind: 'initdb' } },
@@ -38,7 +38,7 @@ test('a first member makes a database and starts', () => {
   ]);
 });
 
-test('a copy tells how far it is, and goes over into the start', () => {
+test('a clone reports its progress and is followed by the start', () => {
   expect(
     told(
       { server: absent, operation: cloning(0, null) },
@@ -55,18 +55,18 @@ test('a copy tells how far it is, and goes over into the start', () => {
   ]);
 });
 
-test('a copy that came to nothing is not called complete', () => {
+test('a failed clone is reported as failed', () => {
   expect(told({ server: absent, operation: cloning(5, 20) }, { server: absent }).at(-1)).toBe(
     'failed clone: n2: copying the primary failed',
   );
 });
 
-test('neither is a database, nor a start', () => {
+test('a failed initdb or start is reported as failed', () => {
   expect(told({ server: absent, operation: { kind: 'initdb' } }, { server: absent }).at(-1)).toMatch(/^failed initdb/);
   expect(told({ server: stopped, operation: { kind: 'starting' } }, { server: stopped }).at(-1)).toMatch(/^failed start/);
 });
 
-test('members are told apart', () => {
+test('members are tracked separately', () => {
   const lines: string[] = [];
   const teller = new ProgressTeller(({ member, state, step }) => lines.push(`${member} ${state} ${step}`));
   teller.report(reportOf('n1', { operation: { kind: 'initdb' } }));

@@ -16,7 +16,7 @@ test('secrets are read back, readable by their owner only, whatever the umask is
   }
 });
 
-test('each secret is long, its own, and fit for a URL', () => {
+test('each secret is long, unique and URL-safe', () => {
   const path = join(testDirectory(), 'secrets.json');
   const generated = (): readonly string[] => {
     const { superuserRole: _, ...secrets } = createSecrets(path);
@@ -27,7 +27,7 @@ test('each secret is long, its own, and fit for a URL', () => {
   for (const secret of all) expect(secret).toMatch(/^[A-Za-z0-9]{24}$/);
 });
 
-test('the superuser is postgres, or whom the file names', () => {
+test('the superuser is postgres unless the file names another role', () => {
   const path = join(testDirectory(), 'secrets.json');
   expect(createSecrets(path, 'understudy').superuserRole).toBe('understudy');
   expect(readSecrets(path).superuserRole).toBe('understudy');
@@ -44,14 +44,14 @@ test.each<[string, string | null]>([
   ['cut off', '{"superuser": "x"'],
   ['short of one', '{"superuser":"a","replication":"b","router":"c"}'],
   ['with an empty one', '{"superuser":"a","replication":"b","router":"c","token":""}'],
-])('a file that is %s is refused and left alone', (_what, content) => {
+])('a file that is %s is refused and not modified', (_what, content) => {
   const path = join(testDirectory(), 'secrets.json');
   if (content !== null) writeFileSync(path, content);
   expect(() => readSecrets(path)).toThrow(expect.objectContaining({ code: 'state-corrupt' }));
   if (content !== null) expect(readFileSync(path, 'utf8')).toBe(content);
 });
 
-test('a file that was rotated twice still has the secrets that the cluster uses, and the password of people', () => {
+test("a file rotated twice still has the generation in use, and keeps the superuser's password", () => {
   const path = join(testDirectory(), 'secrets.json');
   const first = createSecrets(path);
   rotateSecrets(path);

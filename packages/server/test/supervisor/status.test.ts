@@ -38,12 +38,12 @@ interface World {
   readonly ages?: Readonly<Record<string, number>>;
   readonly agentsEnded?: readonly string[];
   readonly lag?: LagClock;
-  /** For how long n2, which tells, has heard nothing from the store. */
+  /** The time since n2, which builds the status, last had contact with the store. */
   readonly silentMs?: number;
   readonly isRouterDown?: boolean;
 }
 
-/** The status of a healthy cluster of three, but for what is said. */
+/** Returns the status of a healthy three-member cluster, with the given overrides. */
 function statusOf({
   state: change = {},
   servers = {},
@@ -84,7 +84,7 @@ function statusOf({
 const memberOf = (world: World, id: string) => statusOf(world).members.find(m => m.id === id);
 
 describe('a healthy cluster', () => {
-  test('says so in one sentence', () => {
+  test('has a one-sentence summary', () => {
     const status = statusOf();
     expect(status).toMatchObject({
       schema: 1,
@@ -99,7 +99,7 @@ describe('a healthy cluster', () => {
     });
   });
 
-  test('is degraded while clients cannot connect, and says why', () => {
+  test('is degraded while the router is down, with the reason in the summary', () => {
     expect(statusOf({ isRouterDown: true })).toMatchObject({
       verdict: 'degraded',
       summary: expect.stringMatching(/acknowledged\. The router is not listening yet/),
@@ -126,18 +126,18 @@ describe('a healthy cluster', () => {
     expect(statusOf().members[1]).toMatchObject({ id: 'n2', role: 'replica', state: 'running', inCohort: true, agentPid: null });
   });
 
-  test('stays healthy when it is paused, and says that too', () => {
+  test('stays healthy when paused, and reports the pause', () => {
     const status = statusOf({ state: { paused: { atMs: 1 } } });
     expect([status.verdict, status.paused]).toEqual(['healthy', true]);
     expect(status.summary).toMatch(/Paused: there are no automatic actions\.$/);
   });
 
-  test('stays so while a switchover drains', () => {
+  test('stays healthy while a switchover drains', () => {
     const intent = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 1, atMs: 0 } as const;
     expect(statusOf({ state: { intent } })).toMatchObject({ verdict: 'healthy', primary: 'n1' });
   });
 
-  test('may be async, or one alone', () => {
+  test('can be asynchronous or have a single member', () => {
     const durability = { ...threeMembers().durability, mode: 'async' } as const;
     const rule = { ...RULE, cohort: [], acks: 0 };
     expect(statusOf({ state: { durability, rule } })).toMatchObject({ verdict: 'healthy', durability: { protected: false } });
@@ -185,7 +185,7 @@ describe('a degraded cluster', () => {
     expect(status.summary).toContain(words);
   });
 
-  test('without protection says it loudly', () => {
+  test('warns prominently when writes are not protected', () => {
     const status = statusOf({ state: { rule: { ...RULE, cohort: [], acks: 0 } } });
     expect([status.verdict, status.durability.protected]).toEqual(['degraded', false]);
     expect(status.summary).toContain('WRITES ARE NOT PROTECTED');
@@ -207,7 +207,7 @@ describe('no primary', () => {
     expect(statusOf(world)).toMatchObject({ verdict: 'no-primary', primary: null, summary });
   });
 
-  test('that is open, as long as its commits are not confirmed', () => {
+  test('while the elected primary is still waiting for its replicas', () => {
     const status = statusOf({ reports: { n1: { openTerm: null } } });
     expect(status.verdict).toBe('no-primary');
     expect(status.summary).toBe('No primary: n1 was elected in term 1 and is waiting for its replicas.');
@@ -236,7 +236,7 @@ describe('a member', () => {
     expect(memberOf({ servers: { n2: server }, reports: { n2: report } }, 'n2')).toMatchObject({ state, detail });
   });
 
-  test('that has not been heard of for long, or never, is unreachable and has no role', () => {
+  test('without a recent report is unreachable and has no role', () => {
     expect(memberOf({ ages: { n2: 2001 } }, 'n2')).toMatchObject({ role: 'none', state: 'unreachable', detail: 'not responding' });
     expect(memberOf({ ages: { n1: 2001 } }, 'n1')).toMatchObject({ role: 'none', state: 'unreachable' });
     const members = { ...threeMembers().members, n4: { ...threeMembers().members['n3']!, id: 'n4' } };
@@ -247,12 +247,12 @@ describe('a member', () => {
     expect(memberOf({ servers: { n3: primary() } }, 'n3')).toMatchObject({ role: 'none' });
   });
 
-  test('lags by bytes and by time, and never by less than nothing', () => {
+  test('has a lag in bytes and in time, which is never negative', () => {
     const lag = new LagClock();
     lag.sample(0x3000000n, 1000);
     lag.sample(0x3000060n, 9000);
     const behind = replica('n2', { replayLsn: 0x3000000n });
-    // As of its report, which is 10 ms old.
+    // The lag is computed as of the report, which is 10 ms old.
     expect(memberOf({ servers: { n2: behind }, lag }, 'n2')).toMatchObject({ lagBytes: 0x60, lagMs: 990 });
     expect(memberOf({ servers: { n2: behind }, lag, ages: { n2: 1500 } }, 'n2')).toMatchObject({ lagBytes: 0x60, lagMs: 0 });
     const ahead = replica('n2', { replayLsn: 0x3000100n });
@@ -266,7 +266,7 @@ describe('a member', () => {
   });
 });
 
-test('a replica that streams has its lag told by stages, as the primary sees them, and one that is paused says so', () => {
+test("a streaming replica has per-stage lag from the primary's view, and paused replay is shown", () => {
   const lag = new LagClock();
   lag.sample(0x3000000n, 1000);
   lag.sample(0x3000060n, 9000);
@@ -289,7 +289,7 @@ test('a replica that streams has its lag told by stages, as the primary sees the
   expect(memberOf({ servers, lag }, 'n1')).not.toHaveProperty('lagStages');
 });
 
-test('alarms are told with their words, and not of members that are gone', () => {
+test('alarms have messages, and removed members have no alarms', () => {
   const { n3: _gone, ...members } = threeMembers().members;
   const reports = { n2: { alarms: ['x'] }, n3: { alarms: ['y'] } };
   expect(statusOf({ state: { members }, reports }).alarms).toEqual([{ member: 'n2', code: 'x', message: 'x' }]);
@@ -299,7 +299,7 @@ describe('a delayed replica', () => {
   const members = threeMembers().members;
   const state = { members: { ...members, n3: { ...members['n3']!, applyDelayMs: 3_600_000 } }, rule: { ...RULE, cohort: ['n2'] } };
 
-  test('is well though it lags, and though it does not stream while it has WAL of its own to apply', () => {
+  test('is healthy despite its lag, and without streaming while it has local WAL to apply', () => {
     const shown = (n3: Partial<ReplicaServer>) => statusOf({ state, servers: { n3: replica('n3', n3) } });
     const lags = shown({ replayLsn: 0x1000000n });
     expect([lags.verdict, lags.members[2]]).toMatchObject(['healthy', { applyDelayMs: 3_600_000, lagBytes: 0x2000060, detail: null }]);
@@ -309,7 +309,7 @@ describe('a delayed replica', () => {
   });
 });
 
-test("with acknowledgements from other zones, a replica of the primary's own is well while it streams", () => {
+test("with acknowledgements from other zones, a replica in the primary's zone is healthy while it streams", () => {
   const { members, durability } = threeMembers();
   const zones: Readonly<Record<string, string>> = { n1: 'east', n2: 'east', n3: 'west' };
   const zoned = Object.fromEntries(Object.values(members).map(m => [m.id, { ...m, zone: zones[m.id]! }]));
@@ -319,7 +319,7 @@ test("with acknowledgements from other zones, a replica of the primary's own is 
   expect(statusOf({ state: { ...state, rule: { ...RULE, cohort: ['n2'] } } }).verdict).toBe('degraded');
 });
 
-test('a member that hears nothing from etcd says so, and promises nothing of what it cannot know', () => {
+test('a member without contact to etcd reports that, and makes no claim about durability', () => {
   const ages = { n1: 12_345, n2: 12_345, n3: 12_345 };
   const deaf = statusOf({ silentMs: 12_345, ages });
   expect(deaf.verdict).toBe('degraded');

@@ -22,14 +22,14 @@ describe("the router's certificate", () => {
   const material = (value: unknown) => tlsMaterial(settings(value), join(directory, 'tls'), Date.now());
   const file = (name: string): string => join(directory, 'tls', name);
 
-  test('auto: none on this machine alone, one where others can connect', async () => {
+  test('auto: is off on loopback, and on when remote clients can connect', async () => {
     for (const host of ['127.0.0.1', 'localhost', '::1']) expect(await material({ host })).toBeNull();
     expect(await material({ host: '0.0.0.0' })).not.toBeNull();
     expect(await material({ host: '0.0.0.0', tls: { mode: 'off' } })).toBeNull();
     expect(await material({ tls: { mode: 'require' } })).toMatchObject({ required: true });
   });
 
-  test('is signed by an authority of the cluster, names this machine, and is kept', async () => {
+  test("is signed by the cluster's authority, names this machine, and is reused", async () => {
     const made = await material({ tls: { mode: 'on' } });
     const [own, authority] = [new X509Certificate(made?.cert ?? ''), new X509Certificate(readFileSync(file('ca.crt')))];
     expect(own.verify(authority.publicKey)).toBe(true);
@@ -47,7 +47,7 @@ describe("the router's certificate", () => {
     expect(new X509Certificate(renamed?.cert ?? '').checkIP('192.0.2.7')).toBe('192.0.2.7');
   });
 
-  test('can be given; what does not fit together is said before anything starts', async () => {
+  test('can be configured, and invalid combinations are rejected before startup', async () => {
     await material({ tls: { mode: 'on' } });
     const given = { cert: file('server.crt'), key: file('server.key') };
     expect(await material({ tls: { ...given, clientCa: file('ca.crt') } })).toMatchObject({

@@ -1,18 +1,20 @@
+// Runs a local S3-compatible server (s3rver) for archive tests.
+
 import { mkdirSync } from 'node:fs';
 import { createRequire } from 'node:module';
 
-/** A store that speaks S3's protocol, on this machine. */
+/** A running S3-compatible server with one bucket. */
 export interface BucketServer {
   readonly bucket: string;
-  /** Of a folder in its one bucket. */
+  /** Returns the URL of a prefix in the bucket. */
   address(prefix: string): string;
   close(): Promise<void>;
 }
 
-/** What we use of s3rver, which has no types. */
+/** The part of s3rver that is used here. The package has no type declarations. */
 type S3rver = new (options: object) => { run(): Promise<{ readonly port: number }>; close(): Promise<void> };
 
-/** Its credentials go into the environment, where clients look for them. */
+/** Starts the server and puts its credentials into the environment, where S3 clients look for them. */
 export async function startBucketServer(directory: string): Promise<BucketServer> {
   process.env['AWS_ACCESS_KEY_ID'] = 'S3RVER';
   process.env['AWS_SECRET_ACCESS_KEY'] = 'S3RVER';

@@ -1,3 +1,5 @@
+// Serves the HTTP API over HTTPS for tests, with a newly created authority and certificate.
+
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -6,7 +8,7 @@ import { type CertifiedKey, createAuthority, issueMachineCertificate } from '../
 import type { TlsFiles } from '../../src/service/settings.ts';
 import { RecordedCluster } from '../api/facade.ts';
 
-/** The API of a recorded cluster as HTTPS on a port of this machine, with the files of its certificate as `understudy init` writes them. */
+/** Serves the API of a fake cluster over HTTPS on a local port. The certificate files are laid out as `understudy init` writes them. */
 export class HttpsApi {
   readonly cluster: RecordedCluster = new RecordedCluster();
   readonly server: ApiServer;
@@ -39,7 +41,7 @@ export class HttpsApi {
     return `https://127.0.0.1:${this.server.port}`;
   }
 
-  /** A new certificate of the same authority lies where the old one lay. */
+  /** Replaces the certificate files with a new certificate from the same authority, and returns that certificate. */
   async renew(): Promise<string> {
     const machine = await issueMachineCertificate(this.authority, '127.0.0.1', Date.now());
     writeFileSync(this.files.cert, machine.cert);

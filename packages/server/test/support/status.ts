@@ -1,6 +1,8 @@
+// Builds status documents for tests.
+
 import type { MemberStatus, StatusDocument } from '../../src/api/types.ts';
 
-/** A member as a healthy cluster shows it. */
+/** Returns the status of a healthy replica, with `change` applied. */
 export function member(id: string, change: Partial<MemberStatus> = {}): MemberStatus {
   const number = Number(id.slice(1));
   return {
@@ -22,7 +24,7 @@ export function member(id: string, change: Partial<MemberStatus> = {}): MemberSt
   };
 }
 
-/** A healthy cluster of three. */
+/** Returns the status of a healthy cluster of three members, with `change` applied. */
 export function status(change: Partial<StatusDocument> = {}): StatusDocument {
   return {
     schema: 1,

@@ -1,7 +1,9 @@
+// A fake terminal for tests of the command line.
+
 import pc from 'picocolors';
 import type { Terminal } from '../../src/cli/terminal.ts';
 
-/** A terminal that keeps what is written. */
+/** A terminal that records its output. */
 export class RecordedTerminal implements Terminal {
   outText = '';
   errText = '';

@@ -1,3 +1,5 @@
+// A minimal PostgreSQL protocol client, for tests that need control over individual messages.
+
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import {
@@ -14,13 +16,13 @@ import {
   startupMessage,
 } from '@understudy/wire';
 
-/** One message of a server: its type letter and the bytes of its body. */
+/** A message from the server: its type letter and its raw bytes, including the header. */
 export interface Received {
   readonly type: string;
   readonly frame: Buffer;
 }
 
-/** A client that sends exactly the bytes that a test says and shows exactly the messages that come back. */
+/** A client that sends exactly the bytes that a test gives it, and exposes every message that it receives. */
 export class WireClient implements FrameHandler {
   readonly socket: Socket;
   readonly parameters: Map<string, string> = new Map();
@@ -92,7 +94,7 @@ export class WireClient implements FrameHandler {
     this.socket.write(Buffer.concat(parts));
   }
 
-  /** The next message; rejects when the connection is closed instead. */
+  /** Returns the next message. Rejects if the connection closes first, or after 20 seconds. */
   async next(): Promise<Received> {
     const deadline = performance.now() + 20_000;
     for (;;) {
@@ -111,7 +113,7 @@ export class WireClient implements FrameHandler {
     }
   }
 
-  /** All messages up to the `count`th ReadyForQuery. */
+  /** Returns all messages up to and including the `count`th ReadyForQuery. */
   async untilReady(count = 1): Promise<Received[]> {
     const all: Received[] = [];
     for (let ready = 0; ready < count; ) {
@@ -122,7 +124,7 @@ export class WireClient implements FrameHandler {
     return all;
   }
 
-  /** All messages up to one of this type. */
+  /** Returns all messages up to and including the next one of this type. */
   async until(type: string): Promise<Received[]> {
     const all: Received[] = [];
     for (;;) {
@@ -132,12 +134,12 @@ export class WireClient implements FrameHandler {
     }
   }
 
-  /** Types of what is there already. */
+  /** The type letters of the messages that have arrived but have not been consumed. */
   get pending(): string {
     return this.#received.map(m => m.type).join('');
   }
 
-  /** Sends a cancel request for this client, and resolves when that has been dealt with. */
+  /** Sends a cancel request for this client, and resolves when the server has processed it. */
   async cancel(key: BackendKey | null = this.key): Promise<void> {
     if (key === null) throw new Error('no key');
     const { socket } = await WireClient.raw(this.socket.remotePort!);
@@ -153,7 +155,7 @@ export class WireClient implements FrameHandler {
   }
 }
 
-/** A message in a form that two servers can be compared in: what differs between servers of one cluster by nature is left out. */
+/** Formats a message so that responses from two servers can be compared. Details that naturally differ between the servers of one cluster are left out. */
 export function shape({ type, frame }: Received): string {
   switch (type.charCodeAt(0)) {
     case Backend.errorResponse:
@@ -166,7 +168,7 @@ export function shape({ type, frame }: Received): string {
       return `S ${name}=${value}`;
     }
     case Backend.rowDescription:
-      // Table OIDs differ between tables made twice; the rest is the same.
+      // Keep only the column count, because table OIDs differ when a table is created twice.
       return `T ${frame.readUInt16BE(5)}`;
     default:
       return `${type} ${frame.toString('latin1', 5)}`;

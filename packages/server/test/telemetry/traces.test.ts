@@ -22,7 +22,7 @@ interface OtlpBody {
   }[];
 }
 
-/** An OTLP receiver that keeps what it is sent. */
+/** An OTLP receiver that records its requests. */
 class Receiver {
   readonly bodies: OtlpBody[] = [];
   readonly requests: { readonly url: string | undefined; readonly headers: IncomingHttpHeaders }[] = [];
@@ -75,7 +75,7 @@ async function tracing(member: string | null = null) {
 const failover = (cluster: RecordedCluster) => ({ ...cluster.history.at(-1)!, term: 3, detectMs: 12 });
 
 describe('traces', () => {
-  it('of a failover have its phases, end to end', async () => {
+  it('of a failover have contiguous spans for its phases', async () => {
     const { receiver, cluster, stop } = await tracing();
     cluster.history.push(failover(cluster));
     cluster.happen('primary-established');
@@ -119,7 +119,7 @@ describe('traces', () => {
     expect(receiver.spans[2]!.attributes).toContainEqual({ key: 'db.query.text', value: { stringValue: 'select ?' } });
   });
 
-  it('are told by the member that leads, where several see the same', async () => {
+  it('are exported only by the new primary in a multi-machine cluster', async () => {
     const { receiver, cluster, stop } = await tracing('n3');
     cluster.history.push(failover(cluster));
     cluster.happen('primary-established');
@@ -136,7 +136,7 @@ describe('traces', () => {
     expect(warnings).toEqual(['Traces cannot be sent: it answers 503']);
   });
 
-  it('end with the watching of statements', async () => {
+  it('unsubscribe from statements and events when stopped', async () => {
     const { cluster, stop } = await tracing();
     expect(cluster.statementWatchers.size).toBe(1);
     await stop();
@@ -144,7 +144,7 @@ describe('traces', () => {
   });
 });
 
-describe('the variables of OpenTelemetry', () => {
+describe('the OpenTelemetry environment variables', () => {
   it.each([
     [{}, null],
     [{ OTEL_EXPORTER_OTLP_ENDPOINT: 'http://c:4318' }, 'http://c:4318/v1/traces'],

@@ -1,3 +1,5 @@
+// Bootstraps a new standby cluster. One member claims the task in the store, clones the source, and becomes the standby leader. The other members then clone it.
+
 import type { Decision } from '../action.ts';
 import { alarm } from '../alarms.ts';
 import { chosenMember, dataOwners } from '../bootstrap.ts';
@@ -8,7 +10,7 @@ import { copySource, sourceAlarm } from './leader.ts';
 import { chooseSource } from './source.ts';
 import { underLeader } from './succession.ts';
 
-/** A standby cluster without data: one member claims the task, copies the source, and leads; the others clone from it. */
+/** Returns this member's next step while the standby cluster has no leader yet. */
 export function bootstrapStandby(view: View, nowMs: number): readonly Decision[] {
   const report = selfReport(view);
   const { state, self } = view;

@@ -1,3 +1,7 @@
+// The decisions of a member of a standby cluster. The rule's primary is the standby leader, which streams from the source, and the other members stream from it.
+//
+// No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
+
 import type { MemberReport, Rule, ServerReport } from '../../cluster/index.ts';
 import type { Decision } from '../action.ts';
 import { alarm } from '../alarms.ts';
@@ -10,13 +14,10 @@ import { followLeader } from './follower.ts';
 import { followSource } from './leader.ts';
 import { changeLeader, successorOf } from './succession.ts';
 
-/** A leader that gets nothing of the source for so many replica timeouts gives way to a member that reaches it. */
+/** A standby leader that receives nothing from the source for this many replica timeouts is replaced if another member can reach the source. */
 const CUT_OFF_TIMEOUTS = 3;
 
-/**
- * What a member of a standby cluster does next. Its rule names the standby leader, which streams from the source; the others stream from it. No member is
- * ever promoted here: an operator's promotion takes `standby` out of the state, and the ordinary rules begin with an election.
- */
+/** Returns what a member of a standby cluster should do next. `decide` delegates to it. */
 export function decideStandby(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const duties = standbyDuties(view, rule);
   if (view.local.busy || duties.length > 0) return duties;
@@ -88,7 +89,7 @@ function asFollower(view: View, rule: Rule, nowMs: number): readonly Decision[] 
   return [...replaceLeader(view, rule, nowMs), ...followLeader(view, rule, nowMs), ...keepSlots(view, rule, nowMs)];
 }
 
-/** The leader is gone, or does not do its work and does not say so itself: the replica that is furthest takes its place. */
+/** Replaces a standby leader that is lost, or that has failed without stepping down, with the most advanced replica. */
 function replaceLeader(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const trouble = troubleOfLeader(view, rule, nowMs);
   if (trouble === null) return [];

@@ -1,3 +1,5 @@
+// Keeps the other members of a standby cluster streaming from the standby leader, and rewinds or clones them when necessary.
+
 import { cascadeName, formatLsn, type ReplicaServer, type Rule, type WalPosition } from '../../cluster/index.ts';
 import type { Decision } from '../action.ts';
 import { alarm } from '../alarms.ts';
@@ -7,7 +9,7 @@ import type { View } from '../view.ts';
 import { forkBefore } from './source.ts';
 import { positionOf } from './succession.ts';
 
-/** A member of a standby cluster that does not lead it: stream from the standby leader, which holds what the source has sent. */
+/** Returns the next steps that make this member stream from the standby leader. */
 export function followLeader(view: View, rule: Rule, nowMs: number): readonly Decision[] {
   const server = selfReport(view)?.server;
   const leader = isLive(view, rule.primary, nowMs) ? positionOf(reportOf(view, rule.primary)) : null;
@@ -58,7 +60,7 @@ function streamFromLeader(view: View, rule: Rule, server: ReplicaServer, leader:
   return isAsked ? starved(view, rule, end, leader, nowMs) : followMember(view, rule, source, end, reason);
 }
 
-/** The leader holds what the source has, which was seen just now: what lies past the fork is no part of that. */
+/** Rewinds or clones a diverged replica. The leader was just seen to have the source's history, and WAL after the fork point is not part of it. */
 function rejoinLeader(view: View, rule: Rule, end: WalPosition, fromLsn: bigint, nowMs: number): readonly Decision[] {
   const spec = view.state.members[rule.primary];
   if (spec === undefined || !repairDue(view, nowMs)) return repairAlarm(view);
@@ -67,7 +69,7 @@ function rejoinLeader(view: View, rule: Rule, end: WalPosition, fromLsn: bigint,
   return [decision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(end.lsn) }), ...repairAlarm(view)];
 }
 
-/** It follows, the leader is ahead, and nothing comes for a long time: what it needs is gone there, since the leader was copied anew. */
+/** Clones the replica again if the leader is ahead but sends nothing for a long time. That happens when the leader was itself cloned again and lacks the WAL that the replica needs. */
 function starved(view: View, rule: Rule, end: WalPosition, leader: WalPosition, nowMs: number): readonly Decision[] {
   const sinceMs = starvedSinceMs(view);
   const isBehind = leader.timeline > end.timeline || leader.lsn > end.lsn;

@@ -1,3 +1,5 @@
+// Keeps the standby leader streaming from the best server of the source cluster, and clones the source again when streaming cannot continue.
+
 import {
   addressText,
   formatLsn,
@@ -14,7 +16,7 @@ import { repairAlarm, starvedSinceMs, STARVED_TIMEOUTS } from '../follow.ts';
 import type { View } from '../view.ts';
 import { chooseSource, forkBefore, isSameAddress, type SeenSource, type SourceFacts } from './source.ts';
 
-/** The standby leader: stream from the source, by the gentlest way that leads there. */
+/** Returns the least disruptive steps that make the standby leader stream from the source. */
 export function followSource(view: View, rule: Rule, server: ServerReport, nowMs: number): readonly Decision[] {
   switch (server.kind) {
     case 'absent':
@@ -49,7 +51,7 @@ function streamFromSource(view: View, rule: Rule, server: ReplicaServer, nowMs: 
   if (facts === null) return [];
   const source = chooseSource(facts.servers, server.followsAt ?? null);
   if (source === null) return server.receiver?.streaming ? [] : [sourceAlarm(facts)];
-  // A primary that shuts down takes no new connections, and still sends its last record: a replica of it may be gone before it could pass that on.
+  // Do not switch to a replica of the source while still streaming. A primary that is shutting down refuses new connections but still sends its last record, and its replica may stop before passing that on.
   if (server.receiver?.streaming && source.role === 'replica' && source.timeline <= server.timeline) return [];
   const at = addressText(source);
   if (server.followsAs !== null && !(server.followsAt && isSameAddress(server.followsAt, source)))
@@ -74,7 +76,7 @@ function streamFromSource(view: View, rule: Rule, server: ReplicaServer, nowMs: 
   return [decision(action, `Follow the source at ${at}, a ${source.role} on timeline ${source.timeline}.`, inputs)];
 }
 
-/** It asks, the source answers others, and nothing comes. Only when its slot shows that the WAL is gone would a copy help. */
+/** Handles a source that is reachable and ahead, but sends no WAL. A new clone helps only if the slot shows that the needed WAL has been removed. */
 function unserved(view: View, server: ReplicaServer, source: SeenSource, nowMs: number): readonly Decision[] {
   const sinceMs = starvedSinceMs(view);
   const end = server.walEnd;
@@ -83,7 +85,7 @@ function unserved(view: View, server: ReplicaServer, source: SeenSource, nowMs: 
   return copyOr(view, null, `The source no longer has the WAL after ${formatLsn(end.lsn)}.`, nowMs);
 }
 
-/** A new copy of the source. What is here is kept until it is complete, and the other members go on with what they have. */
+/** Clones the source again, or raises an alarm if none of its servers is usable. The existing data is kept until the clone is complete, and the other members keep running with theirs. */
 function copyOr(view: View, forkLsn: bigint | null, why: string, nowMs: number): readonly Decision[] {
   const facts = view.local.source ?? null;
   const source = facts === null ? null : chooseSource(facts.servers, null);
@@ -92,6 +94,7 @@ function copyOr(view: View, forkLsn: bigint | null, why: string, nowMs: number):
   return [copySource(view, source, forkLsn, why), ...repairAlarm(view)];
 }
 
+/** Returns the decision to clone a server of the source. WAL after `forkLsn`, if given, is saved first. */
 export function copySource(view: View, source: SeenSource, forkLsn: bigint | null, why: string): Decision {
   const action = {
     kind: 'copy-source',
@@ -108,7 +111,7 @@ export function copySource(view: View, source: SeenSource, forkLsn: bigint | nul
   });
 }
 
-/** Why no server of the source is of use. What does not fit is worse than what does not answer: nothing but a person changes it. */
+/** Returns the alarm that explains why no server of the source is usable. An incompatible server takes precedence over an unreachable one, because only an operator can fix it. */
 export function sourceAlarm({ faults }: SourceFacts): Decision {
   const unfit = faults.find(({ code }) => code !== 'unreachable');
   const why = unfit ?? faults[0];

@@ -1,3 +1,5 @@
+// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single change of the cluster state. Before a promotion, `checkPromotion` guards against data loss and split brain.
+
 import {
   addressText,
   type ClusterState,
@@ -14,49 +16,46 @@ import { askedTerm } from '../facts.ts';
 import type { HeardReports } from '../restart-view.ts';
 import { positionOf, underLeader } from './succession.ts';
 
-/**
- * The numbers of timelines between the newest that the source is known to have and that of a promoted cluster. A source that nobody has fenced may go on
- * failing over, and takes the numbers after its own; two histories of one number could not be told apart when it comes back.
- */
+/** How far the promoted cluster's timeline is above the newest known timeline of the source. An unfenced source may keep failing over and use the next numbers. If both used the same number, their histories would be indistinguishable when the source returns. */
 const TIMELINE_GAP = 10;
 
-/** A look at the source older than this says nothing of the moment at which somebody promotes. */
+/** An observation of the source that is older than this cannot justify a promotion. */
 const FRESH_MS = 10_000;
 
-/** A source whose primary went less than this ago may have another one in a moment. */
+/** A source that had a primary less than this long ago may be in the middle of a failover. */
 const SUCCESSION_MS = 5_000;
 
-/** What to do about a source that is lost. */
+/** The advice for an operator whose source is lost. */
 export const WITHOUT_SOURCE =
   'Bring the source back and shut it down cleanly. If it is lost and stays off, run `understudy promote --accept-data-loss`. Nothing was touched.';
 
-/** What an operator who promotes is ready to bear. */
+/** The risks that the operator accepts for a promotion. */
 export interface PromotionWish {
-  /** The source does not answer, and what it had beyond the standby is given up. */
+  /** Promote although the source is unreachable, and give up any WAL that the standby has not received. */
   readonly acceptDataLoss: boolean;
-  /** The source takes writes, and goes on doing so: two clusters, each with writes that the other lacks. */
+  /** Promote although the source still accepts writes. The two clusters will diverge. */
   readonly split: boolean;
 }
 
-/** How far the standby cluster is behind its source, as far as it is known. */
+/** How far a standby cluster is known to lag behind its source. */
 export interface SourceGap {
   readonly leader: MemberId;
-  /** Bytes that the source is known to have had beyond what the leader holds; null: nothing is known of it. */
+  /** Bytes of WAL that the source is known to have beyond the standby leader, or null if the source's position is unknown. */
   readonly behindBytes: number | null;
-  /** How old that knowledge is, in milliseconds; null as before. */
+  /** Age of the source's known position in milliseconds, or null if there is none. */
   readonly knownMs: number | null;
   /** Commit time of the last transaction that the leader has replayed, by the source's wall clock. */
   readonly lastCommitAtMs: number | null;
 }
 
 export type PromotionVerdict =
-  /** `nothing-lost`: the source was shut down cleanly, and all that it wrote is here. */
+  /** The promotion may proceed. `nothing-lost` means that the source was shut down cleanly and all its WAL has arrived. */
   | { readonly kind: 'ready'; readonly gap: SourceGap; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
-  /** Not yet: what is missing may come by itself. */
+  /** The promotion cannot proceed yet, but the obstacle may clear by itself. */
   | { readonly kind: 'wait'; readonly why: string }
   | { readonly kind: 'refused'; readonly why: string; readonly remedy: string };
 
-/** Whether a standby cluster may be promoted now, by the reports of members that were heard of lately. */
+/** Checks whether a standby cluster may be promoted now, based on the reports of its live members. */
 export function judgePromotion(state: ClusterState, heard: HeardReports, wish: PromotionWish): PromotionVerdict {
   const refused = (why: string, remedy: string): PromotionVerdict => ({ kind: 'refused', why, remedy });
   const { rule, standby } = state;
@@ -84,8 +83,9 @@ export function judgePromotion(state: ClusterState, heard: HeardReports, wish: P
 }
 
 /**
- * Whether the leader has looked at the source since an operator asked, `askedAgoMs` ago: a primary that was seen before may have been shut down for this promotion.
- * @param before the reports of the moment at which he asked
+ * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago. An earlier observation may show a primary that has since been shut down for this promotion.
+ *
+ * @param before The reports at the time of the request.
  */
 export function hasLookedSince({ rule }: ClusterState, before: HeardReports, heard: HeardReports, askedAgoMs: number): boolean {
   const leader = rule ? heard.get(rule.primary) : undefined;
@@ -103,7 +103,7 @@ function withLivingSource(primary: SourceServer, gap: SourceGap, { split }: Prom
   };
 }
 
-/** How far the leader is behind what any member has ever seen of the source. */
+/** Returns the standby leader's lag behind the furthest source position that any member has seen. */
 export function gapOf(leader: MemberId, report: MemberReport, heard: HeardReports): SourceGap {
   const position = positionOf(report);
   const endsAtLsn = position?.lsn ?? 0n;
@@ -116,16 +116,13 @@ export function gapOf(leader: MemberId, report: MemberReport, heard: HeardReport
   };
 }
 
-/** The furthest position of the source that any member has seen, and how long ago. */
+/** Returns the furthest source position that any member has seen, with its age. Returns null if there is none. */
 export function newestOfSource(heard: HeardReports): NonNullable<SourceReport['newest']> | null {
   const known = [...heard.values()].flatMap(({ source }) => (source?.newest ? [source.newest] : []));
   return known.toSorted((a, b) => b.timeline - a.timeline || (b.lsn > a.lsn ? 1 : b.lsn < a.lsn ? -1 : a.ageMs - b.ageMs))[0] ?? null;
 }
 
-/**
- * The state with which the promotion begins: an ordinary cluster of which a new term was asked for. Its rule says that the standby leader alone holds all that
- * there is, so nobody else is elected in its place unless the operator accepts the loss.
- */
+/** Returns the state that starts a promotion: an ordinary cluster with an election in progress. Its rule has `acks` 0, so the election needs the standby leader's vote unless the operator accepts data loss. */
 export function promotedState(state: ClusterState, heard: HeardReports, wallMs: number): ClusterState {
   const { rule } = state;
   if (!rule) return state;
@@ -135,13 +132,13 @@ export function promotedState(state: ClusterState, heard: HeardReports, wallMs: 
     'timeline' in server ? server.timeline : 0,
   ]);
   const timeline = Math.max(rule.timeline, ...timelines) + TIMELINE_GAP;
-  // A term of its own, which nobody ever leads: that of the standby leader keeps the rule that it had.
+  // The changed rule gets its own term, in which no member is ever the primary, so that the rule of the standby leader's term stays unchanged.
   const term = askedTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   return { ...state, standby: null, intent: null, rule: { ...rule, term, timeline }, proposal };
 }
 
-/** The state in which a cluster that took writes follows another one: its primary steps down, and leads the standby. */
+/** Returns the state in which a writable cluster has become a standby of `source`. Its primary becomes the standby leader. */
 export function demotedState(state: ClusterState, source: SourceSpec, wallMs: number): ClusterState {
   const { rule } = state;
   const standby = { source, sinceMs: wallMs };

@@ -1,3 +1,5 @@
+// What a member of a standby cluster has observed of its source cluster, and the choice of the source server to stream from.
+
 import {
   commonLsn,
   isAncestor,
@@ -9,26 +11,23 @@ import {
   type WalPosition,
 } from '../../cluster/index.ts';
 
-/** A server of the source, with what only the member that asked it needs. */
+/** A server of the source, with the details that only the observing member needs and does not publish. */
 export interface SeenSource extends SourceServer {
   readonly history: TimelineHistory;
-  /** From where on our slot holds the WAL there; null: there is no such slot, or it has lost its WAL. */
+  /** The LSN from which this cluster's slot retains WAL on the server. Null if the slot does not exist or has been invalidated. */
   readonly slotLsn: Lsn | null;
 }
 
-/** What this member's agent has seen of the source when it looked last. */
+/** The result of this agent's last observation of the source. */
 export interface SourceFacts {
-  /** System identifier of the source, in decimal; null while no server of it has answered. */
+  /** The source's system identifier in decimal, or null until one of its servers has responded. */
   readonly systemId: string | null;
-  /** Those that answered and fit. */
+  /** The servers that responded and can be followed. */
   readonly servers: readonly SeenSource[];
   readonly faults: readonly SourceFault[];
 }
 
-/**
- * The server to stream from: of those on the newest timeline the primary, else the one that is followed already, else the one that is furthest. A primary of an
- * older timeline was replaced: what it still writes may not be part of the source's history.
- */
+/** Chooses the source server to stream from, or returns null if there is none. Among the servers on the newest timeline it prefers the primary, then the current upstream, then the most advanced. A primary on an older timeline has been replaced, and its new WAL may not be part of the source's history. */
 export function chooseSource(servers: readonly SeenSource[], present: SourceAddress | null): SeenSource | null {
   const newest = Math.max(...servers.map(({ timeline }) => timeline));
   const rank = (server: SeenSource): number => (server.role === 'primary' ? 2 : 0) + (present && isSameAddress(server, present) ? 1 : 0);
@@ -40,10 +39,7 @@ export function isSameAddress(a: SourceAddress, b: SourceAddress): boolean {
   return a.host === b.host && a.port === b.port;
 }
 
-/**
- * Where the history of what is followed forks off before the end of what is here; null when it does not. One that holds less on the same timeline has not
- * diverged, and neither has one on an older timeline: it is waited for.
- */
+/** Returns the LSN at which the upstream's history (`ahead`) forks off before the local end of WAL, or null if the local WAL has not diverged. An upstream that is behind on the same timeline, or on an older timeline, is not a fork: it only has to catch up. */
 export function forkBefore(end: WalPosition, ahead: WalPosition): Lsn | null {
   if (end.timeline >= ahead.timeline || isAncestor(end, ahead)) return null;
   return commonLsn(end, ahead);

@@ -1,3 +1,5 @@
+// Replaces the leader of a standby cluster. No election is needed, because a standby cluster has no writes to lose.
+
 import {
   type ClusterState,
   comparePositions,
@@ -14,7 +16,7 @@ import type { Decision } from '../action.ts';
 import { askedTerm, changeStore, isForeign, isFull, isLive, mayLead, reportOf } from '../facts.ts';
 import type { View } from '../view.ts';
 
-/** What a replica has received, as far as it says; null for any other server. */
+/** Returns the WAL position that a replica reports having received, or null if the server is not a replica. */
 export function positionOf(report: MemberReport | null): WalPosition | null {
   const server = report?.server;
   if (server?.kind !== 'replica') return null;
@@ -23,7 +25,7 @@ export function positionOf(report: MemberReport | null): WalPosition | null {
   return { timeline, history, lsn: maxLsn(receiveLsn ?? 0n, replayLsn ?? 0n) };
 }
 
-/** The member that should lead instead of the present standby leader: the live replica whose WAL goes furthest, so that the others can follow it. */
+/** Returns the member that should replace the standby leader, or null if there is none. It is the live replica with the most advanced WAL, so that the others can follow it. */
 export function successorOf(view: View, rule: Rule, nowMs: number): MemberId | null {
   const able = Object.values(view.state.members).flatMap(spec => {
     const report = reportOf(view, spec.id);
@@ -37,16 +39,13 @@ export function successorOf(view: View, rule: Rule, nowMs: number): MemberId | n
   return best?.spec.id ?? null;
 }
 
-/**
- * Nobody writes, so no promise is needed before another member leads: two that stream from the source at once are two replicas of it. Compare-and-swap
- * alone settles whom the others follow.
- */
+/** Returns the decision to make `to` the standby leader. No promises are needed: two members that stream from the source at once are simply two of its replicas. Compare-and-swap alone decides which one the others follow. */
 export function changeLeader(view: View, to: MemberId, reason: string): Decision {
   const next = underLeader(view.state, to, 'standby-leader-lost', reason, view.wallMs);
   return changeStore(next, reason, { term: next.rule?.term ?? null, leader: to });
 }
 
-/** The state in which that member leads a standby cluster, under a new term. */
+/** Returns the state in which `primary` is the standby leader of a new term. */
 export function underLeader(state: ClusterState, primary: MemberId, trigger: Trigger, reason: string, wallMs: number): ClusterState {
   const timeline = Math.max(1, state.rule?.timeline ?? 1);
   const rule: Rule = { term: askedTerm(state) + 1, primary, cohort: [], acks: 0, timeline, established: true, before: [] };

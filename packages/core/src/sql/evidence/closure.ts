@@ -1,38 +1,41 @@
+// Computes the transitive closure of a database's dependency graph. A view that calls a function that writes needs the primary, for example, and so does everything that uses the view. The same propagation applies to session side effects and to dependence on the current time.
+
 import type { EdgeRow } from './questions.ts';
 import { type Leftover, worse } from '../leftover.ts';
 
-/** Something of a database's that no replica may do, or that leaves something in the session, by itself. */
+/** The effects of one database object itself, without those of the objects it depends on. */
 export interface Thing {
   readonly harm: string | null;
   readonly leaves: Leftover;
-  /** It asks for the time. */
+  /** True if the object reads the current time. */
   readonly asksTime?: boolean;
 }
 
-/** What reaching a thing leads to in the end. */
+/** The effects of using a database object, including those of everything it depends on. */
 export interface Outcome {
-  /** The way to what no replica may do, as people read it; null: a replica may do all of it. */
+  /** The human-readable dependency path to something that needs the primary, or null if a replica can do all of it. */
   readonly harm: string | null;
   readonly leaves: Leftover;
-  /** The answer depends on the time. */
+  /** True if the result depends on the current time. */
   readonly asksTime?: boolean;
 }
 
+/** The effects of an object that can be used on a replica and has no session side effects. */
 export const HARMLESS: Outcome = { harm: null, leaves: 'nothing' };
 
-/** Steps of a way that are told; the end is told always. */
+/** Maximum number of objects shown in a dependency path. The final reason is always shown. */
 const MAX_STEPS = 4;
 
-/** Where everything leads in the end. */
+/** The transitive effects of every object in a database. */
 export interface Closure {
   outcomeOf(id: string): Outcome;
-  /** The worst that anything leaves. */
+  /** The worst session side effect of any object. */
   readonly worstLeftover: Leftover;
 }
 
 /**
- * Follows all edges to the end. What is in a circle leads to everything that the circle leads to. Linear in the number of edges; of several ways the shortest
- * is told. `labelOf`: what people call a thing, empty for what has no name.
+ * Propagates effects backwards along the dependency edges, in time linear in their number. All objects in a cycle get the effects of the whole cycle. Of several paths the shortest is reported.
+ * @param getLabel Returns an object's display name, or an empty string if it has none.
  */
 export function closure(things: ReadonlyMap<string, Thing>, edges: readonly EdgeRow[], labelOf: (id: string) => string): Closure {
   const sources = new Map<string, string[]>();
@@ -56,14 +59,14 @@ export function closure(things: ReadonlyMap<string, Thing>, edges: readonly Edge
   };
 }
 
-/** For each thing that leads to harm, the next step on the way there; null: it is the end. */
+/** Maps each object that needs the primary to the next object on the path to the cause, or to null if it is the cause itself. */
 function harmfulWays(
   things: ReadonlyMap<string, Thing>,
   sources: ReadonlyMap<string, readonly string[]>,
 ): ReadonlyMap<string, string | null> {
   const ways = new Map<string, string | null>();
   for (const [id, { harm }] of things) if (harm !== null) ways.set(id, null);
-  // A map is walked in the order in which it grows: nearest first.
+  // Map iteration visits entries added during the loop, which makes this a breadth-first search.
   for (const id of ways.keys()) for (const from of sources.get(id) ?? []) if (!ways.has(from)) ways.set(from, id);
   return ways;
 }
@@ -77,7 +80,7 @@ function spread(
   for (const id of reaching(sources, things, ({ leaves }) => leaves === what)) found.set(id, worse(found.get(id) ?? 'nothing', what));
 }
 
-/** The things that are like this, and all that leads to them. */
+/** Returns the matching objects and everything that depends on them. */
 function reaching(
   sources: ReadonlyMap<string, readonly string[]>,
   things: ReadonlyMap<string, Thing>,
@@ -85,7 +88,7 @@ function reaching(
 ): ReadonlySet<string> {
   const reached = new Set<string>();
   for (const [id, thing] of things) if (isMeant(thing)) reached.add(id);
-  // A set is walked in the order in which it grows.
+  // Set iteration visits elements added during the loop.
   for (const id of reached) for (const from of sources.get(id) ?? []) reached.add(from);
   return reached;
 }

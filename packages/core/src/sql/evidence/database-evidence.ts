@@ -1,3 +1,7 @@
+// Builds an immutable snapshot of what a database's functions, relations, operators and types mean for routing.
+//
+// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a relation, `w` for writing to it, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come from matching the words in the source against the catalog's names. The transitive closure of the graph then answers the classifier's lookups.
+
 import { relationOwner } from '../builtins.ts';
 import { type DatabaseFacts, PLAIN_RELATION, type RelationFacts } from '../functions.ts';
 import type { FunctionCall } from '../statement.ts';
@@ -8,7 +12,7 @@ import { type Catalog, type FunctionRow, type LabelRow, type RelationKind, SEQUE
 import { type Leftover, worse } from '../leftover.ts';
 import { builtinHarm, builtinLeaves, readSource, type SourceFacts } from './source-code.ts';
 
-/** Why a replica must not answer for a relation of this kind. */
+/** Why a relation of each kind cannot be read on a replica. */
 const HARM_OF_KIND: Readonly<Record<RelationKind, string | null>> = {
   '': null,
   sequence: 'a sequence, of which replicas are told ahead',
@@ -17,43 +21,40 @@ const HARM_OF_KIND: Readonly<Record<RelationKind, string | null>> = {
   storage: 'a table of an access method of its own',
 };
 
-/** Several things of one name: the worst of each. */
+/** Combines the effects of two objects, such as two of the same name, keeping the worse of each. */
 const worst = (a: Outcome, b: Outcome): Outcome => ({
   harm: a.harm ?? b.harm,
   leaves: worse(a.leaves, b.leaves),
   asksTime: a.asksTime === true || b.asksTime === true,
 });
 
-/** What leads where in a database, as far as its catalogue was read: the reading builds it, and it does not change after that. */
+/** An immutable snapshot of one database's catalog, reduced to the facts that routing and pooling need. */
 export class DatabaseEvidence implements DatabaseFacts {
   readonly everywhere: Outcome;
   readonly worstLeftover: Leftover;
-  /** Settings of an application's own that the database's code sets, by name. */
+  /** The names of the custom settings that the database's code sets. */
   readonly settings: ReadonlySet<string>;
-  /** Settings that code takes back to what the login had; `all` stands for any. */
+  /** The settings that the database's code resets to their login values. `all` stands for any setting. */
   readonly resets: ReadonlySet<string>;
-  /** Code, a policy or a view asks for settings. */
+  /** True if a function, policy or view reads a setting. */
   readonly asksForSettings: boolean;
-  /** Code, a policy, a view or a default asks what the session has drawn from sequences. */
+  /** True if a function, policy, view or default calls currval() or lastval(). */
   readonly asksSequences: boolean;
-  /** Code or a definition asks for the time of the statement, which is that of its transaction only in a plain text. */
+  /** True if a function or definition calls statement_timestamp(), which equals the transaction's start time only for a simple query. */
   readonly asksStatementTime: boolean;
-  /**
-   * Plans hold what was true when they were made: a function that is declared to be immutable and is not, or the time as a constant in code. On one server that is the session's own past;
-   * on a shared connection it would be another client's.
-   */
+  /** True if cached plans can contain values from the time of planning, because a function is wrongly declared immutable or code contains a time literal such as `'today'`. On a dedicated connection such a value comes from the same session; on a shared connection it could come from another client. */
   readonly keepsPast: boolean;
-  /** What leaves anything may have left plans, too, that are nobody else's: as under a role that code takes for its transaction. */
+  /** True if code with session side effects may also leave cached plans that other clients must not use, for example plans made under a role that the code assumes for its transaction. */
   readonly leavesPlans: boolean;
-  /** Code declares variables by names of tables or types that several schemas have, which mean what the search path of the first caller on a connection says. */
+  /** True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a name once per connection, with the first caller's search path. */
   readonly namesRows: boolean;
-  /** What any change of a definition may leave in the session. */
+  /** The session side effects that any DDL may have through event triggers. */
   readonly leftByDefining: Leftover;
-  /** A commit may have other servers commit, ahead of this one. */
+  /** True if the database has foreign tables. A commit may then commit on other servers before it does locally. */
   readonly hasForeignTables: boolean;
   readonly #names: Names;
   readonly #closure: Closure;
-  /** What leads to harm beyond its own, as an unlogged table may by its policy. */
+  /** The relations that depend on something that needs the primary, whatever their own kind. An example is an unlogged table whose policy calls a function that writes. */
   readonly #leadingOn: ReadonlySet<string>;
 
   constructor(catalog: Catalog) {
@@ -76,9 +77,9 @@ export class DatabaseEvidence implements DatabaseFacts {
       things.set(`b${name}`, name === TIME ? TELLS_TIME : { harm: builtinHarm(name) ?? name, leaves: builtinLeaves(name) });
       edges.push([names.idOf(from), `b${name}`]);
     }
-    // Most relations lead nowhere, and need not be followed.
+    // Most relations have no effects or dependencies and can be left out of the graph.
     const leading = new Set([...things.keys(), ...edges.map(([from]) => from)]);
-    // What is made of strings may use any relation.
+    // Dynamic SQL may use any relation.
     for (const id of leading) if (id.startsWith('r') || id.startsWith('w')) edges.push([ANYTHING, id]);
     const settings = new Set<string>();
     for (const row of catalog.functions) {
@@ -129,7 +130,7 @@ export class DatabaseEvidence implements DatabaseFacts {
     return this.#worstOf(this.#names.operators.get(name) ?? []);
   }
 
-  /** A relation is a type, too: that of its rows. */
+  /** A relation's name is also the name of its row type. */
   type(name: string): Outcome {
     return worst(this.#worstOf(this.#names.types.get(name) ?? []), this.relation(null, name) ?? HARMLESS);
   }
@@ -176,16 +177,16 @@ function thingOf([, , name, kind]: FunctionRow, source: SourceFacts | null): Thi
   }
 }
 
-/** Who is called what. Relations are known by their names, everything else by OID. */
+/** Resolves names to graph node IDs and back. Relations are identified by name, all other objects by OID. */
 class Names {
-  /** Schemas that have a relation of the name. */
+  /** For each relation name, the schemas that contain such a relation. */
   readonly schemas: Map<string, readonly string[]> = new Map();
-  /** By `name` and by `schema.name`. */
+  /** Function node IDs, keyed by both `name` and `schema.name`. */
   readonly functions: Map<string, string[]> = new Map();
   readonly fields: Map<string, string[]> = new Map();
   readonly operators: Map<string, string[]> = new Map();
   readonly types: Map<string, string[]> = new Map();
-  /** Those that are not the same on every server, by `schema.name`. */
+  /** The kinds of the relations whose contents differ between servers, keyed by `schema.name`. */
   readonly #kinds: Map<string, RelationKind> = new Map();
   readonly #functionLabels: Map<string, string> = new Map();
   readonly #labels: Map<string, string> = new Map();
@@ -196,7 +197,7 @@ class Names {
     for (const [schema, kind, names] of catalog.relations) {
       const only = [schema];
       for (const name of names.split('\u0001')) {
-        // Most names are of one schema: its relations share one list.
+        // Most names occur in one schema only, so those relations share a single array.
         const known = this.schemas.get(name);
         this.schemas.set(name, known === undefined ? only : [...known, schema]);
         if (kind !== '') this.#kinds.set(`${schema}.${name}`, kind);
@@ -210,11 +211,11 @@ class Names {
       if (onRow) add(this.fields, name, `f${id}`);
     }
     for (const [, name, functionId] of catalog.operators) add(this.operators, name, `f${functionId}`);
-    // The type of its arrays has a name, too.
+    // PostgreSQL names the array type by prefixing an underscore.
     for (const [id, , name] of catalog.types) for (const each of [name, `_${name}`]) add(this.types, each, `t${id}`);
   }
 
-  /** What it means is for the search path to say. */
+  /** Returns true if several relations or types have this name, so that its meaning depends on the search path. */
   isAmbiguous(name: string): boolean {
     return (this.schemas.get(name)?.length ?? 0) > 1 || (this.types.get(name)?.length ?? 0) > 1;
   }
@@ -223,7 +224,7 @@ class Names {
     return this.#kinds.get(`${schema}.${name}`) ?? '';
   }
 
-  /** An end of an edge, under the name by which it is looked up. */
+  /** Converts an edge endpoint to a node ID by replacing a relation's OID with its qualified name. */
   idOf(end: string): string {
     const letter = end.charAt(0);
     return letter === 'r' || letter === 'w' ? letter + (this.#labels.get(end.slice(1)) ?? end.slice(1)) : end;
@@ -234,27 +235,27 @@ class Names {
     return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionLabels.get(id) ?? '');
   }
 
-  /** Relations that no replica may read, by themselves. */
+  /** Yields the relations that need the primary in themselves, with their effects. */
   *relations(): IterableIterator<readonly [id: string, thing: Thing]> {
     for (const [, schema, name] of this.#labelled) {
       const owner = schema === 'pg_catalog' ? relationOwner(schema, name) : null;
       if (owner !== null) yield [`r${schema}.${name}`, { harm: `tells of the ${owner}`, leaves: 'nothing' }];
-      // A rule of PostgreSQL's own makes a SET of an UPDATE of it, through a view, too.
+      // A built-in rule turns an UPDATE of pg_settings into a SET, even through a view.
       if (owner !== null && name === 'pg_settings') yield [`w${schema}.${name}`, { harm: 'UPDATE', leaves: 'state' }];
     }
     for (const [full, kind] of this.#kinds) {
       yield [`r${full}`, { harm: HARM_OF_KIND[kind], leaves: 'nothing' }];
-      // What is written there is committed by another server, whatever becomes of this one's transaction: it must not be done again.
+      // A write to a foreign table may be committed remotely regardless of the local transaction's outcome, so it must not be replayed.
       if (kind === 'foreign') yield [`w${full}`, { harm: HARM_OF_KIND[kind], leaves: 'state' }];
     }
   }
 
-  /** What the words of a source may mean. One that changes anything may write to every relation that it names. */
+  /** Yields every node that the words in a function's source may refer to. A function that changes anything is assumed to write to every relation it names. */
   *reachedBy(source: SourceFacts): IterableIterator<string> {
     for (const word of source.words) {
       for (const schema of this.schemas.get(word) ?? []) {
         yield `r${schema}.${word}`;
-        // Whether it updates pg_settings, the source tells itself.
+        // Updates of pg_settings are detected by the source analysis itself.
         if (source.harm !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
       }
       yield* this.types.get(word) ?? [];

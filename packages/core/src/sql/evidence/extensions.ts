@@ -1,4 +1,6 @@
-/** Volatile functions of extensions in wide use that neither write nor keep state: uuid-ossp and pgcrypto. */
+// Functions of popular extensions whose declared volatility does not describe how they affect routing.
+
+/** Volatile functions that neither write nor keep state (uuid-ossp and pgcrypto). */
 export const HARMLESS_EXTENSIONS: ReadonlySet<string> = new Set([
   'uuid_generate_v1',
   'uuid_generate_v1mc',
@@ -11,7 +13,7 @@ export const HARMLESS_EXTENSIONS: ReadonlySet<string> = new Set([
   'pgp_pub_encrypt_bytea',
 ]);
 
-/** Functions of extensions that run a text, though they are declared to be stable: tablefunc and xml2. */
+/** Functions that are declared stable but run SQL passed as text (tablefunc and xml2). */
 export const RUNNING_TEXTS: ReadonlySet<string> = new Set([
   'crosstab',
   'crosstab2',
@@ -24,8 +26,8 @@ export const RUNNING_TEXTS: ReadonlySet<string> = new Set([
   'xpath_table',
 ]);
 
-/** Functions of extensions that leave in the session what no view shows: dblink. */
+/** Functions that create session state that no system view shows (dblink). */
 export const LEAVING_UNSEEN_THINGS: ReadonlySet<string> = new Set(['dblink_connect', 'dblink_connect_u']);
 
-/** Functions of extensions that are declared to be stable, though what they answer depends on nothing that anybody changes from one client to the next: unaccent. */
+/** Functions that are declared stable but whose result does not vary from one client to the next (unaccent). */
 export const ARGUMENTS_ONLY: ReadonlySet<string> = new Set(['unaccent']);

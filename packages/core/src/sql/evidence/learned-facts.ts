@@ -1,3 +1,5 @@
+// A mutable holder for a database's latest catalog snapshot, so that the classifier can keep one reference while snapshots are replaced.
+
 import type { DatabaseFacts, RelationFacts } from '../functions.ts';
 import type { FunctionCall } from '../statement.ts';
 import { HARMLESS, type Outcome } from './closure.ts';
@@ -6,7 +8,7 @@ import type { Leftover } from '../leftover.ts';
 
 const NOT_READ: Outcome = { harm: 'the catalogue has not been read yet', leaves: 'state' };
 
-/** What is known of a database now: nothing at first, then what its catalogue said when it was last read. */
+/** Answers lookups from the latest catalog snapshot. Until the first snapshot is loaded, all functions and relations are unknown. */
 export class LearnedFacts implements DatabaseFacts {
   evidence: DatabaseEvidence | null = null;
 

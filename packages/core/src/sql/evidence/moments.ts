@@ -1,27 +1,26 @@
+// Detects functions that are declared IMMUTABLE but are not. PostgreSQL folds their results into cached plans, so such plans must not be shared between clients.
+
 import { ARGUMENTS_ONLY } from './extensions.ts';
 import type { Catalog, FunctionRow } from './questions.ts';
 import type { SourceFacts } from './source-code.ts';
 
-/** What names mean in the database; see Names. */
+/** The part of the snapshot's name index that this check needs. */
 interface Meanings {
-  /** Functions by their names, as `f` and an OID. */
+  /** Function node IDs (`f` and an OID) by name. */
   readonly functions: ReadonlyMap<string, readonly string[]>;
   readonly operators: ReadonlyMap<string, readonly string[]>;
-  /** Schemas that have a relation of the name. */
+  /** For each relation name, the schemas that contain such a relation. */
   readonly schemas: ReadonlyMap<string, readonly string[]>;
 }
 
-/**
- * Whether a function that is declared to be immutable may answer otherwise the next time: it asks for the moment, a setting or a right, reads a table, or calls something that does. PostgreSQL puts its
- * answer into plans as a constant, for as long as they are kept.
- */
+/** Returns true if any function declared immutable can return different results for the same arguments, because it reads the time, a setting, a privilege or a table, or calls a function that does. */
 export function keepsMoment(catalog: Catalog, names: Meanings): boolean {
   const rows = new Map(catalog.functions.map(row => [`f${row[0]}`, row]));
   const judged = new Map<string, boolean>();
   const mayChange = (id: string): boolean => {
     const known = judged.get(id);
     if (known !== undefined) return known;
-    // Whoever calls itself is judged by the rest of what it does.
+    // This provisional result ends recursion, so a recursive function is classified by the rest of its body.
     judged.set(id, false);
     const row = rows.get(id);
     const found = row !== undefined && (row[3] === 'source' ? changes(catalog.sources.get(row[0]), names, mayChange) : !isTrusted(row));
@@ -31,7 +30,7 @@ export function keepsMoment(catalog: Catalog, names: Meanings): boolean {
   return catalog.functions.some(row => row[7] && row[3] === 'source' && mayChange(`f${row[0]}`));
 }
 
-/** Of an extension, or in a language that is not read: what it is declared to be is believed. */
+/** For a function whose source is not analyzed (from an extension, or in another language), the declared volatility is trusted. */
 const isTrusted = ([, , name, , , , , isImmutable]: FunctionRow): boolean => isImmutable || ARGUMENTS_ONLY.has(name);
 
 function changes(

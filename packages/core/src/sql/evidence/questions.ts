@@ -1,20 +1,19 @@
+// The queries that read one database's catalog for a snapshot. Each returns a single text value, usually JSON, and requires `search_path = pg_catalog`.
+//
+// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). Dependencies are recorded on system views (OIDs from 12000), but not on built-in functions.
+
 import { SEEN_BY_PARSER } from '../parser-settings.ts';
 import { OF_SERVER } from '../server-settings.ts';
 import type { SourceFacts } from './source-code.ts';
 
-/*
- * Questions to the catalogue of one database. Each answers with one JSON text. They are written for a connection on which names mean the system's own
- * (search_path = pg_catalog). Objects of a user's have OIDs from 16384 on (FirstNormalObjectId, access/transam.h); system views from 12000 on have
- * dependencies recorded, functions below have not.
- */
 
-/** Before the other questions: makes the plans independent of statistics that may not be there yet. */
+/** Runs before the catalog queries, so that their plans do not depend on statistics that may not exist yet. */
 export const PREPARE_TO_ASK = 'SET enable_nestloop = off';
 
 /**
- * Changes whenever code does that a statement may lead to, or the way there; it costs scans over what users have defined. Of a relation only counts what the other questions ask, since its row
- * changes with every TRUNCATE. Temporary tables come and go all day, and their names are never taken for known. It also changes when the configuration has texts read in
- * another way: what is prepared keeps the values that its constants had.
+ * Returns a value that changes whenever user-defined code or the dependencies leading to it change. It scans the user-defined catalog rows.
+ *
+ * For relations, only the columns that the other queries use are hashed, because every TRUNCATE changes the pg_class row. Temporary tables are excluded: they change constantly, and their names are never treated as known. The value also covers the settings that affect parsing, because prepared statements keep the values that their constants were parsed to.
  */
 export const ASK_FINGERPRINT: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -38,10 +37,10 @@ export const ASK_FINGERPRINT: string = `SELECT concat_ws(' ',
   (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop),
   ${[...SEEN_BY_PARSER].map(name => `current_setting('${name}')`).join(', ')})`;
 
-/** What a relation is, if it is not the same on every server. */
+/** The kind of a relation whose contents differ between servers, or an empty string for any other relation. */
 export type RelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 
-/** Names of relations, parted by U+0001, by schema and kind. */
+/** The relation names of one schema and kind, separated by U+0001. */
 export type RelationRow = readonly [schema: string, kind: RelationKind, names: string];
 
 export const ASK_RELATIONS = `SELECT json_agg(json_build_array(schema, kind, names)) FROM (
@@ -53,16 +52,21 @@ export const ASK_RELATIONS = `SELECT json_agg(json_build_array(schema, kind, nam
   GROUP BY 1, 2) r`;
 
 /**
- * What is known of a function without reading it. `source`: it is in SQL or PL/pgSQL; `trusted`: an extension's that is declared immutable, or stable and
- * cannot be read, or an aggregate, which is what its functions are; `volatile`: any other of an extension's; `trigger`: the same, fired by triggers, which are about rows; `opaque`: in
- * any other language; `keeping`: the same, with variables that outlive the call.
+ * How a function is treated, based on its pg_proc row.
+ *
+ * - `source`: written in SQL or PL/pgSQL, so its source is analyzed.
+ * - `trusted`: an extension function that is declared immutable, or stable without readable source; or an aggregate, whose effects are those of its support functions.
+ * - `volatile`: any other extension function.
+ * - `trigger`: a volatile extension trigger function, assumed to affect only rows.
+ * - `opaque`: written in another language.
+ * - `keeping`: like `opaque`, and it uses variables that outlive the call.
  */
 export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaque' | 'keeping';
 
-/** What PL/Perl, PL/Python, PL/Tcl and PL/v8 call variables that stay as long as the connection. */
+/** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
 const KEPT_VARIABLES = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
 
-/** `version` changes with the function. `onRow`: `row.name` may call it. */
+/** One function. `version` changes whenever the function does. `onRow` is true if it can be called with field notation (`row.name`). */
 export type FunctionRow = readonly [
   id: number,
   schema: string,
@@ -74,7 +78,7 @@ export type FunctionRow = readonly [
   isImmutable: boolean,
 ];
 
-/** Beside the users', PostgreSQL's own that are volatile: a release may bring some that nobody here has judged yet. */
+/** Lists the user-defined functions and the volatile built-in ones, since a new release may add built-ins that the built-in table lacks. */
 export const ASK_FUNCTIONS: string = `SELECT json_agg(json_build_array(p.oid::int8, n.nspname, p.proname,
     CASE WHEN p.oid < 16384 THEN 'volatile'
       WHEN p.prokind = 'a' THEN 'trusted'
@@ -91,21 +95,21 @@ export const ASK_FUNCTIONS: string = `SELECT json_agg(json_build_array(p.oid::in
     LEFT JOIN (SELECT DISTINCT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e') e ON e.objid = p.oid
   WHERE p.oid >= 16384 OR (p.provolatile = 'v' AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype)`;
 
-/** `settings`: what the function sets for as long as it runs, as `name=value`. */
+/** A function's source. `settings` holds its SET clauses as `name=value`. */
 export type SourceRow = readonly [id: number, source: string, settings: readonly string[] | null];
 
-/** The source of functions, by id. What is larger than anybody reads is left out. */
+/** Builds the query for the sources of the given functions. Sources longer than 50,000 characters are omitted. */
 export const askSources = (ids: readonly number[]): string => `SELECT json_agg(json_build_array(oid::int8, source, proconfig)) FROM (
   SELECT oid, proconfig, CASE WHEN prosqlbody IS NULL THEN prosrc ELSE pg_get_function_sqlbody(oid) END AS source FROM pg_proc WHERE oid = ANY('{${ids.join()}}')) p
   WHERE length(source) <= 50000`;
 
-/** Operators by schema and name, with their functions. */
+/** A user-defined operator and the function that implements it. */
 export type OperatorRow = readonly [schema: string, name: string, functionId: number];
 
 export const ASK_OPERATORS = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
   FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE o.oid >= 16384`;
 
-/** Types that lead somewhere when a value is made one of them, or is compared: domains, types with casts or operators of a user's. Enums, of which each schema may have its own. */
+/** A type that can run user-defined code when a value is cast to it or compared, such as a domain or a type with user-defined casts or operators. Enums are included because each schema may have its own. */
 export type TypeRow = readonly [id: number, schema: string, name: string];
 
 export const ASK_TYPES = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
@@ -113,10 +117,7 @@ export const ASK_TYPES = `SELECT json_agg(json_build_array(t.oid::int8, n.nspnam
       OR t.typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c' AND oid >= 16384)))
     OR t.oid IN (SELECT unnest(ARRAY[castsource, casttarget]) FROM pg_cast WHERE oid >= 16384)`;
 
-/**
- * What leads where. An end is a letter and an OID: `r` reading a relation, `w` writing to it, `f` a function, `t` a type; `*` alone: any
- * statement; `d`: any change of a definition.
- */
+/** A dependency edge. An endpoint is a letter and an OID: `r` for reading a relation, `w` for writing to it, `f` for a function and `t` for a type. `*` alone stands for any statement and `d` for any DDL. */
 export type EdgeRow = readonly [from: string, to: string];
 
 const DEPENDENCIES = `WITH deps AS MATERIALIZED (
@@ -128,6 +129,7 @@ const DEPENDENCIES = `WITH deps AS MATERIALIZED (
     SELECT classid, objid, 'r' || refobjid FROM pg_depend
       WHERE classid IN ('pg_rewrite'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass) AND refclassid = 'pg_class'::regclass AND objid >= 16384 AND deptype = 'n')`;
 
+/** The queries that together return all {@link DependencyRow}s. */
 export const ASK_EDGES: readonly string[] = [
   `${DEPENDENCIES} SELECT json_agg(json_build_array(node, target)) FROM (
     SELECT DISTINCT CASE WHEN r.ev_type = '1' AND c.relkind <> 'm' THEN 'r' ELSE 'w' END || r.ev_class AS node, target
@@ -144,7 +146,7 @@ export const ASK_EDGES: readonly string[] = [
       FROM deps LEFT JOIN pg_index i ON i.indexrelid = objid WHERE classid = 'pg_class'::regclass
     UNION ALL SELECT CASE classid WHEN 'pg_type'::regclass THEN 't' ELSE 'f' END || objid, target
       FROM deps WHERE classid IN ('pg_type'::regclass, 'pg_proc'::regclass)) e WHERE node <> target`,
-  // Each table has a type of its rows, and each type one of its arrays: only those count that something is made of.
+  // Every table has a row type and every type has an array type. Only those that another object uses are included.
   `WITH used AS MATERIALIZED (SELECT DISTINCT refobjid FROM pg_depend WHERE refclassid = 'pg_type'::regclass AND refobjid >= 16384 AND deptype = 'n')
   SELECT json_agg(json_build_array(node, target)) FROM (
     SELECT 't' || unnest(ARRAY[castsource, casttarget]) AS node, 'f' || castfunc AS target FROM pg_cast WHERE castfunc >= 16384
@@ -163,17 +165,17 @@ export const ASK_EDGES: readonly string[] = [
     UNION ALL SELECT 'd', 'f' || evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' AND evtevent <> 'login') e`,
 ];
 
-/** What a definition asks for that calls currval() or lastval(). */
+/** The pseudo function name reported for a definition that calls currval() or lastval(). */
 export const SEQUENCE_STATE = 'numbers drawn before';
-/** What a definition asks for that calls statement_timestamp(). */
+/** The pseudo function name reported for a definition that calls statement_timestamp(). */
 export const STATEMENT_TIME = 'the time of the statement';
-/** What a definition asks for that depends on the time, be it that of the transaction: now(), age(), CURRENT_DATE and the like. */
+/** The pseudo function name reported for a definition that depends on the current or transaction time: now(), age(), CURRENT_DATE and similar. */
 export const TIME = 'the time';
 
-/** A function of PostgreSQL's own that a definition calls: a view, a rule, a policy, a check, a default, a trigger; `FOR UPDATE` where rows are locked. */
+/** A call of a built-in function in a view, rule, policy, check constraint, default or trigger. The name is `FOR UPDATE` if the definition locks rows. */
 export type BuiltinRow = readonly [from: string, name: string];
 
-/** Functions of PostgreSQL's own that are an operator, a cast, an aggregate or a function of a user's. Their arguments are nobody's constants. */
+/** Finds built-in functions that implement a user-defined operator, cast, aggregate or function. Their arguments are never treated as constants. */
 const UNDER_ANOTHER_NAME = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
       UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc::int8 FROM pg_cast WHERE oid >= 16384
       UNION ALL SELECT '*', castfunc::int8 FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'
@@ -182,8 +184,9 @@ const UNDER_ANOTHER_NAME = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::in
         JOIN pg_proc own ON own.oid < 16384 AND own.prosrc = p.prosrc WHERE p.oid >= 16384`;
 
 /**
- * `names`: the functions that are looked for, beside those that tell of the running server; `leaving`: those of them that leave something in the session, which alone matter where something
- * is written, since that is for the primary.
+ * Builds the query that finds calls of built-in functions in stored expression trees, for which pg_depend has no rows.
+ * @param names The functions to look for, in addition to `pg_stat_*` and `pg_ls_*`.
+ * @param withSideEffects Those of `names` that have session side effects. Only these matter for writes, which run on the primary anyway.
  */
 export const askBuiltins = (names: readonly string[], leaving: readonly string[]): string => `WITH wanted AS MATERIALIZED (
     SELECT oid::text AS id, proname FROM pg_proc WHERE oid < 16384 AND (proname = ANY('{${names.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%')
@@ -212,19 +215,20 @@ export const askBuiltins = (names: readonly string[], leaving: readonly string[]
     UNION ALL SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
       AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...OF_SERVER].map(asConstant).join('|')})')) AS found`;
 
-/** A text as the bytes of a constant are written in a tree behind the four of its length, in whatever case. */
+/** Returns a case-insensitive pattern for a text constant as pg_node_tree prints it: the byte values that follow the four length bytes. */
 const asConstant = (text: string): string =>
   ` ${[...text].map(char => `(${char.charCodeAt(0)}|${char.toUpperCase().charCodeAt(0)})`).join(' ')} \\]`;
 
-/** What relations are called that are named by their OID alone. */
+/** The qualified name of a relation that other rows refer to by OID. */
 export type LabelRow = readonly [id: number, schema: string, name: string];
 
+/** Builds the query for the qualified names of the given relations. */
 export const askLabels = (ids: readonly number[]): string => `SELECT json_agg(json_build_array(c.oid::int8, n.nspname, c.relname))
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = ANY('{${ids.join()}}')`;
 
-/** The answers to all questions. */
+/** The results of all catalog queries. */
 export interface Catalog {
-  /** The answer to {@link ASK_FINGERPRINT}, asked before the others. */
+  /** The result of {@link CATALOG_FINGERPRINT_QUERY}, which runs before the other queries. */
   readonly fingerprint: string;
   readonly relations: readonly RelationRow[];
   readonly functions: readonly FunctionRow[];
@@ -233,6 +237,6 @@ export interface Catalog {
   readonly edges: readonly EdgeRow[];
   readonly builtins: readonly BuiltinRow[];
   readonly labels: readonly LabelRow[];
-  /** What the sources of functions show, by id; those that were too long are not there. */
+  /** The analysis of each function's source, by OID. Sources that were too long are missing. */
   readonly sources: ReadonlyMap<number, SourceFacts>;
 }

@@ -1,3 +1,5 @@
+// Reads a database's catalog. It is written as a generator of queries, so that the caller performs the I/O.
+
 import { builtinRole, NOT_FOR_REPLICAS } from '../builtins.ts';
 import {
   ASK_EDGES,
@@ -22,19 +24,20 @@ import {
 } from './questions.ts';
 import { builtinLeaves, readSource, type SourceFacts } from './source-code.ts';
 
-/** FirstNormalObjectId (access/transam.h). */
+/** From access/transam.h. */
 const FIRST_OF_USERS = 16384;
-/** So many functions are read at a time, so that nobody waits long for the thread. */
+/** Number of function sources analyzed per query, which keeps the event loop from being blocked for long. */
 const SOURCES_AT_ONCE = 50;
 
 const LEAVING_BUILTINS: readonly string[] = NOT_FOR_REPLICAS.filter(name => builtinLeaves(name) !== 'nothing');
 
-/** Sources that were read before, by the function's OID and version: most functions outlive a change of the database. */
+/** Analyzed function sources, keyed by OID and version. Most functions are unchanged when the catalog is read again. */
 export type SourceCache = Map<string, SourceFacts>;
 
 /**
- * Reads the catalogue of a database: yields one question after the other, takes the text that is the answer's only value, and returns what was learned. The
- * connection must have `search_path = pg_catalog`. Sources are taken from the cache, which holds those that there are now afterwards.
+ * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with `search_path = pg_catalog` and passes its single result value back in.
+ *
+ * Unchanged function sources are taken from `cache`, which afterwards holds exactly the current ones.
  */
 export function* readCatalog(cache: SourceCache): Generator<string, Catalog, string | null> {
   yield PREPARE_TO_ASK;

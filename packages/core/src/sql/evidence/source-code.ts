@@ -1,3 +1,7 @@
+// Analyzes the source of a SQL or PL/pgSQL function to find out whether it needs the primary and which session side effects it may have.
+//
+// The analysis works on tokens rather than a parse tree and errs on the safe side: a word that only looks like a command counts as one. It also collects the names in the source, which the catalog snapshot resolves to other objects. If the function uses EXECUTE, its string literals are analyzed as possible fragments of SQL.
+
 import { builtinRole, isCommandNumber, relationOwner } from '../builtins.ts';
 import { type Leftover, worse } from '../leftover.ts';
 import { actsOutside } from '../repeatable.ts';
@@ -9,54 +13,54 @@ import { operatorsOf } from './operators.ts';
 import { type Token, tokensOf } from './tokens.ts';
 import { valueRangesOf } from './value-ranges.ts';
 
-/** What the source of a function shows. Anything of a user's that is named is looked up by name, in whatever schema it is. */
+/** The result of analyzing a function's source. The names in it are later matched against user-defined objects in every schema. */
 export interface SourceFacts {
-  /** Why no replica may run it, whatever it names; null for nothing. */
+  /** Why the body itself needs the primary, regardless of the objects it names. Null if it does not. */
   readonly harm: string | null;
   readonly leaves: Leftover;
-  /** It runs statements that are made of strings, of which only the beginning is known, or TRUNCATE … CASCADE: they may use any relation. */
+  /** True if the function may use any relation, because it runs dynamic SQL of which only the start is known, or TRUNCATE … CASCADE. */
   readonly usesAnything: boolean;
-  /** It may change a definition, which fires event triggers. */
+  /** True if the function may run DDL, which fires event triggers. */
   readonly defines: boolean;
-  /** Identifiers, of which some may name relations and types. */
+  /** All identifiers, some of which may name relations or types. */
   readonly words: ReadonlySet<string>;
-  /** Names before an opening bracket. */
+  /** The names that are followed by an opening parenthesis. */
   readonly calls: ReadonlySet<string>;
-  /** Names behind a dot: `row.f` calls f(row). */
+  /** The names that follow a dot, since `row.f` can call f(row). */
   readonly fields: ReadonlySet<string>;
   readonly operators: ReadonlySet<string>;
-  /** Settings of an application's own that it sets for the session. */
+  /** The custom settings that the function sets for the session. */
   readonly settings: ReadonlySet<string>;
-  /** Settings that it takes back to what the login had; `all` stands for any. */
+  /** The settings that the function resets to their login values. `all` stands for any setting. */
   readonly resets: ReadonlySet<string>;
-  /** Strings that it runs may call any function by its name. */
+  /** True if the function's dynamic SQL may call any function. */
   readonly callsAnything: boolean;
-  /** What it returns may depend on the moment, the user or the settings. */
+  /** True if the result may depend on the time, the user or the settings. */
   readonly isOfMoment: boolean;
-  /** It asks for the time. */
+  /** True if the function reads the current time. */
   readonly asksTime: boolean;
-  /** It has a constant that is the time at which PostgreSQL read it, as long as it keeps the plan: `'today'::date`. */
+  /** True if the source has a literal such as `'today'::date`, which PostgreSQL evaluates at parse time and keeps with the cached plan. */
   readonly keepsTime: boolean;
-  /** For as long as it runs, texts are read under other settings, or as another role: the plans that are made meanwhile stay. */
+  /** True if the function runs with different parser settings or as another role. The plans cached during the call remain afterwards. */
   readonly readsOtherwise: boolean;
-  /** Plans that are made behind it are nobody else's, as under a role that it takes. That shows in what it leaves: only its callers' plans are in doubt. */
+  /** True if plans cached after the call must not be shared with other clients, for example because the function assumes a role for the transaction. Such a function also has a side effect, so only its callers' plans are affected. */
   readonly leavesPlans: boolean;
-  /** Names by which it may declare variables: of tables, columns and types, which are looked up when the function is first called on a connection. */
+  /** The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first call on a connection. */
   readonly declared: ReadonlySet<string>;
 }
 
-/** In PL/pgSQL `SELECT … INTO` gives a variable its value, in SQL it creates a table. */
+/** The language matters because `SELECT … INTO` assigns a variable in PL/pgSQL but creates a table in SQL. */
 export type SourceLanguage = 'sql' | 'plpgsql';
 
-/** Commands that fire event triggers, by their first words, wherever a statement may begin. */
+/** The first keywords of the commands that fire event triggers. */
 const DEFINING: ReadonlySet<string> = new Set('alter comment create drop grant import refresh reindex revoke security'.split(' '));
-/** Commands that write. */
+/** The first keywords of the commands that write. */
 const WRITING: ReadonlySet<string> = new Set([...DEFINING, ...'analyze call cluster lock notify reassign truncate vacuum'.split(' ')]);
-/** Commands that change the session. */
+/** The first keywords of the commands that change session state. */
 const SESSION: ReadonlySet<string> = new Set(['reset', 'listen', 'unlisten', 'load', 'discard', 'prepare', 'deallocate']);
-/** After these a statement of PL/pgSQL begins. */
+/** A PL/pgSQL statement can start after these tokens. */
 const BEFORE_STATEMENT: ReadonlySet<string> = new Set(['begin', 'then', 'else', 'loop', 'atomic', ';', '>>']);
-/** What a statement that is made of strings may begin with, if it is to leave nothing but what relations lead to. */
+/** Dynamic SQL that starts with one of these keywords has no side effects beyond those of the relations it uses. */
 const ABOUT_ROWS: ReadonlySet<string> = new Set([
   'select',
   'insert',
@@ -69,14 +73,14 @@ const ABOUT_ROWS: ReadonlySet<string> = new Set([
   'table',
   'copy',
 ]);
-/** Functions of PostgreSQL's own that leave something in the session. */
+/** The built-in functions that take session-level advisory locks. */
 const LEAVING = /^pg_(try_)?advisory_lock(_shared)?$/;
-/** What these leave no view shows to everybody. */
+/** The built-in functions that create session state that an audit cannot reliably detect. */
 const LEAVING_UNSEEN: ReadonlySet<string> = new Set(['set_config', 'setseed', 'pg_replication_origin_session_setup']);
 
 /**
- * Reads the source of a function in SQL or PL/pgSQL, over-cautiously: a word that only looks like a command counts as one. `settings`: those that the function has of its own, as
- * `name=value`.
+ * Analyzes the source of a SQL or PL/pgSQL function.
+ * @param settings The function's SET clauses, as `name=value`.
  */
 export function readSource(source: string, language: SourceLanguage, settings: readonly string[] = []): SourceFacts {
   const reading = new Reading(tokensOf(source), language);
@@ -119,19 +123,20 @@ export function readSource(source: string, language: SourceLanguage, settings: r
   };
 }
 
-/** What a function of PostgreSQL's own does to the session when it is called with arguments that cannot be seen. */
+/** Returns the session side effect of a built-in function when its arguments are unknown. */
 export function builtinLeaves(name: string): Leftover {
   if (LEAVING_UNSEEN.has(name) || builtinRole(name) === 'volatile') return 'unknown';
-  // What no rollback takes back counts as left behind, so that it is not done again.
+  // An action that a rollback does not undo counts as a side effect, which prevents the statement from being replayed.
   return LEAVING.test(name) || actsOutside(name) ? 'state' : 'nothing';
 }
 
-/** Why a replica must not answer for a function of PostgreSQL's own; null: it may. */
+/** Returns why a built-in function needs the primary, or null if a replica can run it. */
 export function builtinHarm(name: string): string | null {
   const role = builtinRole(name);
   return role === null || role === 'plain' || role === 'harmless' ? null : `${name}()`;
 }
 
+/** A single pass over the tokens of a function body or, with the language `part`, of a fragment of dynamic SQL. */
 class Reading implements SourceFacts {
   readonly #tokens: readonly Token[];
   readonly #language: SourceLanguage | 'part';
@@ -166,9 +171,9 @@ class Reading implements SourceFacts {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#setForNow(name.toLowerCase());
-      // It leaves nothing by which its callers would be known.
+      // A role in a SET clause leaves no side effect that would identify the function's callers.
       this.readsOtherwise ||= isIdentity(name.toLowerCase());
-      // What it makes without a schema is temporary.
+      // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#leave('state', 'pg_temp');
     }
     this.run();
@@ -189,14 +194,14 @@ class Reading implements SourceFacts {
     if (this.#executes) for (const text of this.#strings()) this.#mayRun(text);
   }
 
-  /** The strings of each statement, put together: one may end within quotes that the next one closes. */
+  /** Yields the string literals of each statement joined together, because one literal may open a quote that the next one closes. */
   *#strings(): IterableIterator<string> {
     let joined = '';
     let isMessage = false;
     for (const [at, { kind, text }] of this.#tokens.entries()) {
       if (this.#is(at, ';')) isMessage = false;
       else if (this.#is(at, 'raise') && this.#begins(at)) isMessage = this.#language === 'plpgsql';
-      // The prose of a message has semicolons, too, and no command behind them.
+      // Semicolons in the text of a RAISE message do not start a command.
       if (kind === 'text' && isMessage) joined += ` ${text.replaceAll(';', ' ')}`;
       else if (kind === 'text') joined += this.#is(at - 1, '||') && this.#tokens[at - 2]?.kind === 'text' ? text : ` ${text}`;
       if (joined === '' || !(this.#is(at, ';') || at === this.#tokens.length - 1)) continue;
@@ -205,12 +210,12 @@ class Reading implements SourceFacts {
     }
   }
 
-  /** Any string may become a part of what is executed. It may as well be a message: what it names counts, words like commands only behind a semicolon. */
+  /** Analyzes a string that may become part of dynamic SQL. It could also be a plain message, so the names in it always count, but command keywords count only after a semicolon. */
   #mayRun(text: string): void {
     const tokens = tokensOf(text);
     const end = tokens.findIndex(token => token.kind === 'mark' && token.text === ';');
     this.#include(new Reading(tokens, 'part'));
-    // The beginning tells only what the first statement is.
+    // The leading keyword identifies only the first statement, so any further statements are analyzed in full.
     if (end !== -1) this.#include(new Reading(tokens.slice(end + 1), 'sql'));
   }
 
@@ -234,9 +239,9 @@ class Reading implements SourceFacts {
 
   #identifier({ kind, text }: Token, at: number): void {
     this.words.add(text);
-    // A quoted name may be spelled in escapes.
+    // A U&"…" identifier can hide any name behind Unicode escapes.
     if (kind === 'name' && text.includes('\\') && this.#is(at - 1, '&')) return this.#unreadable();
-    // `(value).f` calls f(value), whatever its type.
+    // `(value).f` calls f(value) for a value of any type.
     if (this.#is(at + 1, '(') || (this.#is(at - 1, '.') && this.#is(at - 2, ')'))) this.#call(text, at);
     else if (this.#is(at - 1, '.')) this.#field(text, at);
     this.isOfMoment ||= OF_MOMENT.has(text) || NAMING.test(text);
@@ -244,13 +249,13 @@ class Reading implements SourceFacts {
     if (this.#language === 'plpgsql') this.#declaration(text, at);
     const owner = relationOwner(null, text);
     if (owner !== null || isCommandNumber(text)) this.#harmed(text);
-    // A rule of PostgreSQL's own makes a SET of an UPDATE of it.
+    // A built-in rule turns an UPDATE of pg_settings into a SET.
     if (text === 'pg_settings' && this.words.has('update')) this.#leave('state', 'UPDATE');
     if (text === 'pg_temp') this.#leave('state', 'pg_temp');
     if (kind === 'word' && this.#language !== 'part' && !this.#is(at - 1, '.')) this.#keyword(text, at);
   }
 
-  /** `range.f` calls f(range): of any type, where the range is a function in FROM. */
+  /** `alias.f` calls f(alias). If the alias belongs to a function in FROM, the argument can have any type. */
   #field(name: string, at: number): void {
     this.fields.add(name);
     if (!this.#valueRanges.has(this.#tokens[at - 2]?.text ?? '')) return;
@@ -283,7 +288,7 @@ class Reading implements SourceFacts {
     this.leaves = worse(this.leaves, builtinLeaves(name));
   }
 
-  /** set_config('name', value, is_local): what ends with the transaction harms nobody. */
+  /** Analyzes `set_config(name, value, is_local)`. A transaction-local change does not need the primary. */
   #setConfig(at: number): void {
     const name = this.#tokens[at + 2];
     const isConstant = name?.kind === 'text' && this.#is(at + 3, ',');
@@ -303,7 +308,7 @@ class Reading implements SourceFacts {
   }
 
   #set(name: string): void {
-    // No audit finds a seed, and it outlasts its transaction.
+    // An audit cannot detect a random seed, and the seed outlasts the transaction.
     this.#leave(settingName(name) === 'seed' ? 'unknown' : 'state', `sets ${name}`);
     if (name.includes('.')) this.settings.add(settingName(name));
   }
@@ -312,7 +317,7 @@ class Reading implements SourceFacts {
     this.leaves = worse(this.leaves, 'transaction');
   }
 
-  /** Whether the last argument of a call whose bracket opens here is the constant true. A variable may be called t. */
+  /** Returns true if the last argument of the call whose parenthesis opens at `open` is the constant true. An unquoted `t` does not count, since it may be a variable. */
   #lastArgument(open: number): boolean {
     let depth = 0;
     for (let at = open; at < this.#tokens.length; at++) {
@@ -344,7 +349,7 @@ class Reading implements SourceFacts {
       case 'temporary':
         return this.#leave('state', 'temporary objects');
       case 'cascade':
-        // It fires the triggers of tables that it does not name.
+        // TRUNCATE … CASCADE fires the triggers of tables that it does not name.
         this.usesAnything ||= this.words.has('truncate');
         return;
       case 'execute':
@@ -354,14 +359,14 @@ class Reading implements SourceFacts {
     }
   }
 
-  /** True where a statement may begin. */
+  /** Returns true if a statement can start at this token. */
   #begins(at: number): boolean {
     const before = this.#tokens[at - 1];
     return before === undefined || (before.kind !== 'text' && before.kind !== 'name' && BEFORE_STATEMENT.has(before.text));
   }
 
   #command(word: string, next: string, at: number): void {
-    // In code it is always of a file or a program.
+    // Inside a function, COPY always uses a server-side file or program.
     if (word === 'copy') return this.#leave('state', 'COPY');
     this.defines ||= DEFINING.has(word);
     if (WRITING.has(word)) return this.#harmed(word.toUpperCase());
@@ -370,7 +375,7 @@ class Reading implements SourceFacts {
     if (word === 'show' && isOfServer(next)) return this.#harmed('SHOW');
     if (word === 'do') return this.#leave('unknown', 'DO');
     if (word === 'declare' && this.#declaresCursor(at + 2)) {
-      // In PL/pgSQL it declares a variable.
+      // In PL/pgSQL this declares a cursor variable rather than opening a cursor.
       return this.#language === 'sql' ? this.#leave('state', 'DECLARE') : this.#leaveForNow();
     }
     if (word === 'open' && this.#language === 'plpgsql') return this.#leaveForNow();
@@ -385,7 +390,7 @@ class Reading implements SourceFacts {
     this.#set(name);
   }
 
-  /** The name of a setting that begins here, and the place behind it. */
+  /** Returns the setting name that starts at this token, and the index of the token after it. */
   #settingAt(at: number): { readonly name: string; readonly end: number } {
     if (this.#is(at, 'time') && this.#is(at + 1, 'zone')) return { name: 'timezone', end: at + 2 };
     const parts = [this.#tokens[at]?.text ?? ''];
@@ -400,7 +405,7 @@ class Reading implements SourceFacts {
     return this.#is(at, 'cursor');
   }
 
-  /** EXECUTE of a string: its beginning tells what it is, if it stands there. */
+  /** Analyzes EXECUTE. If the statement starts with a string literal, its first keyword shows what kind of statement it is. */
   #execute(at: number): void {
     this.#executes = true;
     let from = at + 1;
@@ -422,7 +427,7 @@ class Reading implements SourceFacts {
     for (const name of inner.resets) this.resets.add(name);
   }
 
-  /** Whether a statement that is put together may call what only its parts name: `%s`, `%I(`, or anything but a quoted name behind `||`. */
+  /** Returns true if dynamic SQL may call a function whose name is supplied at run time: through `%s`, `%I(`, or `||` followed by anything but a `quote_*` call. */
   #mayNameFunction(from: number): boolean {
     for (let at = from; at < this.#tokens.length && !this.#is(at, ';'); at++) {
       const { kind, text } = this.#tokens[at] as Token;
@@ -434,16 +439,16 @@ class Reading implements SourceFacts {
 }
 
 const CURSOR_OPTIONS: ReadonlySet<string> = new Set(['binary', 'asensitive', 'insensitive', 'no', 'scroll']);
-/** What these tell depends on the moment or on who asks, not on settings under which texts are read. */
+/** Functions and keywords whose value depends on the time or the session in ways that the parser settings do not capture. */
 const OF_MOMENT: ReadonlySet<string> = new Set([
   ...'current_setting current_user session_user current_role user system_user current_schema current_schemas'.split(' '),
   ...TELLING_TIME,
 ]);
-/** Functions of the same kind, and those that look into the catalogue; types whose values are names that are looked up there. */
+/** Further context-dependent functions, including those that read the catalog. The `reg*` types below also look names up in the catalog. */
 const OF_CATALOG =
   /^(?:age|current_database|getpgusername|row_security_active|has_\w+_privilege|pg_\w+|to_reg\w+|\w+_description|inet_client_\w+)$/;
 const NAMING = /^reg(?:class|proc|procedure|oper|operator|type|role|namespace|collation|config|dictionary)$/;
 
-/** PostgreSQL makes a moment of such a word when it reads the text, and keeps it for as long as it keeps the statement. */
+/** Returns true for a literal such as `'now'` or `'today'`. PostgreSQL converts it to a timestamp at parse time and keeps that value as long as it caches the statement. */
 export const isTimeWord = (text: string): boolean =>
   /^\s*(?:now|today|tomorrow|yesterday)\s*(?:[\d+-].*)?$|^\s*[[({](?:.*,)?\s*(?:now|today|tomorrow|yesterday)\s*[,\])}]/i.test(text);

@@ -1,8 +1,10 @@
+// Splits SQL or PL/pgSQL into tokens. It is used to analyze function bodies and to rewrite statements.
+
 import { classOf, DIGIT, DOLLAR, DOT, DOUBLE_QUOTE, OPERATOR, SINGLE_QUOTE, SPACE, WORD, WORD_PART } from '../chars.ts';
 import { literalEnd, numberEnd, quotedEnd, skipBlockComment, skipLineComment, tagEnd } from '../lexer.ts';
 import { decodeUtf8, encodeUtf8, utf8Bound } from '../utf8.ts';
 
-/** One lexical element of SQL or PL/pgSQL. `word`: an identifier or keyword, folded; `name`: a quoted identifier; `text`: what a string holds. */
+/** A token of SQL or PL/pgSQL. A `word` is a keyword or unquoted identifier in lower case, a `name` is a quoted identifier, `text` is the content of a string literal, and a `mark` is punctuation. */
 export interface Token {
   readonly kind: 'word' | 'name' | 'text' | 'number' | 'operator' | 'mark';
   readonly text: string;
@@ -12,11 +14,11 @@ const HYPHEN = 45;
 const SLASH = 47;
 const STAR = 42;
 
-/** The lexical elements of a text, without comments. Total: what is unterminated ends with the text. */
+/** Returns the tokens of a text, without comments. Any input is accepted: an unterminated token ends with the text. */
 export function tokensOf(sql: string): readonly Token[] {
   const bytes = new Uint8Array(utf8Bound(sql));
   const end = encodeUtf8(sql, bytes);
-  // Where a byte is a character, the text itself need not be put together again.
+  // If the text is pure ASCII, byte offsets equal string offsets and no decoding is needed.
   const textOf =
     end === sql.length ? (from: number, to: number) => sql.slice(from, to) : (from: number, to: number) => decodeUtf8(bytes, from, to);
   const tokens: Token[] = [];
@@ -24,13 +26,13 @@ export function tokensOf(sql: string): readonly Token[] {
   return tokens;
 }
 
-/** With its place in the text, in bytes. */
+/** A token with its byte offsets in the text. */
 export interface PlacedToken extends Token {
   readonly start: number;
   readonly end: number;
 }
 
-/** The same for a text in UTF-8, with places. */
+/** Like {@link tokenizeSql}, but takes UTF-8 bytes and returns each token's offsets. */
 export function placedTokensOf(sql: Uint8Array): readonly PlacedToken[] {
   const tokens: PlacedToken[] = [];
   scan(sql, sql.length, (kind, start, end) => tokens.push({ ...tokenOf(kind, decodeUtf8(sql, start, end)), start, end }));
@@ -73,7 +75,7 @@ function tokenEnd(source: Uint8Array, at: number, end: number): number {
 const isComment = (source: Uint8Array, at: number): boolean =>
   (source[at] === HYPHEN && source[at + 1] === HYPHEN) || (source[at] === SLASH && source[at + 1] === STAR);
 
-/** After a word, or after the string whose prefix it is: E'', N'', B'', X''. */
+/** Returns the end of a word or, if the word is a string prefix (E'', N'', B'', X''), the end of the string. */
 function wordEnd(source: Uint8Array, at: number, end: number): number {
   const letter = (source[at] as number) | 32;
   if (source[at + 1] === 39 && (letter === 101 || letter === 110 || letter === 98 || letter === 120))
@@ -102,10 +104,10 @@ function tokenOf(kind: number, text: string): Token {
   }
 }
 
-/** PostgreSQL folds ASCII letters only, in encodings of more than one byte. */
+/** In multibyte encodings PostgreSQL folds only ASCII letters. */
 const folded = (word: string): string => (/[A-Z]/.test(word) ? word.replace(/[A-Z]+/g, letters => letters.toLowerCase()) : word);
 
-/** NAMEDATALEN - 1: PostgreSQL cuts longer names, between two characters. */
+/** NAMEDATALEN - 1. PostgreSQL truncates longer identifiers at a character boundary. */
 const MAX_NAME_BYTES = 63;
 
 function cut(name: string): string {

@@ -1,13 +1,15 @@
+// Finds the aliases of functions in FROM clauses. Such an alias can stand for a value of any type, so `alias.name` may call any function.
+
 import type { Token } from './tokens.ts';
 
-/** After these an item of FROM may begin. */
+/** A FROM item can start after these tokens. */
 const BEFORE_ITEM: ReadonlySet<string> = new Set(['from', 'join', 'lateral', 'using', 'rows', ',']);
-/** These may stand between a function in FROM and its alias. */
+/** These keywords can appear between a function in FROM and its alias. */
 const BEFORE_ALIAS: ReadonlySet<string> = new Set(['with', 'ordinality', 'as']);
-/** A bracket behind these is no call. */
+/** A parenthesis after these keywords opens a subquery rather than a call. */
 const BEFORE_SUBQUERY: ReadonlySet<string> = new Set(['from', 'join', 'lateral']);
 
-/** What functions in FROM may be called there, by their own names or by aliases: their rows may be values of any type. */
+/** Returns the names by which functions in FROM can be referenced: their own names and their aliases. */
 export function valueRangesOf(tokens: readonly Token[]): ReadonlySet<string> {
   const textAt = (at: number): string => tokens[at]?.text ?? '';
   const ranges = new Set<string>();

@@ -1,3 +1,5 @@
+// `understudy adopt`: starts managing a running PostgreSQL server, without a restart or a copy.
+
 import { resolve } from 'node:path';
 import type { Finding } from '@understudy/core/adoption';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
@@ -9,7 +11,7 @@ import { type ServiceOptions, serviceSettings } from '../service-options.ts';
 import { startDetached } from '../up-detached.ts';
 import { type UpOptions, upSettings } from '../up-settings.ts';
 
-/** With --config, the file says these. */
+/** Flags for a single-machine cluster. With --config, the file provides these settings. */
 const LOCAL_FLAGS = ['replicas', 'port', 'httpPort', 'binDir'] as const;
 
 export interface AdoptOptions extends ServiceOptions, Pick<UpOptions, (typeof LOCAL_FLAGS)[number]> {
@@ -18,7 +20,7 @@ export interface AdoptOptions extends ServiceOptions, Pick<UpOptions, (typeof LO
   readonly dryRun?: boolean;
 }
 
-/** Takes over a running PostgreSQL server as this machine's member, or as the primary of a new cluster on this machine. Exits with 6 when something is in the way. */
+/** Adopts a running server as this machine's member, or as the primary of a new single-machine cluster. Exits with 6 if a check refuses the adoption. */
 export async function run(context: CommandContext, options: AdoptOptions): Promise<ExitCode> {
   const { terminal } = context;
   const request: AdoptRequest = {
@@ -44,7 +46,7 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
   return code;
 }
 
-/** Ends like `up --detach`: with --json, the only output of a successful adoption is the status. */
+/** Finishes like `up --detach`: with --json, a successful adoption prints only the status. */
 async function onOneMachine(context: CommandContext, options: AdoptOptions, request: AdoptRequest): Promise<ExitCode> {
   const loaded = upSettings(context, options);
   const { path } = await clusterDirectory(loaded, context.cwd);

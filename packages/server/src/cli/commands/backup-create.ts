@@ -1,3 +1,5 @@
+// `understudy backup create`: takes a verified base backup of a running cluster.
+
 import { resolve, join } from 'node:path';
 import { EXIT, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { takeBackup } from '../../postgres/index.ts';
@@ -11,7 +13,7 @@ export interface BackupCreateOptions extends BackupsOptions {
   readonly dryRun?: boolean;
 }
 
-/** Copies the primary: only there is it certain that every acknowledged commit is in. */
+/** Backs up the primary, because only the primary is certain to have every acknowledged commit. */
 export async function run(context: CommandContext, options: BackupCreateOptions): Promise<ExitCode> {
   const client = await connect(context, options, 'backup');
   const status = await client.status();

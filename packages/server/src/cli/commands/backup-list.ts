@@ -1,3 +1,5 @@
+// `understudy backup list`: prints the backups in a directory, oldest first.
+
 import { existsSync, readdirSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { EXIT, type ExitCode, formatBytes } from '@understudy/core/cluster';

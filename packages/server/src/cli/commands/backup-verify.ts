@@ -1,3 +1,5 @@
+// `understudy backup verify`: checks every file of a backup against its manifest.
+
 import { resolve } from 'node:path';
 import { EXIT, type ExitCode } from '@understudy/core/cluster';
 import { verifyBackup } from '../../postgres/index.ts';

@@ -1,11 +1,13 @@
+// Generates the shell completion scripts of `understudy completion` from the command tree.
+
 import type { Command } from 'commander';
 
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
-/** A command with all that can follow it. */
+/** A command with the subcommands and flags that can follow it. */
 export interface Completable {
-  /** `replica add`; empty for the program itself. */
+  /** The command's words, such as `replica add`; empty for the program itself. */
   readonly path: string;
   readonly description: string;
   readonly words: readonly string[];
@@ -18,7 +20,7 @@ export function completionScript(shell: Shell, program: Command): string {
     case 'bash':
       return bashScript(commands);
     case 'zsh':
-      // zsh runs bash's completions when it is asked to.
+      // zsh can run bash completions through bashcompinit.
       return `autoload -U +X bashcompinit && bashcompinit\n${bashScript(commands)}`;
     case 'fish':
       return fishScript(commands);
@@ -27,7 +29,7 @@ export function completionScript(shell: Shell, program: Command): string {
   }
 }
 
-/** The program, its commands and theirs. */
+/** Returns an entry for the program and, recursively, for each of its subcommands. */
 export function completables(program: Command, path: readonly string[] = []): readonly Completable[] {
   const children = program.commands.filter(command => command.name() !== 'help');
   const own: Completable = {

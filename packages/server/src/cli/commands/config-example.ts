@@ -1,8 +1,9 @@
+// `understudy config example`: prints a commented configuration file.
+
 import { EXIT, type ExitCode } from '@understudy/core/cluster';
 import { exampleFile } from '../../service/index.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
 
-/** Prints a commented configuration file. */
 export async function run(
   context: CommandContext,
   options: TargetOptions & { readonly kind: 'up' | 'member' | 'proxy' },

@@ -1,3 +1,5 @@
+// `understudy demo`: runs the guided tour in a terminal. The chapters execute in the cluster's process; this command prints them and asks their quiz questions.
+
 import { spawn } from 'node:child_process';
 import { EXIT, type ExitCode, explained, UnderstudyError, type Word, WORDS } from '@understudy/core/cluster';
 import type { TourChapter } from '../../api/types.ts';
@@ -11,13 +13,13 @@ export interface DemoOptions extends TargetOptions {
   readonly yes?: boolean;
 }
 
-/** What became of the question of a chapter. */
+/** The outcome of a chapter's quiz question. */
 type Answer = 'right' | 'wrong' | 'none' | 'quit';
 
-/** Adding a replica copies the whole database. */
+/** Long, because one chapter adds a replica, which copies the whole database. */
 const CHAPTER_TIMEOUT_MS = 900_000;
 
-/** Plays the chapters one after the other. A person at a terminal goes on with Enter, and answers the question of each. */
+/** Plays the chapters in order. An interactive user continues with Enter and answers each chapter's question. */
 export async function run(context: CommandContext, options: DemoOptions): Promise<ExitCode> {
   const client = await connectOrStart(context, options);
   const { chapters } = await client.tour();
@@ -43,7 +45,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   return EXIT.ok;
 }
 
-/** The first command of somebody who is new may be this one: then there is no cluster yet. */
+/** This may be a new user's first command, so it offers to start a cluster if none is running. */
 async function connectOrStart(context: CommandContext, options: DemoOptions): Promise<ApiClient> {
   try {
     return await connect(context, options, 'demo');

@@ -1,3 +1,5 @@
+// `understudy demote`: turns a cluster into a standby of another cluster.
+
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { CommandContext } from '../context.ts';
 import { existingClusterDirectory } from '../data-dir.ts';
@@ -9,7 +11,7 @@ export interface DemoteOptions extends OperationOptions {
   readonly standbyOf?: string;
 }
 
-/** A cluster of this machine that does not run is made a standby in its files: so that it never takes a write when it is started. */
+/** Demotes a running cluster through its API. A stopped local cluster is demoted in its state file, so that it accepts no write when it next starts. */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
   const { standbyOf } = options;
   if (standbyOf === undefined)

@@ -1,3 +1,5 @@
+// `understudy destroy`: stops a local cluster and deletes its files.
+
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
@@ -19,7 +21,7 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   const cluster = await findLocalCluster(context, options, 'destroy');
   const { paths } = cluster;
   if (!existsSync(paths.root)) throw new UnderstudyError('no-cluster', { path: paths.root });
-  // Whatever does not carry our mark is not ours to delete.
+  // Never delete a directory that lacks Understudy's marker file.
   if (inspectDirectory(paths).kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
   protectAdoptedServer(paths, 'destroy');
   if (options.dryRun) {
@@ -47,10 +49,10 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   return EXIT.ok;
 }
 
-/** The most names of foreign files that are told. */
+/** Maximum number of foreign files that the output lists. */
 const NAMES_TOLD = 5;
 
-/** A disk that is mounted there stays, empty. */
+/** Removes an empty directory. A mount point (EBUSY) is left in place. */
 function removeFolder(path: string): void {
   try {
     rmdirSync(path);
@@ -59,7 +61,7 @@ function removeFolder(path: string): void {
   }
 }
 
-/** Removes our files, the mark last so that a destroy that is cut off can be begun again. Returns what else lies there. */
+/** Removes the cluster's files and returns the first few foreign files that remain. The marker is removed last, so that an interrupted `destroy` can be run again. */
 export function removeOurs(paths: ClusterPaths): readonly string[] {
   const { members, kept, broughtBack, proof, tls, run, log, events, secrets, state, adopted, marker } = paths;
   const files = [state, secrets, events, adopted].flatMap(path => [path, `${path}.previous`, `${path}.1`, `${path}.new`]);

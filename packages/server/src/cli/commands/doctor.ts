@@ -1,3 +1,5 @@
+// `understudy doctor`: runs the checks that decide whether this machine can run a cluster, and prints their results.
+
 import { EXIT, type ExitCode } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
@@ -24,7 +26,7 @@ const CHECKS: readonly Check[] = [
   archive,
 ];
 
-/** Exits with 1 when something would keep a cluster from running. */
+/** Exits with 1 if any check found a problem that would prevent a cluster from running. */
 export async function run(context: CommandContext, options: TargetOptions): Promise<ExitCode> {
   const loaded = loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command: 'doctor', configPath: null });
   const patient = { loaded, cluster: await findLocalCluster(context, options, 'doctor') };

@@ -1,3 +1,5 @@
+// `understudy down`: stops a local cluster cleanly.
+
 import { existsSync } from 'node:fs';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { CommandContext, TargetOptions } from '../context.ts';

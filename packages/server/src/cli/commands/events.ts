@@ -1,3 +1,5 @@
+// `understudy events`: prints the cluster's events, and optionally follows new ones.
+
 import { type ClusterEvent, EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { ApiClient } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
@@ -11,7 +13,7 @@ export interface EventsOptions extends TargetOptions {
   readonly limit: number;
 }
 
-/** A cluster that is away for longer than this is not waited for any more. */
+/** `--follow` gives up when the API has been unreachable for this long. */
 const AWAY_LIMIT_MS = 60_000;
 const RETRY_MS = 1000;
 
@@ -27,7 +29,7 @@ export async function run(context: CommandContext, options: EventsOptions): Prom
   return EXIT.ok;
 }
 
-/** Prints what comes, and takes up where it was when the connection breaks. Throws `api-unreachable` when the cluster stays away. */
+/** Prints events as they arrive, and resumes after the last one when the connection breaks. Throws `api-unreachable` if the API stays unreachable. */
 async function follow(client: ApiClient, context: CommandContext, afterId: number, print: (event: ClusterEvent) => void): Promise<void> {
   const stop = context.takeInterrupts();
   let lastId = afterId;

@@ -1,3 +1,5 @@
+// `understudy explain`: shows where the router would send a statement, and why, without running it.
+
 import { EXIT, type ExitCode, type MemberId } from '@understudy/core/cluster';
 import { DatabaseEvidence, type Demand, describeReason, LearnedFacts, readCatalog, SqlClassifier, type Unit } from '@understudy/core/sql';
 import pg from 'pg';
@@ -7,27 +9,27 @@ import type { ApiClient } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
 import { connect } from '../target.ts';
 
-/** The database is asked for this long at most. */
+/** Timeout for connecting to the database and for each catalog query. */
 const DEADLINE_MS = 5000;
 
 export interface ExplainOptions extends TargetOptions {
   readonly sql: string;
-  /** Where names are looked up; the default database of the cluster's URL when it is not given. */
+  /** The database in which names are resolved. Defaults to the database in the cluster's URL. */
   readonly database?: string | undefined;
 }
 
 export interface Explanation {
   readonly demand: Demand;
-  /** Members that may answer now, outside a transaction; empty where no server is asked. */
+  /** Members that could run the statement now, outside a transaction. Empty if the statement needs no particular server. */
   readonly servers: readonly MemberId[];
   readonly reason: string;
-  /** Functions that the router does not know, and takes for writing ones. */
+  /** Functions that are unknown to the router, which therefore assumes that they write. */
   readonly unknownFunctions: readonly string[];
-  /** The source of a standby cluster, which has no primary of its own. */
+  /** The source of a standby cluster, which has no primary; null for any other cluster. */
   readonly elsewhere: string | null;
 }
 
-/** Judges the statement as the router does; it is not run. */
+/** Classifies the statement with the router's own classifier and prints the result. */
 export async function run(context: CommandContext, options: ExplainOptions): Promise<ExitCode> {
   const api = await connect(context, options, 'explain');
   const status = await api.status();
@@ -39,7 +41,7 @@ export async function run(context: CommandContext, options: ExplainOptions): Pro
   return EXIT.ok;
 }
 
-/** Reads the catalogue of the database, as the router does. When that fails, nothing is known of it, and its relations are the primary's. */
+/** Loads the database's catalog as the router does. If that fails the catalog stays empty, and statements on its relations are routed to the primary. */
 async function learn(api: ApiClient, facts: LearnedFacts, database: string | null): Promise<void> {
   try {
     const url = new URL(await api.connectionUrl('router'));
@@ -57,11 +59,11 @@ async function learn(api: ApiClient, facts: LearnedFacts, database: string | nul
       await client.end();
     }
   } catch {
-    // Told as a relation or a function that is not known.
+    // The output then reports the relation or function as unknown.
   }
 }
 
-/** As text, as the questions want it. */
+/** Returns the first column of the first row as unparsed text, which the catalog reader expects. */
 async function firstValue(client: pg.Client, text: string): Promise<string | null> {
   const types = { getTypeParser: () => (value: string) => value } as never;
   const { rows } = await client.query<[string | null]>({ text, rowMode: 'array', types });

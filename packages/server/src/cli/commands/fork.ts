@@ -1,3 +1,5 @@
+// `understudy fork`: starts a separate copy of a local cluster, restored from its archive to a chosen point in time.
+
 import { existsSync, readdirSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { exactText } from '@understudy/core/archive';
@@ -20,7 +22,7 @@ export interface ForkOptions extends TargetOptions {
 const HOST = '127.0.0.1';
 const FIRST_PORT = 6432;
 
-/** A cluster of its own with as few members as there can be, from the archive of this one. */
+/** Creates an independent cluster with the minimum number of members from this cluster's archive. */
 export async function run(context: CommandContext, options: ForkOptions): Promise<ExitCode> {
   const { paths } = await findLocalCluster(context, options, 'fork');
   const moment = momentOf(options.at, '--at', 'fork');
@@ -44,7 +46,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     return code;
   } catch (error) {
     const { paths: made, supervisorPid } = localCluster(directory);
-    // Half a copy is of no use; one that only takes long to become healthy is.
+    // Remove an incomplete copy, but keep one that is running and merely slow to become healthy.
     if (supervisorPid === null && existsSync(directory)) removeOurs(made);
     return reportFailure(error, ofCopy.terminal, json);
   }

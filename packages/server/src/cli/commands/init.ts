@@ -1,3 +1,5 @@
+// `understudy init`: generates the configuration files, certificates and secrets of a multi-machine cluster.
+
 import { resolve } from 'node:path';
 import { momentText } from '@understudy/core/archive';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
@@ -23,14 +25,14 @@ export interface InitOptions extends TargetOptions {
   readonly at?: string;
 }
 
-/** Either choice can surprise: one leaves a leaked password valid, the other shuts applications out. */
+/** Either choice can surprise the operator: one leaves a leaked password valid, the other locks applications out. */
 const ABOUT_SUPERUSER = {
   rotate: "The superuser's password is unchanged. If secrets.json has leaked, run this again with --rotate-all.",
   'rotate-all':
     "The superuser's password changes once all machines have the new secrets.json. Applications that log in with it will need the new one, from that file.",
 };
 
-/** Writes what each machine of a larger cluster needs: configuration files, its certificate, the shared secrets. */
+/** Writes a directory for each machine, with its configuration files, its certificate and the shared secrets. */
 export async function run(context: CommandContext, options: InitOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.out);
   const how = options.rotateAll ? 'rotate-all' : options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
@@ -47,7 +49,7 @@ export async function run(context: CommandContext, options: InitOptions): Promis
   return EXIT.ok;
 }
 
-/** The archive need not be reachable from here. A time is written down as it is meant now and here. */
+/** Parses --from and --at. The archive need not be reachable from this machine. A relative or local time is resolved now, in this machine's time zone. */
 function restoreOf({ from, at }: InitOptions, cwd: string): Pick<Layout, 'restore'> {
   if (from === undefined && at !== undefined)
     throw new UnderstudyError('bad-option', { option: '--at', why: 'needs --from', command: 'init' });

@@ -1,3 +1,5 @@
+// `understudy machine leave`: removes this machine from its cluster.
+
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ExitCode } from '@understudy/core/cluster';
@@ -13,7 +15,6 @@ import { machineOf, type MachineOptions, perform, requireYes } from '../machine-
 
 const OPERATION_MS = 60_000;
 
-/** Takes this machine out of its cluster. */
 export async function run(context: CommandContext, options: MachineOptions): Promise<ExitCode> {
   const machine = machineOf(context, options);
   const steps = await planLeave(machine, await memberOf(context, machine));
@@ -22,14 +23,14 @@ export async function run(context: CommandContext, options: MachineOptions): Pro
   return await perform(context, options, steps);
 }
 
-/** How its member is taken out; null: there is none, or it is out already. Another member is asked for that, since its own service ends with it. */
+/** Returns a function that removes this machine's member, or null if it has none or the member was already removed. The request goes to another member's API, because the member's own service exits during the removal. */
 async function memberOf({ env }: CommandContext, { directory, parts, tls }: Machine): Promise<RemoveMember | null> {
   if (!parts.includes('member')) return null;
   const { name, httpTls, secrets, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), env);
   const { token } = readSecrets(secrets);
   const apiOf = (host: string): ApiClient =>
     new ApiClient(`${httpTls === 'machine' ? 'https' : 'http'}://${authority(host, settings.httpPort)}`, token, tls.ca);
-  // Its data goes with it, so there is nobody to ask any more where that was done before.
+  // Removal deletes the member's directory, so a missing directory means that it was already removed and its API is down.
   if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
   const { members } = await apiOf(settings.host).status();
   if (!members.some(({ id }) => id === name)) return null;

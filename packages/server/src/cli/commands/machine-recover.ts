@@ -1,3 +1,5 @@
+// `understudy machine recover`: refills an etcd that lost its data from this member's copy of the cluster state.
+
 import { join } from 'node:path';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { recoveredState } from '@understudy/core/failover';
@@ -9,11 +11,11 @@ import { pause } from '../../waiting.ts';
 import type { CommandContext } from '../context.ts';
 import { machineOf, type MachineOptions, perform } from '../machine-steps.ts';
 
-/** A new etcd has a leader within this time. */
+/** A newly started etcd elects a leader within this time. */
 const ETCD_LIMIT_MS = 30_000;
 const RETRY_MS = 250;
 
-/** Gives an etcd that has lost its data the cluster's state again. One that has a state is left alone. */
+/** Writes the saved state into an empty etcd. An etcd that already has a state is not changed. */
 export async function run(context: CommandContext, options: MachineOptions): Promise<ExitCode> {
   const { directory } = machineOf(context, options);
   const { name, etcd, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);
@@ -28,7 +30,7 @@ export async function run(context: CommandContext, options: MachineOptions): Pro
   return await perform(context, options, [step], copy.standby ? [] : [next]);
 }
 
-/** After `initial` was put there, if there was none. Throws `store-unreachable`. */
+/** Returns whether etcd has a cluster state, after writing `initial` (if given) into an empty one. Throws `store-unreachable`. */
 async function hasState(etcd: ServiceSettings['etcd'], initial: Parameters<typeof EtcdStore.open>[1]): Promise<boolean> {
   for (const endMs = performance.now() + ETCD_LIMIT_MS; ; await pause(RETRY_MS)) {
     try {

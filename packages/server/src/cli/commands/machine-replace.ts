@@ -1,9 +1,10 @@
+// `understudy machine replace`: adds this machine to its cluster in place of a permanently lost machine with the same names.
+
 import type { ExitCode } from '@understudy/core/cluster';
 import { planJoin } from '../../machine/join.ts';
 import type { CommandContext } from '../context.ts';
 import { machineOf, type MachineOptions, perform, requireYes } from '../machine-steps.ts';
 
-/** Makes this machine a part of its cluster in the place of one that is gone for good. */
 export async function run(context: CommandContext, options: MachineOptions): Promise<ExitCode> {
   const { steps, remarks } = await planJoin(machineOf(context, options), true);
   const question = 'The machine that had these names must never be started again as it was. Go on?';

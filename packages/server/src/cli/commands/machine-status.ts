@@ -1,3 +1,5 @@
+// `understudy machine status`: prints the state of the etcd nodes.
+
 import { EXIT, type ExitCode, formatBytes } from '@understudy/core/cluster';
 import { nodesStatus, type NodeStatus } from '../../store/etcd/nodes.ts';
 import type { CommandContext } from '../context.ts';
@@ -18,7 +20,7 @@ const COLUMNS: readonly Column<NodeStatus>[] = [
   },
 ];
 
-/** Shows the nodes of etcd. Exits with 3 when one is in trouble, with 4 when nobody leads. */
+/** Exits with 3 if a node has a problem or an alarm, and with 4 if etcd has no leader. */
 export async function run(context: CommandContext, options: MachineOptions): Promise<ExitCode> {
   const { endpoints, tls } = machineOf(context, options);
   const nodes = await nodesStatus(endpoints, tls);

@@ -1,3 +1,5 @@
+// `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers.
+
 import { EXIT, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { ServerSource } from '@understudy/router/topology/asked-topology';
 import {
@@ -14,7 +16,7 @@ import type { CommandContext } from '../context.ts';
 import { type ProxyCommandOptions, serverSource, serversProxySettings } from '../servers-options.ts';
 import { serviceContext, serviceSettings } from '../service-options.ts';
 
-/** Runs one proxy on this machine, until it is stopped: of a cluster of Understudy's, or in front of servers that it did not start. */
+/** Runs the proxy until it is stopped. With --servers or --patroni it serves external servers; otherwise it reads its configuration file and uses etcd. */
 export async function run(context: CommandContext, options: ProxyCommandOptions): Promise<ExitCode> {
   if (options.setupSql) {
     context.terminal.out(SETUP_SQL);
@@ -49,7 +51,7 @@ async function inFrontOf(source: ServerSource, context: CommandContext, options:
   return EXIT.ok;
 }
 
-/** Where it will listen: a socket that is passed is where it is. Throws `port-taken`, `no-free-port`, `bad-option`. */
+/** Returns the address to listen on. A socket passed by systemd determines the address. Throws `port-taken`, `no-free-port` or `bad-option`. */
 async function addressOf(
   socket: PassedSocket | null,
   { host, port }: Pick<Settings, 'host' | 'port'>,

@@ -1,3 +1,5 @@
+// `understudy psql`: runs psql against the router or a member, with a fallback for machines that have no psql.
+
 import { spawn } from 'node:child_process';
 import { existsSync, readdirSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
@@ -11,36 +13,36 @@ export interface PsqlOptions extends TargetOptions {
   readonly args: readonly string[];
 }
 
-/** Where Debian and others keep the programs of each major version. */
+/** Directories in which Debian and Homebrew install the binaries of each major version. */
 const VERSIONED_DIRECTORIES = ['/usr/lib/postgresql', '/opt/homebrew/opt', '/usr/local/opt'];
 
 export async function run(context: CommandContext, options: PsqlOptions): Promise<ExitCode> {
   const url = new URL(await (await connect(context, options, 'psql')).connectionUrl(options.role));
   const program = findPsql(context.env);
   if (program === null) return await (await import('../psql-commands.ts')).runWithoutPsql(url.href, options.args, context.terminal);
-  // Ctrl-C is psql's: it cancels a statement.
+  // Leave Ctrl-C to psql, which uses it to cancel a statement.
   context.takeInterrupts();
   const child = spawn(program, [...options.args], { stdio: 'inherit', env: { ...context.env, ...connectionEnvironment(url) } });
   return await new Promise<ExitCode>((resolve, reject) => {
     child.once('error', error => reject(new UnderstudyError('missing-program', { program, hint: error.message }, { cause: error })));
-    // psql's own codes: 0 done, 1 fatal, 2 connection lost, 3 script failed.
+    // Pass on psql's exit code: 0 success, 1 fatal error, 2 connection lost, 3 script failed.
     child.once('exit', code => resolve((code ?? EXIT.error) as ExitCode));
   });
 }
 
-/** In the environment, not in the arguments: those every account of the machine can read. What psql's own flags say goes before. */
+/** Passes the connection parameters in the environment, because every account on the machine can read a process's arguments. Flags given to psql take precedence. */
 function connectionEnvironment(url: URL): Readonly<Record<string, string>> {
   return {
     PGHOST: url.hostname.replaceAll(/[[\]]/g, ''),
     PGPORT: url.port || '5432',
     PGUSER: decodeURIComponent(url.username),
-    // Without one the caller's own counts, ~/.pgpass, or psql asks for it.
+    // Without a password in the URL, psql uses the caller's PGPASSWORD or ~/.pgpass, or prompts.
     ...(url.password === '' ? {} : { PGPASSWORD: decodeURIComponent(url.password) }),
     PGDATABASE: decodeURIComponent(url.pathname.slice(1)) || 'postgres',
   };
 }
 
-/** psql from PATH, or from where PostgreSQL is usually installed; null when there is none. */
+/** Looks for psql on PATH, then in the usual installation directories. Returns null if there is none. */
 function findPsql(env: CommandContext['env']): string | null {
   const name = process.platform === 'win32' ? 'psql.exe' : 'psql';
   const installed = VERSIONED_DIRECTORIES.filter(existsSync).flatMap(parent =>

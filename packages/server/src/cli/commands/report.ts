@@ -1,3 +1,5 @@
+// `understudy report`: writes a diagnostic file with status, events, state and logs, with secrets redacted.
+
 import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { EXIT, type ExitCode, formatBytes } from '@understudy/core/cluster';
@@ -12,11 +14,11 @@ export interface ReportOptions extends TargetOptions {
   readonly to?: string;
 }
 
-/** The end of each log: more than enough to see what happened last. */
+/** How much of the end of each log file is included. */
 const LOG_TAIL_BYTES = 64 * 1024;
 const EVENTS_LIMIT = 2000;
 
-/** Gathers what can be had, whether the cluster runs or not; what cannot be had is told in its place. */
+/** Collects whatever is available, whether or not the cluster is running. An item that cannot be read is replaced by its error message. */
 export async function run(context: CommandContext, options: ReportOptions): Promise<ExitCode> {
   const text = withoutSecrets(`${JSON.stringify(await gather(context, options), null, 2)}\n`, await secretsOf(context, options));
   const file = resolve(context.cwd, options.to ?? `understudy-report-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}.json`);
@@ -81,7 +83,7 @@ async function secretsOf(context: CommandContext, options: ReportOptions): Promi
   }
 }
 
-/** The cluster's own secrets by their value; passwords of others where they stand in a URL, a statement or a verifier. */
+/** Redacts the cluster's own secrets by value, and other passwords where they appear in a URL, an SQL statement or a SCRAM verifier. */
 export function withoutSecrets(text: string, secrets: readonly string[]): string {
   let clean = text;
   for (const secret of secrets) clean = clean.replaceAll(secret, REMOVED).replaceAll(encodeURIComponent(secret), REMOVED);

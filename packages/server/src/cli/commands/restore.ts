@@ -1,3 +1,5 @@
+// `understudy restore`: point-in-time restore of a local cluster from its archive.
+
 import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
@@ -28,13 +30,13 @@ import { findLocalCluster, type LocalCluster, localCluster } from '../target.ts'
 
 export interface RestoreCommandOptions extends TargetOptions {
   readonly to?: string;
-  /** A statement that was a mistake. */
+  /** The mistaken statement to restore to just before, such as `drop table orders`. */
   readonly before?: string;
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
 
-/** Brings the earlier data back beside the cluster, says what would be undone, asks, and only then changes over. */
+/** Stages the earlier data next to the running cluster, shows what would be undone, asks for confirmation, and only then swaps the data in. */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
   let cluster = await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
@@ -56,14 +58,14 @@ export async function run(context: CommandContext, options: RestoreCommandOption
       return tellPlan(context, options, { allowed: true, member: null, steps: [found.why, ...stepsOf(found.plan)], refusal: null });
     await ask(context, options, found);
     signal.throwIfAborted();
-    // It may have been stopped or started since.
+    // The cluster may have been stopped or started in the meantime.
     cluster = localCluster(paths.root);
     await changeOver(cluster, found, context, options);
   } catch (error) {
     throw signal.aborted ? new UnderstudyError('interrupted', { what: '`understudy restore`' }, { cause: error }) : error;
   } finally {
     await dropBroughtBack(paths);
-    // The cluster waits for this to start again.
+    // The supervisor waits for this lock to be released before it restarts the cluster.
     lock.release();
   }
   return await whenStartedAgain(cluster, context, options.json ?? false, signal);
@@ -86,14 +88,14 @@ async function find(
   }
 }
 
-/** Throws `not-confirmed`. */
+/** Asks the user to confirm, unless --yes or --json was given. Throws `not-confirmed`. */
 async function ask(context: CommandContext, { yes, json }: RestoreCommandOptions, { why, plan, back }: Found): Promise<void> {
   if (!json) context.terminal.err(`${why}\n`);
   if (!yes && !json && !(await context.confirm!(questionOf(plan, back))))
     throw new UnderstudyError('not-confirmed', { what: '`understudy restore`' });
 }
 
-/** Whatever fails here, the cluster is started again as it was. */
+/** Stops the cluster and swaps in the staged data. If any step fails, the cluster restarts with its previous data. */
 async function changeOver(
   cluster: LocalCluster,
   { plan, back }: Found,
@@ -113,7 +115,7 @@ const refusal = (option: string, why: string): UnderstudyError => new Understudy
 interface Found {
   readonly plan: SetBackPlan;
   readonly back: BroughtBack;
-  /** One sentence: what this moment is. */
+  /** One sentence that describes the recovery target. */
   readonly why: string;
 }
 
@@ -121,7 +123,7 @@ async function backTo(plan: SetBackPlan, how: BringBackOptions): Promise<Found> 
   return { plan, back: await bringBack(plan, how), why: `The data of ${tellMoment(plan.origin.moment)} is ready.` };
 }
 
-/** A mistake of this very moment is to be in the archive first. A cluster that does not run has nothing more to bring there. */
+/** Waits until the newest commits are archived, since the mistake may have just happened, and stages the data from before the drop. A stopped cluster has nothing more to archive. */
 async function beforeDrop(paths: ClusterPaths, statement: string, how: BringBackOptions): Promise<Found> {
   const table = parseDropTable(statement);
   if (table === null)

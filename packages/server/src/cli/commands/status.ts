@@ -1,3 +1,5 @@
+// `understudy status`: prints the state of the cluster, once or continuously.
+
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { StatusDocument, Warning } from '../../api/types.ts';
 import type { ApiClient } from '../api-client.ts';
@@ -35,7 +37,7 @@ function view(status: StatusDocument, terminal: Terminal, warnings: readonly War
   });
 }
 
-/** On a terminal one picture that is redrawn; elsewhere, and as JSON, one document whenever something has changed. */
+/** On a terminal, redraws the status in place. In a pipe or with --json, prints a new document whenever the status changes. */
 async function watch(client: ApiClient, context: CommandContext, json: boolean): Promise<ExitCode> {
   const { terminal } = context;
   const stop = context.takeInterrupts();
@@ -57,7 +59,7 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
   return EXIT.ok;
 }
 
-/** A cluster that does not answer is part of what is watched. */
+/** Returns the rendered status. An API error is rendered too, so that watching continues while the cluster is down. */
 async function picture(client: ApiClient, terminal: Terminal, json: boolean): Promise<string> {
   try {
     const status = await client.status();
@@ -68,7 +70,7 @@ async function picture(client: ApiClient, terminal: Terminal, json: boolean): Pr
   }
 }
 
-// The alternate screen, so that what was on the terminal comes back; the cursor is hidden meanwhile.
+// Use the alternate screen so that the terminal's content is restored afterwards, and hide the cursor meanwhile.
 const ENTER = '\u001b[?1049h\u001b[?25l\u001b[2J';
 const LEAVE = '\u001b[?25h\u001b[?1049l';
 const HOME = '\u001b[H';

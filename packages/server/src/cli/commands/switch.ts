@@ -1,3 +1,5 @@
+// `understudy switch`: completes an import started with `up --from … --follow`.
+
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { CommandContext, TargetOptions } from '../context.ts';
@@ -13,11 +15,11 @@ export interface SwitchOptions extends TargetOptions {
   readonly acceptDataLoss?: boolean;
 }
 
-/** The last writes of the other server arrive, and the replicas copy all of it. */
+/** Long enough for the source's last writes to arrive and for the replicas to clone all the data. */
 const HEALTHY_LIMIT_MS = 3_600_000;
 const POLL_MS = 100;
 
-/** Tells a copy that follows its server to go on alone, and waits for the cluster. Throws `not-following`, `switch-refused`, `supervisor-failed`, `timed-out`. */
+/** Asks the import to stop following its source server, then waits until the cluster is healthy. Throws `not-following`, `switch-refused`, `supervisor-failed` or `timed-out`. */
 export async function run(context: CommandContext, options: SwitchOptions): Promise<ExitCode> {
   const { paths, supervisorPid } = await findLocalCluster(context, options, 'switch');
   if (supervisorPid === null || !existsSync(paths.following)) throw new UnderstudyError('not-following', { path: paths.root });

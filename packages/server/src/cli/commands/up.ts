@@ -1,3 +1,5 @@
+// `understudy up`: creates or starts a single-machine cluster.
+
 import { resolve } from 'node:path';
 import { exactText } from '@understudy/core/archive';
 import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
@@ -12,7 +14,7 @@ import { endpointOf, isServerUrl } from '../server-url.ts';
 import { localCluster } from '../target.ts';
 import { type UpOptions, upSettings } from '../up-settings.ts';
 
-/** Creates or resumes the cluster, here or in a process of its own; one that runs already is left as it is. */
+/** Creates or resumes the cluster, in this process or a detached one. A cluster that is already running is not restarted. */
 export async function run(context: CommandContext, options: UpOptions): Promise<ExitCode> {
   if (options.url !== undefined)
     throw new UnderstudyError('bad-option', { option: '--url', why: '`up` can only start a cluster on this machine', command: 'up' });
@@ -23,7 +25,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   let origin = originOf(context, options);
   if (origin !== null && hasCluster(clusterPaths(path))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
-    // Started again after it was killed, with the same command: the data is there by now.
+    // The supervisor was killed and restarted with the same arguments, and the data has already been restored.
     origin = null;
   }
   const present = localCluster(path);
@@ -34,7 +36,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   if (options.detach) {
     const { startDetached } = await import('../up-detached.ts');
     return await startDetached(path, context, json, argumentsOf(options, origin)).catch(async (error: unknown) => {
-      // Somebody was quicker: also the guard of a supervisor that was killed a moment ago.
+      // Another process started the cluster first, possibly the restart script of a supervisor that was just killed.
       if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
       return await (await import('../up-running.ts')).joinRunning(path, loaded, context, options);
     });
@@ -48,7 +50,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   return EXIT.ok;
 }
 
-/** The command line of a supervisor that reads it later, and again whenever it is started anew: a moment that was said as `10m-ago` must stay the same. */
+/** Builds the detached supervisor's command line. The supervisor parses it later, and again after each restart, so a relative time such as `10m-ago` is replaced by an absolute one. */
 function argumentsOf(options: UpOptions, origin: Origin | null): readonly string[] {
   const args = withoutSecret(process.argv.slice(2), options);
   const { at } = options;
@@ -57,7 +59,7 @@ function argumentsOf(options: UpOptions, origin: Origin | null): readonly string
   return args.map(each => (each === at ? exact : each === `--at=${at}` ? `--at=${exact}` : each));
 }
 
-/** Everybody can read the arguments of a process that goes on: the password of a server to copy comes to it with its environment. */
+/** Every account can read a long-running process's arguments, so the password in the --from URL is passed in PGPASSWORD instead. */
 function withoutSecret(args: readonly string[], { from }: UpOptions): readonly string[] {
   if (from === undefined || !isServerUrl(from)) return args;
   const { password } = endpointOf(from, process.env['PGPASSWORD']);
@@ -65,7 +67,7 @@ function withoutSecret(args: readonly string[], { from }: UpOptions): readonly s
   return args.map(each => each.replace(from, withoutPassword(from)));
 }
 
-/** What a new cluster is to begin with. Throws `bad-option`. */
+/** Returns the source of a new cluster's initial data, or null for an empty cluster. Throws `bad-option`. */
 function originOf({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): Origin | null {
   const refuse = (option: string, why: string): UnderstudyError => new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isServerUrl(from ?? '')) throw refuse('--follow', 'needs --from with the URL of a running server');

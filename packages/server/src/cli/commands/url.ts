@@ -1,9 +1,11 @@
+// `understudy url`: prints the connection string of the router or of a member.
+
 import { EXIT, type ExitCode } from '@understudy/core/cluster';
 import type { UrlRole } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
 import { connect } from '../target.ts';
 
-/** Whoever changed it knows it, and nobody else has to: Understudy itself logs in as a role of its own. */
+/** Printed when a DBA has changed the superuser's password. Understudy does not need the new one, because it logs in with its own role. */
 export const PASSWORD_CHANGED = 'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 
 export interface UrlOptions extends TargetOptions {

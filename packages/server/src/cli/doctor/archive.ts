@@ -1,10 +1,12 @@
+// The `doctor` check of the WAL archive's storage.
+
 import { existsSync } from 'node:fs';
 import { randomBytes } from 'node:crypto';
 import { openPlace } from '../../archive/open-place.ts';
 import { EmbeddedStore } from '../../store/embedded.ts';
 import { type Check, fail, ok } from './check.ts';
 
-/** Writes something into the archive, reads it back and takes it away: a full disk, a bucket without rights or a wrong address show at once. */
+/** Writes a test object to the archive and removes it, which reveals a full disk, missing bucket permissions or a wrong address. */
 export const archive: Check = async ({ loaded, cluster }) => {
   const known = existsSync(cluster.paths.state) ? EmbeddedStore.open(cluster.paths.state).current.state.archive?.to : null;
   const to = loaded.settings.backups.to ?? known ?? null;

@@ -1,16 +1,18 @@
+// The types of `doctor` checks, and constructors for their results.
+
 import type { LocalCluster } from '../target.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 
-/** What a check found. `warn`: it works, but not as it should. */
+/** The result of a check. `warn` means that a cluster can run, but with limitations. */
 export interface Finding {
   readonly name: string;
   readonly result: 'ok' | 'warn' | 'fail';
   readonly message: string;
-  /** What to do; null when there is nothing. */
+  /** The suggested fix, or null if none is needed. */
   readonly action: string | null;
 }
 
-/** What the checks look at. */
+/** The settings and the cluster that the checks examine. */
 export interface Patient {
   readonly loaded: LoadedSettings;
   readonly cluster: LocalCluster;

@@ -1,16 +1,18 @@
+// The `doctor` checks of the machine: Node.js, libc, resource limits, disk space and the clock.
+
 import { existsSync, readdirSync, statfsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
 import { type Check, fail, ok, warn } from './check.ts';
 
 const MEGABYTE = 1024 ** 2;
-/** PostgreSQL keeps the shared memory of parallel queries there; containers get 64 MB unless told otherwise. */
+/** PostgreSQL keeps the shared memory of parallel queries in /dev/shm. Containers get 64 MB by default. */
 const SHARED_MEMORY_MIN_BYTES = 64 * MEGABYTE;
-/** A new cluster of three takes about this much. */
+/** Approximate size of a new three-member cluster. */
 const DISK_MIN_BYTES = 500 * MEGABYTE;
-/** Each client of the router takes two or three files. */
+/** Each client of the router uses two or three file descriptors. */
 const OPEN_FILES_MIN = 4096;
-/** Files that are this much newer than the clock say that the clock went back. */
+/** A file that is this much newer than the current time shows that the clock was set back. */
 const CLOCK_TOLERANCE_MS = 60_000;
 
 export const nodeVersion: Check = () => ok('node', `Node.js ${process.versions.node} on ${process.platform}-${process.arch}`);
@@ -20,7 +22,7 @@ interface ProcessReport {
   readonly userLimits?: { readonly open_files?: { readonly soft: number | string } };
 }
 
-/** The embedded programs and those of conda-forge are linked against glibc, and there is no such thing on Alpine. */
+/** The embedded and conda-forge binaries are linked against glibc, which Alpine lacks. */
 export const cLibrary: Check = ({ loaded }) => {
   const { glibcVersionRuntime } = (process.report.getReport() as unknown as ProcessReport).header;
   if (process.platform !== 'linux') return ok('libc', 'not Linux: nothing to check');
@@ -60,7 +62,7 @@ function freeBytesAt(path: string): number {
 export const diskSpace: Check = ({ cluster }) => {
   let root = cluster.paths.root;
   while (!existsSync(root)) root = dirname(root);
-  // Each may be on a disk of its own.
+  // Each member directory may be on a separate disk.
   const places = [root, ...membersOf(cluster.paths.members)].map(path => ({ path, free: freeBytesAt(path) }));
   const { path, free } = places.reduce((least, place) => (place.free < least.free ? place : least));
   if (free >= DISK_MIN_BYTES) return ok('disk', `${formatBytes(free)} free at ${path}`);
@@ -73,7 +75,7 @@ export const diskSpace: Check = ({ cluster }) => {
   );
 };
 
-/** Safety depends on no clock; timestamps in data and logs do. */
+/** Only warns: safety does not depend on the clock, but timestamps in data and logs do. */
 export const clock: Check = ({ cluster }) => {
   const { state } = cluster.paths;
   const aheadMs = existsSync(state) ? statSync(state).mtimeMs - Date.now() : 0;

@@ -1,3 +1,5 @@
+// The `doctor` checks of what PostgreSQL needs: an account, binaries, a data directory, free ports and psql.
+
 import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { chooseAccount } from '../../postgres/index.ts';
@@ -18,7 +20,7 @@ export const account: Check = async () => {
   }
 };
 
-/** Runs `postgres --version` as the account: that proves the files, their symbolic links, the libraries, and that the account may use them. */
+/** Runs `postgres --version` as PostgreSQL's account, which verifies the files, their symbolic links, the shared libraries and the account's permissions. */
 export const programs: Check = async patient => {
   const wish = wishOf(patient);
   try {
@@ -34,7 +36,7 @@ export const programs: Check = async patient => {
   }
 };
 
-/** Those of the cluster, if there is one. What is wrong with its directory is another check's. */
+/** Returns the settings with the binaries of the existing cluster, if there is one. Problems with its directory are reported by `checkDirectory`. */
 function wishOf({ loaded, cluster }: Patient): Settings {
   try {
     const content = inspectDirectory(cluster.paths);
@@ -59,13 +61,13 @@ export const directory: Check = ({ cluster }) => {
   }
 };
 
-/** Port and address of a door: of the running cluster where it listens, of one that is stopped where it would, else where a new one would. */
+/** The address of the router or the API: where a running cluster listens, or where a stopped or new cluster would. */
 interface Door {
   readonly name: 'port' | 'http port';
   readonly key: 'port' | 'httpPort';
   readonly flag: string;
   readonly host: string;
-  /** Null: it does not run, or has not said yet where it listens. */
+  /** Null if the cluster is not running or has not yet written its runtime file. */
   readonly own: number | null;
 }
 
@@ -95,7 +97,7 @@ async function doorFinding(patient: Patient, { name, key, flag, host, own }: Doo
   return warn(name, `${port} on ${host} is in use`, `\`up\` takes the next free port. Use ${flag} to choose one yourself.`);
 }
 
-/** A cluster takes its last port again unless another one is named. */
+/** A cluster reuses its previous port unless another one is configured. */
 function lastPort({ loaded, cluster }: Patient, key: 'port' | 'httpPort'): number {
   if (loaded.sources.has(key)) return loaded.settings[key];
   try {

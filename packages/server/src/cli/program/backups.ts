@@ -1,3 +1,5 @@
+// Defines the `backup` subcommands and their flags.
+
 import type { Command } from 'commander';
 import { type Define, DRY_RUN, hideTarget } from './define.ts';
 

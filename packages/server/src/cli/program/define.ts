@@ -1,19 +1,20 @@
+// Types and helpers for defining commands: lazy loading of a command's module, and flags that several commands share.
+
 import type { ExitCode } from '@understudy/core/cluster';
 import type { Command, Option } from 'commander';
 import type { CommandContext, TargetOptions } from '../context.ts';
 
-/** How a command is told to the program: its name, its sentence, its module, and flags that several of them have. */
 
-/** A command's module; loaded when the command is run, so that `--help` and quick commands start quickly. */
+/** Loads a command's module when the command runs, so that `--help` and short commands start quickly. */
 export type Load<O> = () => Promise<{ readonly run: (context: CommandContext, options: O) => Promise<ExitCode> }>;
 
-/** Adds a command below `parent`, with the flags that say which cluster is meant. */
+/** Adds a subcommand to `parent`, with the flags that select the target cluster. */
 export type Define = <O extends TargetOptions>(parent: Command, name: string, description: string, load: Load<O>) => Command;
 
-/** Every operation has it. */
+/** The --dry-run flag, which every operation has. */
 export const DRY_RUN = ['--dry-run', 'show what would happen, and do nothing'] as const;
 
-/** These work on a directory of this machine only. */
+/** Hides --url and --ca, for commands that only work on a local directory. */
 export function hideUrl(command: Command): void {
   for (const option of command.options) if (isRemote(option)) option.hidden = true;
 }
@@ -22,7 +23,7 @@ export function isRemote({ long }: Option): boolean {
   return long === '--url' || long === '--ca';
 }
 
-/** These work on files only. */
+/** Hides --url, --ca and --data, for commands that only work on files. */
 export function hideTarget(command: Command): void {
   for (const option of command.options) if (isRemote(option) || option.long === '--data') option.hidden = true;
 }

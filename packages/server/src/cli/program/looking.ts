@@ -1,8 +1,9 @@
+// Defines the read-only commands (`status`, `url`, `psql`, `events`, `explain`) and the helper commands (`demo`, `report`, `doctor`, `completion`).
+
 import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, InvalidArgumentError, Option } from 'commander';
 import type { Define } from './define.ts';
 
-/** Commands that look at a cluster and change nothing, and those that help a person along. */
 
 export function addLooking(program: Command, define: Define): void {
   define(

@@ -1,12 +1,13 @@
+// Defines the commands for multi-machine clusters: their services, and the setup commands that root runs on each machine.
+
 import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import type { TargetOptions } from '../context.ts';
 import type { MachineOptions } from '../machine-steps.ts';
 import { type Define, DRY_RUN, hideTarget, type Load, hideUrl } from './define.ts';
 
-/** Commands for clusters on several machines: their services, and what is run on each machine as root. */
 
-/** For clusters on several machines. */
+/** Adds `member`, `proxy`, `adopt`, `init`, `machine` and `config`. */
 export function addMachines(program: Command, define: Define): void {
   const service = (name: 'member' | 'proxy', description: string, load: Load<TargetOptions>): Command => {
     const command = define(program, name, description, load).option(
@@ -95,7 +96,7 @@ export function addMachines(program: Command, define: Define): void {
   );
 }
 
-/** What is run on a machine of a larger cluster, as root. */
+/** Adds the `machine` subcommands, which root runs on each machine of the cluster. */
 function addMachine(program: Command, define: Define): void {
   const machine = program.command('machine').description('Add this machine to its cluster, remove it, or check etcd.');
   const add = (name: string, description: string, load: Load<MachineOptions>): Command => {

@@ -1,8 +1,9 @@
+// Defines the commands that change a running cluster, on one machine or on several.
+
 import type { Command } from 'commander';
 import type { Operation, OperationOptions } from '../operate.ts';
 import { type Define, DRY_RUN, type Load } from './define.ts';
 
-/** Commands that change a running cluster, on one machine or on several. */
 
 export function addOperations(program: Command, define: Define): void {
   const yes = 'do not ask';
@@ -78,7 +79,7 @@ export function addOperations(program: Command, define: Define): void {
   define(program, 'resume', 'Allow automatic actions again.', operation('resume')).option(...DRY_RUN);
 }
 
-/** A command that only asks the API of a running cluster for something. */
+/** Returns the loader of a command that only sends one request to the cluster's API. */
 function operation(name: keyof typeof import('../operations.ts')): Load<OperationOptions> {
   return async () => {
     const [{ operate }, operations] = await Promise.all([import('../operate.ts'), import('../operations.ts')]);

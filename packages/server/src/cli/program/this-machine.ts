@@ -1,8 +1,10 @@
+// Defines the commands for a cluster in a local directory: starting, stopping, destroying and point-in-time restore.
+
 import { CONSISTENCY_LEVELS, REPLICAS_MAX, REPLICAS_MIN, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import { type Define, DRY_RUN, hideUrl } from './define.ts';
 
-/** Commands for a cluster in a directory of this machine: to begin and end it, and to go back to an earlier moment. */
+/** Adds `up`, `switch`, `down` and `destroy`. */
 
 export function addLifecycle(program: Command, define: Define): void {
   const up = define(program, 'up', 'Create a cluster, or start the existing one.', () => import('../commands/up.ts'))
@@ -59,7 +61,7 @@ export function addLifecycle(program: Command, define: Define): void {
   );
 }
 
-/** Ways back to an earlier moment, for a cluster with an archive. */
+/** Adds `restore` and `fork`, which need a cluster with an archive. */
 export function addMoments(program: Command, define: Define): void {
   const times = `
 TIME is one of

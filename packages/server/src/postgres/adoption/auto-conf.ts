@@ -1,6 +1,8 @@
+// Builds the postgresql.auto.conf that a server is left with after `understudy release`.
+
 import { quoteSetting } from '../settings.ts';
 
-/** How replication goes on is said anew by a release: what was there before may name servers that are others by now. */
+/** These settings are not restored from before the adoption: the servers that they named may have changed roles since. The release sets them again. */
 const STREAMING: ReadonlySet<string> = new Set([
   'primary_conninfo',
   'primary_slot_name',
@@ -16,10 +18,7 @@ function nameIn(line: string): string | null {
   return SETTING.exec(line)?.[1]?.toLowerCase() ?? null;
 }
 
-/**
- * postgresql.auto.conf of a server that is released: what it holds now; what adoption took out of it, but for replication; and these settings, which count
- * whatever was there. Pure.
- */
+/** Returns the postgresql.auto.conf of a released server. It contains the `current` lines, the `original` lines that adoption removed (except replication settings), and `settings`, which override both. Pure. */
 export function releasedAutoConf(now: string, before: string, settings: ReadonlyMap<string, string>): string {
   const lines = now.split('\n').filter(line => line !== '' && !settings.has(nameIn(line) ?? ''));
   const present = new Set(lines.map(nameIn));

@@ -1,3 +1,5 @@
+// Checks, before a replica is adopted, that its machine can open a replication connection to the cluster's primary.
+
 import type { LeaderAnswer } from '@understudy/core/adoption';
 import { parseLsn } from '@understudy/core/cluster';
 import { type Endpoint, withConnection } from '../connection.ts';
@@ -6,7 +8,7 @@ import { parseTimelineHistory } from '../timeline-files.ts';
 
 const DEADLINE_MS = 5000;
 
-/** Asks a primary as a replica does, from this machine. Never rejects. */
+/** Connects to the primary as the replication role, and returns its system identifier and WAL position. Never rejects: a failure is returned with its reason. */
 export async function askLeader(endpoint: Omit<Endpoint, 'user'>): Promise<LeaderAnswer> {
   try {
     return await withConnection({ ...endpoint, user: REPLICATION_ROLE }, { deadlineMs: DEADLINE_MS }, async connection => {

@@ -1,3 +1,5 @@
+// Collects the facts about a running server that decide whether it can be adopted. Core's adoption checks evaluate the result.
+
 import { readFile, stat } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { dirname, join } from 'node:path';
@@ -41,13 +43,13 @@ const READ_SETTINGS = `SELECT name, setting FROM pg_catalog.pg_settings WHERE na
 const PATRONI = "SELECT count(*) AS sessions FROM pg_catalog.pg_stat_activity WHERE application_name ILIKE 'patroni%'";
 const MD5_ROLES = "SELECT rolname AS name FROM pg_catalog.pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1 LIMIT 100";
 const SENDERS = `SELECT application_name, client_addr, state FROM pg_catalog.pg_stat_replication WHERE state IN ('streaming', 'catchup') ORDER BY 1, 2 LIMIT 100`;
-/** A value that waits for a restart counts as "could not be applied", too; and a rule that cannot match, as one for TLS before that is switched on, is read all the same. */
+/** Two kinds of reported error are harmless and are filtered out. A setting that only awaits a restart also shows as "could not be applied". An HBA rule that cannot match, such as a TLS rule while TLS is off, is still loaded. */
 const FILE_FAULTS = `SELECT f.sourcefile || ' line ' || f.sourceline || ': ' || coalesce(f.name || ': ', '') || f.error AS fault
     FROM pg_catalog.pg_file_settings f LEFT JOIN pg_catalog.pg_settings s ON s.name = pg_catalog.lower(f.name)
     WHERE f.error IS NOT NULL AND s.context IS DISTINCT FROM 'postmaster'
   UNION ALL SELECT pg_catalog.current_setting('hba_file') || ' line ' || line_number || ': ' || error FROM pg_catalog.pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL LIMIT 20`;
 
-/** What is wrong with the files of a running server, as they are at this moment. */
+/** Returns the errors in a running server's configuration files and pg_hba.conf, as they are on disk now. */
 export async function fileFaults(connection: Connection): Promise<readonly string[]> {
   return (await rowsOf(connection, FILE_FAULTS)).map(row => row['fault'] ?? '');
 }
@@ -55,12 +57,12 @@ export async function fileFaults(connection: Connection): Promise<readonly strin
 export interface LookOptions {
   readonly dataDirectory: string;
   readonly credentials: Credentials;
-  /** Where its member is to be reached. */
+  /** The address at which other members will connect to this server. */
   readonly host: string;
   readonly port: number;
 }
 
-/** Everything about a running server that its adoption depends on. The connection is a superuser's. Throws what the connection throws, and changes nothing. */
+/** Reads everything about a running server that its adoption depends on, without changing anything. Needs a superuser connection, and throws its errors. */
 export async function lookAtServer(connection: Connection, { dataDirectory, credentials, host, port }: LookOptions): Promise<FoundServer> {
   const major = Math.floor(Number((await rowsOf(connection, "SELECT current_setting('server_version_num') AS v"))[0]?.['v']) / 10_000);
   const seen = await observe(connection, dataDirectory, major);
@@ -128,7 +130,7 @@ async function accountName(uid: number): Promise<string> {
   return line?.split(':')[0] ?? String(uid);
 }
 
-/** Debian's start.conf, if it says that the server is started with the machine. */
+/** Returns the path of Debian's start.conf if it starts the server at boot, or else null. */
 async function debianStart(configFile: string, dataDirectory: string): Promise<string | null> {
   if (dirname(configFile) === dataDirectory) return null;
   const path = join(dirname(configFile), 'start.conf');

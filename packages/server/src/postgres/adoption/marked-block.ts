@@ -1,7 +1,9 @@
+// Edits a block of Understudy's lines, delimited by marker comments, inside a configuration file that belongs to the user.
+
 const BEGIN = '# >>> Understudy';
 const END = '# <<< Understudy';
 
-/** Lines of Understudy's in a file of somebody else's, between two marks: at its front or at its end, in place of those that are there. Pure. */
+/** Returns `text` with `lines` as a marked block at its front or end, replacing any existing block. Pure. */
 export function withBlock(text: string, where: 'front' | 'end', about: string, lines: readonly string[]): string {
   const rest = withoutBlock(text);
   const block = `${BEGIN}: ${about}\n${lines.map(line => `${line}\n`).join('')}${END}\n`;
@@ -9,7 +11,7 @@ export function withBlock(text: string, where: 'front' | 'end', about: string, l
   return `${rest}${rest === '' || rest.endsWith('\n') ? '' : '\n'}${block}`;
 }
 
-/** The text without Understudy's lines. Pure. */
+/** Returns `text` without the marked block. Pure. */
 export function withoutBlock(text: string): string {
   const kept: string[] = [];
   let isOurs = false;

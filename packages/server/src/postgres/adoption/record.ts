@@ -1,3 +1,5 @@
+// Reads and writes adopted.json, the file that marks a member as an adopted server and records what is needed to release it again.
+
 import { existsSync } from 'node:fs';
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -7,25 +9,22 @@ import type { Account } from '../account.ts';
 import { errnoOf } from '../errors.ts';
 import { writeFileAtomically } from '../files.ts';
 
-/**
- * What a member remembers of the server that it has adopted: where its files are, and what was in them. Lies in the member's directory from the first change
- * that is made to the server until it is released.
- */
+/** The file locations and original configuration of an adopted server. The record is kept in the member directory from the first change to the server until its release. */
 export interface AdoptionRecord {
   readonly schema: 1;
   readonly dataDirectory: string;
-  /** postgresql.conf and pg_hba.conf as the server reads them, wherever they are. */
+  /** The paths of postgresql.conf and pg_hba.conf, which may be outside the data directory. */
   readonly configFile: string;
   readonly hbaFile: string;
   readonly listenAddresses: string;
   readonly socketDirectories: readonly string[];
   readonly maxWalSenders: number;
   readonly maxReplicationSlots: number;
-  /** Debian's start.conf, set to disabled meanwhile. */
+  /** Debian's start.conf, which is set to `disabled` while the server is adopted. Null if there is none. */
   readonly startFile: string | null;
-  /** The slot that it streamed from before. */
+  /** The slot that the replica streamed from before its adoption. */
   readonly formerSlot: string | null;
-  /** Files as they were before. */
+  /** The contents of the configuration files before the adoption. */
   readonly originals: { readonly config: string; readonly hba: string; readonly auto: string };
 }
 
@@ -46,7 +45,7 @@ const schema: z.ZodType<AdoptionRecord> = z.strictObject({
 
 const recordPath = (memberDirectory: string): string => join(memberDirectory, 'adopted.json');
 
-/** Null: the member has adopted nothing. Throws `state-corrupt`. */
+/** Returns the member's adoption record, or null if its server was not adopted. Throws `state-corrupt`. */
 export async function readAdoption(memberDirectory: string): Promise<AdoptionRecord | null> {
   const path = recordPath(memberDirectory);
   try {
@@ -57,18 +56,18 @@ export async function readAdoption(memberDirectory: string): Promise<AdoptionRec
   }
 }
 
-/** Whether the member has a record. */
+/** True if the member has an adoption record. */
 export function isAdopted(memberDirectory: string): boolean {
   return existsSync(recordPath(memberDirectory));
 }
 
-/** Where the member's data is, adopted or not. Throws `state-corrupt`. */
+/** Returns the member's data directory, whether or not its server was adopted. Throws `state-corrupt`. */
 export async function dataDirectoryOf(memberDirectory: string): Promise<string> {
   const record = isAdopted(memberDirectory) ? await readAdoption(memberDirectory) : null;
   return record?.dataDirectory ?? join(memberDirectory, 'data');
 }
 
-/** Durable before it returns. Of mode 0600: the files that it holds may hold passwords. */
+/** Writes the record durably. The mode is 0600, because the saved configuration files may contain passwords. */
 export async function writeAdoption(account: Account | null, memberDirectory: string, record: AdoptionRecord): Promise<void> {
   await writeFileAtomically(account, recordPath(memberDirectory), `${JSON.stringify(record, null, 2)}\n`);
 }

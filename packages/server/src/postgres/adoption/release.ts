@@ -1,3 +1,5 @@
+// Implements `understudy release` for one server: turns its configuration into that of a plain PostgreSQL server without a restart, and then removes Understudy's files.
+
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseFollowName } from '@understudy/core/cluster';
@@ -23,18 +25,15 @@ const DEFAULTS = 'understudy-defaults.conf';
 const LEFT = 'left by `understudy release`: replicas stream under this role';
 const POLL_MS = 50;
 
-/** Values that a server runs with by Understudy's file, and that a plain start should find again: only a restart could change them. */
+/** Settings from understudy.conf that only a restart can change. They are preserved, so that the next plain start uses the same values. */
 const FIXED_BY_US = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
   WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
 
-/** What the server's other files say of synchronous replication, by names that nobody streams under any more. */
+/** synchronous_standby_names from the server's other files. No replica streams under those names any more. */
 const SYNCHRONOUS = `SELECT setting FROM pg_catalog.pg_file_settings WHERE name = 'synchronous_standby_names' AND sourcefile NOT LIKE '%/understudy.conf'
   ORDER BY seqno DESC LIMIT 1`;
 
-/**
- * Turns a running server's files into those of a plain one and has it read them. It is not restarted: what it was started with stays, written to postgresql.auto.conf as
- * ALTER SYSTEM would. A replica streams on, by a password in its primary_conninfo; commits wait for nobody. May be done again. Throws `release-failed`.
- */
+/** Turns a running server's configuration into that of a plain server, and reloads it. The server is not restarted: the settings that it was started with are written to postgresql.auto.conf, as ALTER SYSTEM would do. A replica keeps streaming, with the password in its primary_conninfo, and commits no longer wait for any standby. Idempotent. Throws `release-failed`. */
 export async function releaseServer(spec: ServerSpec, running: RunningServer, deadlineMs: number): Promise<void> {
   const { paths, account } = spec;
   const { upstream } = await loadReplicationSettings(paths.dataDirectory);
@@ -53,7 +52,7 @@ export async function releaseServer(spec: ServerSpec, running: RunningServer, de
   await running.ask(deadlineMs, connection => dropIdleSlots(connection, spec.provider.version.major));
 }
 
-/** After that nothing of Understudy's is left in the data directory, and nothing of the server in the member's. */
+/** Completes a release: removes Understudy's files from the data directory, and the server's records from the member directory. */
 export async function forgetServer({ paths }: ServerSpec): Promise<void> {
   const { dataDirectory, memberDirectory, passfileDirectory } = paths;
   const record = await readAdoption(memberDirectory);
@@ -87,7 +86,7 @@ async function plainSettings(
   return plain;
 }
 
-/** As pg_basebackup -R writes it. Its name in pg_stat_replication, and for synchronous_standby_names, is the member's. */
+/** Builds primary_conninfo as pg_basebackup -R would. The member's ID becomes the application_name, as used by pg_stat_replication and synchronous_standby_names. */
 function plainConninfo({ credentials }: Pick<ServerSpec, 'credentials'>, { host, port, applicationName }: Upstream): string {
   return formatConninfo({
     host,
@@ -103,7 +102,7 @@ function plainConninfo({ credentials }: Pick<ServerSpec, 'credentials'>, { host,
 async function releaseFiles({ paths, account, settings, credentials }: ServerSpec, record: AdoptionRecord | null): Promise<void> {
   if (record !== null) {
     await changeText(record.configFile, withoutBlock);
-    // Its agent still has to log in.
+    // The agent must still be able to log in until the release is complete.
     const roles = [REPLICATION_ROLE, AGENT_ROLE, credentials.superuserRole, ROUTER_ROLE];
     await changeText(record.hbaFile, text => withBlock(text, 'front', LEFT, ownHbaLines({ streaming: 'password', roles })));
     return;
@@ -111,11 +110,11 @@ async function releaseFiles({ paths, account, settings, credentials }: ServerSpe
   const defaults = join(paths.dataDirectory, DEFAULTS);
   const lines = (await exists(defaults)) ? (await readFile(defaults, 'utf8')).replace(/^#.*\n/, '') : '';
   await changeText(join(paths.dataDirectory, 'postgresql.conf'), text => withoutIncludes(text, lines));
-  // Without the certificates of the cluster nobody can show one.
+  // Without the cluster's certificates no client can present one, so fall back to passwords.
   if (settings.tlsDirectory !== null) await writeFileAtomically(account, join(paths.dataDirectory, 'pg_hba.conf'), renderHba('password'));
 }
 
-/** postgresql.conf of a server that Understudy has made: its defaults stand where they were included. Pure. */
+/** Removes the include lines from the postgresql.conf of a server that Understudy created, and inlines `defaults` where they were included. Pure. */
 export function withoutIncludes(config: string, defaults: string): string {
   return config
     .replace(/^# Added by Understudy.*\n/m, '')
@@ -141,7 +140,7 @@ async function whenStreaming(running: RunningServer, conninfo: string, deadlineM
   if (streams === null) throw new PostgresError('release-failed', `it did not stream with its plain settings within ${deadlineMs} ms`);
 }
 
-/** Those kept for other members in case they follow this one would hold its WAL for ever. Those in use stay. */
+/** Drops the inactive slots that were kept for other members, because they would retain WAL forever. Active slots stay. */
 async function dropIdleSlots(connection: Connection, major: number): Promise<void> {
   const slots = await listSlots(connection, major);
   const idle = slots.filter(({ name, kind, active }) => kind === 'physical' && !active && name.startsWith('understudy_'));

@@ -1,11 +1,13 @@
+// Atomic replacement of a file that belongs to the user, such as the configuration of an adopted server.
+
 import { randomBytes } from 'node:crypto';
 import { open, realpath, rename, rm, stat } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { syncDirectory } from '../files.ts';
 
-/** Replaces the text of somebody else's file, which keeps its owner and its mode: a reader, or a crash, sees the old text or the new. */
+/** Replaces the text of an existing file, keeping its owner and mode. A reader sees either the old or the new text, even after a crash. */
 export async function rewriteFile(named: string, text: string): Promise<void> {
-  // Where it is a link, what it leads to.
+  // If the path is a symbolic link, replace its target.
   const path = await realpath(named);
   const { uid, gid, mode } = await stat(path);
   const side = `${path}.${randomBytes(4).toString('hex')}.tmp`;

@@ -1,11 +1,10 @@
+// Creates Understudy's roles and database on a server that is being adopted.
+
 import type { Connection } from '../connection.ts';
 import type { Credentials } from '../credentials.ts';
 import { OwnObjects, verifierOf } from '../own-objects.ts';
 
-/**
- * Makes the roles and the database that members and routers need; those that are right already stay untouched. The superuser for people is made where there is none, and gets a password where it has none:
- * one of its own is theirs. On a primary, as a superuser.
- */
+/** Creates the roles and the database that agents and routers need, and leaves correct ones untouched. The users' superuser is created if it is missing, and is given a password only if it has none. Needs a superuser connection to a primary. */
 export async function ensureRoles(connection: Connection, credentials: Credentials): Promise<void> {
   const { superuserRole: name, superuser: password } = credentials;
   const [rows] = await connection.query(`SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${name}'`);

@@ -1,3 +1,5 @@
+// Brings the configuration files of a running server under Understudy's control during adoption. It records the originals, adds marked include lines and HBA rules, and rolls back if PostgreSQL rejects the result.
+
 import { readFile, realpath } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -14,7 +16,7 @@ import { withBlock } from './marked-block.ts';
 import type { AdoptionRecord } from './record.ts';
 import { rewriteFile } from './rewrite.ts';
 
-/** What is to be remembered of a server before anything in it is changed. Reads its files. */
+/** Builds the adoption record from the server's files. Call it before anything on the server is changed. */
 export async function recordOf({ settings, dataDirectory, standing, startsByItself }: FoundServer): Promise<AdoptionRecord> {
   const configFile = await inRealDirectory(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
   const hbaFile = await inRealDirectory(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
@@ -41,25 +43,27 @@ export async function recordOf({ settings, dataDirectory, standing, startsByItse
   };
 }
 
-/** The data directory is known without links, and whether a file lies in it must be seen. */
+/** Resolves symbolic links in the parent directory, so that the path can be compared with the resolved data directory. */
 async function inRealDirectory(path: string): Promise<string> {
   return join(await realpath(dirname(path)), basename(path));
 }
 
-/** What of the record the server's settings keep. */
+/** Returns the adopted server's own settings that Understudy's configuration must preserve. */
 export function keptSettings(record: AdoptionRecord): KeptSettings {
   const { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots } = record;
   return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots };
 }
 
-/** Where it is: the file of settings is named only where PostgreSQL would not find it by itself. */
+/** Returns where the server's files are. `configFile` is null if PostgreSQL finds it in the data directory by itself. */
 export function placeOf({ dataDirectory, configFile, hbaFile }: AdoptionRecord): ServerPlace {
   return { dataDirectory, configFile: dirname(configFile) === dataDirectory ? null : configFile, hbaFile };
 }
 
 /**
- * Adds Understudy's settings and rules to the files of a running server and has it read them: its own stay as they are, ours count first. Where PostgreSQL finds an
- * error in what would then be there, every file is put back. Returns what puts them back later. Throws `adoption-failed`. May be done again at any time.
+ * Adds Understudy's settings and HBA rules to a running server's files, and reloads it. The existing lines stay, but Understudy's take precedence. Idempotent.
+ *
+ * @returns A function that restores the previous files.
+ * @throws `adoption-failed` if PostgreSQL finds an error in the result. All files are restored first.
  */
 export async function takeOverFiles(
   spec: ServerSpec,
@@ -102,7 +106,7 @@ async function putFiles(
   if (await exists(autoFile)) await rewriteFile(autoFile, auto);
 }
 
-/** Within the data directory without its path, so that a copy of it on another machine finds its own. */
+/** Uses a relative name if postgresql.conf is in the data directory, so that a clone on another machine includes its own copy. */
 function nameFrom({ configFile, dataDirectory }: AdoptionRecord, name: string): string {
   return dirname(configFile) === dataDirectory ? name : join(dataDirectory, name);
 }

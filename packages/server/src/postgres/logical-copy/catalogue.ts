@@ -1,10 +1,12 @@
+// Catalog queries and query helpers for a logical import.
+
 import pg from 'pg';
 import { type Endpoint, type Row, withConnection } from '../connection.ts';
 import { OWN_DATABASE } from '../credentials.ts';
 
 const ANSWER_DEADLINE_MS = 60_000;
 
-/** Runs statements one by one in an ordinary session, and gives the rows of the last. With a signal only that ends the wait. Throws as withConnection does. */
+/** Runs statements one at a time in an ordinary session, and returns the rows of the last. If a signal is given, there is no timeout. Throws the same errors as withConnection. */
 export async function ask(endpoint: Endpoint, statements: readonly string[], signal?: AbortSignal): Promise<readonly Row[]> {
   const limit = signal ? { deadlineMs: null, signal } : { deadlineMs: ANSWER_DEADLINE_MS };
   return await withConnection({ ...endpoint, takes: 'sql' }, { applicationName: 'understudy_copy', ...limit }, async connection => {
@@ -14,24 +16,21 @@ export async function ask(endpoint: Endpoint, statements: readonly string[], sig
   });
 }
 
-/** The only column of an answer. */
+/** Runs a query and returns the values of its first column. */
 export async function valuesOf(endpoint: Endpoint, question: string): Promise<readonly string[]> {
   return (await ask(endpoint, [question])).map(row => Object.values(row)[0] ?? '');
 }
 
-/** Of PostgreSQL, of Understudy, and of those who host servers. */
+/** Databases that belong to PostgreSQL, Understudy or a hosting provider, and are not imported. */
 const NOBODYS = ['template0', 'template1', OWN_DATABASE, 'rdsadmin', 'cloudsqladmin', 'azure_maintenance', 'azure_sys'];
 
 export const DATABASES: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{${NOBODYS.join()}}') ORDER BY oid`;
 
-/** From FirstNormalObjectId on; not temporary, and of no extension. */
+/** User tables: OIDs from FirstNormalObjectId on, excluding temporary tables and those of extensions. */
 const USERS_TABLES = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 
-/**
- * `name`, `bytes`, `hidden`: the role does not see all rows, and `followed`: whether it can be published. To publish a table without a replica identity makes the application's UPDATEs fail, and from 18 on so does a generated column in
- * that identity (CheckCmdReplicaIdentity in execReplication.c).
- */
+/** Lists user tables with `name`, `bytes`, `hidden` (the role cannot see all rows) and `followed` (the table can be published). Publishing a table without a replica identity makes the application's UPDATEs fail. From PostgreSQL 18 on, so does a generated column in that identity (CheckCmdReplicaIdentity in execReplication.c). */
 export const TABLES: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes,
   row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT') AS hidden, relpersistence = 'p' AND EXISTS (
     SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
@@ -39,15 +38,13 @@ export const TABLES: string = `SELECT c.oid::regclass::text AS name, pg_table_si
       AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY (indkey)))
   ) AS followed FROM ${USERS_TABLES} ORDER BY 2 DESC, 1`;
 
-/** Changes also with what leaves the same schema and other rows: a table that is dropped and made again, ALTER COLUMN … TYPE … USING. */
+/** A hash of all user columns. It also changes with DDL that alters rows but leaves the same schema, such as dropping and recreating a table, or ALTER COLUMN … TYPE … USING. */
 export const COLUMNS_DIGEST: string = `SELECT sha256(convert_to(string_agg(concat_ws(' ', attrelid, attnum, xmin), ',' ORDER BY attrelid, attnum), 'UTF8'))
   FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT c.oid FROM ${USERS_TABLES})`;
 
 export const FILLED_VIEWS = "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
 
-/**
- * Statements that `drop` what is in the way of a subscription, and `add` it again: checks that old rows may violate, and foreign keys of the `late` tables, which would forbid a TRUNCATE.
- */
+/** Returns a query for the statements that `drop` and later `add` the constraints that would block the import. These are NOT VALID constraints, which old rows may violate, and foreign keys of `deferredTables`, which would forbid a TRUNCATE. */
 export function hinderingConstraints(late: readonly string[]): string {
   return `SELECT format('ALTER %s %s DROP CONSTRAINT %I', kind, name, conname) AS drop,
       format('ALTER %s %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %3$I ON %5$s %2$s IS %6$L', kind, name, conname, pg_get_constraintdef(oid), nullif(kind, 'TABLE'), obj_description(oid, 'pg_constraint')) AS add

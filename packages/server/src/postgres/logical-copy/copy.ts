@@ -1,3 +1,5 @@
+// Logical import: fills a new cluster from an external server by dump and restore, and can keep it up to date by logical replication until the cutover. It is used across major versions, and for hosted servers that allow no base backup.
+
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
 import { formatBytes } from '@understudy/core/cluster';
@@ -24,13 +26,13 @@ const PROGRESS_EVERY_MS = 2000;
 const TABLES_NAMED = 10;
 
 interface Options {
-  /** See findDumpPrograms. */
+  /** The directory that contains pg_dump, as returned by findDumpPrograms. */
   readonly dumpPrograms: string;
-  /** Null: each database is of the moment at which its copy begins. */
+  /** How to follow the source until the cutover. If null, each database reflects the moment at which its dump starts. */
   readonly following: Following | null;
-  /** How large the copy is by now. */
+  /** Reports the current size of the copy. */
   readonly onBytes: (bytes: number) => void;
-  /** What the operator must know: a sentence without its dot. */
+  /** Reports something that the operator must know, as a sentence without the final period. */
   readonly onNote: (note: string) => void;
   readonly signal: AbortSignal;
 }
@@ -43,12 +45,12 @@ interface Copy extends Options {
   readonly programs: DumpPrograms;
 }
 
-/** What can be seen beforehand to be in the way of a logical copy. Throws `clone-failed`, and the errors of withConnection. */
+/** Checks that the role can connect to every database to be imported. Throws the errors of withConnection. */
 export async function requireReadable(source: Endpoint): Promise<void> {
   for (const database of await valuesOf(source, DATABASES)) await ask({ ...source, database }, []);
 }
 
-/** The same of following. */
+/** Checks that the source is a primary that is configured for logical replication. Throws `clone-failed`, and the errors of withConnection. */
 export async function requirePublisher(source: Endpoint): Promise<void> {
   const [row] = await ask(source, [
     `SELECT current_setting('wal_level') AS level, pg_is_in_recovery() AS replica,
@@ -63,8 +65,10 @@ export async function requirePublisher(source: Endpoint): Promise<void> {
 }
 
 /**
- * Makes a member's data directory by dump and restore, and by logical replication if the server is to be followed: for another major version, or where its files cannot be had. An error leaves
- * nothing. Gives how many sessions the server still has, if it was followed. Throws PostgresError, and the signal's reason.
+ * Creates a member's data directory by dump and restore and, if the source is to be followed, by logical replication. Nothing is left behind on error.
+ *
+ * @returns The number of client sessions still open on the source, or null if it was not followed.
+ * @throws PostgresError, and the signal's reason.
  */
 export async function copyLogically(spec: ServerSpec, source: Endpoint, options: Options): Promise<number | null> {
   const { account, credentials, paths, provider, settings } = spec;
@@ -99,7 +103,7 @@ export async function copyLogically(spec: ServerSpec, source: Endpoint, options:
   }
 }
 
-/** A worker and an origin for each database, and some for the tables that are being copied. All is synced afterwards. */
+/** Postmaster arguments for the import. They allow a worker and a replication origin per database, plus some for the initial table sync. fsync is off, because the directory is synced afterwards. */
 function loadingArguments(databases: number, major: number): readonly string[] {
   const room = ['max_logical_replication_workers', major >= 18 ? 'max_active_replication_origins' : 'max_replication_slots'];
   return [
@@ -107,7 +111,7 @@ function loadingArguments(databases: number, major: number): readonly string[] {
     'synchronous_standby_names=',
     'fsync=off',
     'archive_mode=off',
-    // Jobs of pg_cron still run on the source.
+    // pg_cron jobs are still running on the source.
     'cron.launch_active_jobs=off',
     'wal_receiver_timeout=10min',
     'wal_retrieve_retry_interval=1s',
@@ -135,11 +139,11 @@ async function fill(copy: Copy): Promise<number | null> {
 }
 
 function createDatabase({ source, target, programs }: Copy, database: string, dumpArgs: readonly string[]): Promise<void> {
-  // Only this one is there already.
+  // `postgres` is the only database that already exists on the target.
   return programs.transfer({ ...source, database }, target, ['--create', ...(database === 'postgres' ? ['--clean'] : []), ...dumpArgs]);
 }
 
-/** Tells the size while `work` fills a database, and gives the planner its statistics afterwards. */
+/** Reports the size while `work` fills a database, and runs ANALYZE afterwards. */
 async function load({ target, onBytes, signal }: Copy, database: string, work: () => Promise<void>): Promise<void> {
   const done = new AbortController();
   const tell = async (): Promise<null> => {
@@ -165,7 +169,7 @@ async function follow(copy: Copy, following: Following): Promise<number> {
   grantStreaming(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of copy.databases) {
-      // The same at the next attempt, which so finds what this one has left if it is killed.
+      // The name is deterministic, so that the next attempt can clean up if this one is killed.
       const name = `understudy_copy_${createHash('sha256').update([hostname(), paths.dataDirectory, database].join()).digest('hex').slice(0, 12)}`;
       const each = new FollowedDatabase({
         source: { ...source, database },
@@ -186,7 +190,7 @@ async function follow(copy: Copy, following: Following): Promise<number> {
         await untilCopied(each, paths.logFile, signal);
       });
     }
-    // So that little is left to be synced while the application waits.
+    // Checkpoint now, so that little is left to sync while the application waits for the cutover.
     await ask(target, ['CHECKPOINT'], signal);
     following.onBegin();
     const sessions = await untilSwitch(source, [...followed.values()], paths.logFile, { ...following, signal });

@@ -1,3 +1,5 @@
+// Finds and runs pg_dump, pg_dumpall and psql for a logical import.
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { delimiter, join } from 'node:path';
@@ -14,7 +16,7 @@ import { sourceTls } from '../settings.ts';
 
 const LAST_WORDS_CHARS = 4000;
 
-/** A directory with a pg_dump that can read the source, and writes nothing that the cluster's PostgreSQL does not know. Throws `binaries-not-found`. */
+/** Returns a directory with a pg_dump that is new enough to read the source, but not newer than the cluster's PostgreSQL. Throws `binaries-not-found`. */
 export async function findDumpPrograms(sourceMajor: number, { binDirectory, version }: Provider, account: Account | null): Promise<string> {
   const majors = Array.from({ length: version.major - sourceMajor + 1 }, (_, i) => version.major - i);
   const installed = majors.flatMap(major => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
@@ -29,7 +31,7 @@ export async function findDumpPrograms(sourceMajor: number, { binDirectory, vers
   );
 }
 
-/** Without the password. `settings`: of the session, as `name=value`. */
+/** Builds a connection string for the endpoint, without the password. `settings` are session settings in the form `name=value`. */
 export function conninfoOf({ host, port, user = SUPERUSER, database = 'postgres', tls }: Endpoint, settings: readonly string[]): Conninfo {
   return {
     host,
@@ -44,12 +46,12 @@ export function conninfoOf({ host, port, user = SUPERUSER, database = 'postgres'
   };
 }
 
-/** What is restored has been through the triggers already. */
+/** Triggers must not fire, because the restored rows have already been through them on the source. */
 const RESTORING = ['session_replication_role=replica', 'default_transaction_read_only=off'];
 
 const PSQL = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
 
-/** pg_dump and its relatives. All methods throw `clone-failed` with what the program said, and the signal's reason. */
+/** Runs pg_dump, pg_dumpall and psql. All methods throw `clone-failed` with the program's error output, or the signal's reason. */
 export class DumpPrograms {
   readonly #directory: string;
   readonly #signal: AbortSignal | undefined;
@@ -59,7 +61,7 @@ export class DumpPrograms {
     this.#signal = signal;
   }
 
-  /** A dump as SQL. */
+  /** Returns a dump as an SQL script. */
   async script(name: 'pg_dump' | 'pg_dumpall', from: Endpoint, args: readonly string[]): Promise<string> {
     const { output, ended } = this.#start(name, from, [], ['--encoding=UTF8', ...args], Readable.from([]));
     const [chunks] = await Promise.all([output.toArray(), ended]);
@@ -72,7 +74,7 @@ export class DumpPrograms {
     await ended;
   }
 
-  /** pg_dump into psql: pg_restore 18 refuses a newer server. Tablespaces are places of another machine, and are left out. */
+  /** Pipes pg_dump into psql, because pg_restore 18 rejects a newer server. Tablespaces are omitted, since their paths belong to another machine. */
   async transfer(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
     const dump = this.#start('pg_dump', from, [], ['--no-tablespaces', ...dumpArgs], Readable.from([]));
     const restore = this.#start('psql', to, RESTORING, PSQL, dump.output);
@@ -88,7 +90,7 @@ export class DumpPrograms {
       end.status === 'rejected' ? [end.reason as Error] : [],
     );
     this.#signal?.throwIfAborted();
-    // Either takes the other with it.
+    // When one program fails, the other fails too, so report both.
     if (failures.length > 0) throw new PostgresError('clone-failed', failures.map(({ message }) => message).join('; '));
   }
 
@@ -107,7 +109,7 @@ export class DumpPrograms {
         signal: this.#signal,
       },
     );
-    // A program that stops reading says why.
+    // Ignore EPIPE: a program that stops reading reports the reason on stderr.
     input.pipe(child.stdin).on('error', () => undefined);
     let said = '';
     child.stderr.setEncoding('utf8').on('data', (text: string) => {

@@ -1,3 +1,5 @@
+// Monitors the subscriptions of a logical import, through the initial table sync and until the cutover.
+
 import { type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { Endpoint } from '../connection.ts';
 import { PostgresError } from '../errors.ts';
@@ -10,10 +12,10 @@ import type { FollowedDatabase } from './followed-database.ts';
 const POLL_MS = 200;
 const LOOK_EVERY_MS = 1000;
 const COLUMNS_EVERY_MS = 10_000;
-/** A subscription tries again for ever. It is given up when it fails and gets no further for this long. */
+/** A subscription retries forever, so the import gives up when it keeps failing without progress for this long. */
 const STUCK_MS = 60_000;
 
-/** Tells a subscription that is stuck from one that is busy, by the copy's log. */
+/** Distinguishes a failing subscription from a busy one by the errors in the target's log. */
 class Headway {
   readonly #logFile: string;
   #last: { readonly mark: unknown; readonly atMs: number; readonly logOffset: number } | null = null;
@@ -22,7 +24,7 @@ class Headway {
     this.#logFile = logFile;
   }
 
-  /** `mark`: changes with each step ahead. Throws `clone-failed`. */
+  /** `progress` is any value that changes whenever the subscription advances. Throws `clone-failed` if it has stalled. */
   async note(mark: unknown): Promise<void> {
     if (this.#last !== null && mark === this.#last.mark) {
       if (monotonicMs() - this.#last.atMs < STUCK_MS) return;
@@ -33,7 +35,7 @@ class Headway {
   }
 }
 
-/** Until all its tables follow. Throws `clone-failed`, and the signal's reason. */
+/** Waits until the initial sync of all tables is complete. Throws `clone-failed`, and the signal's reason. */
 export async function untilCopied(database: FollowedDatabase, logFile: string, signal: AbortSignal): Promise<void> {
   const headway = new Headway(logFile);
   const look = async (): Promise<true | null> => {
@@ -44,7 +46,7 @@ export async function untilCopied(database: FollowedDatabase, logFile: string, s
   await pollUntil(look, { intervalMs: LOOK_EVERY_MS, deadlineMs: Number.POSITIVE_INFINITY, signal });
 }
 
-/** Until the switch is asked for, and all has arrived that was committed by then. Gives how many sessions the source still has. Throws `clone-failed`, `clone-unverified`, and the signal's reason. */
+/** Waits until the cutover is requested and everything committed by then has arrived. Returns the number of client sessions still open on the source. Throws `clone-failed`, `clone-unverified`, and the signal's reason. */
 export async function untilSwitch(
   source: Endpoint,
   databases: readonly FollowedDatabase[],
@@ -82,7 +84,7 @@ export async function untilSwitch(
     return await look(isAsked).catch(async (error: unknown) => {
       if (!(error instanceof PostgresError) || error.code.startsWith('clone-')) throw error;
       onLag(null);
-      // What fails while the source is away is no reason to give up.
+      // Subscription errors while the source is unreachable do not count as a stall.
       await headway.note(lookedAtMs);
       return isAsked ? refuse(`does not answer (${error.message}), and a logical copy needs it for its sequences: start it again`) : null;
     });
@@ -94,7 +96,7 @@ export async function sessionsOf(source: Endpoint): Promise<number> {
   return (await lookAtSlots(source, [])).sessions;
 }
 
-/** A position behind every commit so far, also those that are not flushed yet. */
+/** Writes a WAL message and returns its position, which is past every commit so far, including unflushed ones. */
 async function markWal(source: Endpoint): Promise<Lsn> {
   const [lsn = ''] = await valuesOf(source, "SELECT pg_logical_emit_message(true, 'understudy', 'switch')");
   return parseLsn(lsn);
@@ -104,7 +106,7 @@ async function lookAtSlots(
   source: Endpoint,
   slots: readonly string[],
 ): Promise<{ lsn: Lsn; heldLsn: Lsn; sessions: number; prepared: number }> {
-  // Of other roles' sessions a plain role sees little more than database and role.
+  // For sessions of other roles, an unprivileged role sees little more than the database and the role.
   const [row] = await ask(source, [
     `SELECT pg_current_wal_lsn() AS lsn, coalesce(min(confirmed_flush_lsn), pg_current_wal_lsn()) AS held, count(*) AS slots,
         (SELECT count(*) FROM pg_prepared_xacts) AS prepared,

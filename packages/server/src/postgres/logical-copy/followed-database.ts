@@ -1,3 +1,5 @@
+// The publication and subscription that replicate one database during a logical import, and the final copy of everything that logical replication does not cover.
+
 import pg from 'pg';
 import type { Endpoint } from '../connection.ts';
 import { formatConninfo } from '../conninfo.ts';
@@ -6,20 +8,20 @@ import { ask, COLUMNS_DIGEST, FILLED_VIEWS, hinderingConstraints, TABLES, values
 import { conninfoOf, type DumpPrograms } from './dump-programs.ts';
 import { isSameScript } from './roles.ts';
 
-/** One database on both servers. */
+/** Identifies one database on the source and the target. */
 export interface DatabasePair {
   readonly source: Endpoint;
   readonly target: Endpoint;
-  /** Of its publication, slot and subscription. */
+  /** The name of the publication, the slot and the subscription. */
   readonly name: string;
   readonly programs: DumpPrograms;
-  /** Of the target. */
+  /** The target's major version. */
   readonly major: number;
   readonly onNote: (note: string) => void;
   readonly signal: AbortSignal;
 }
 
-/** A policy would leave rows out without a word; so it is an error. Values travel as text, in forms that a subscriber of 14 does not ask for by itself. */
+/** row_security=off turns a policy that would silently omit rows into an error. Values are sent as text, and a PostgreSQL 14 subscriber does not request unambiguous formats by itself. */
 const SENDING = [
   'row_security=off',
   'datestyle=ISO',
@@ -31,16 +33,16 @@ const SENDING = [
 
 const SLOW_MS = 30_000;
 
-/** No event trigger of the copy is to take note of what is done to it here. */
+/** Keeps the imported event triggers from firing on the import's own DDL. */
 const UNNOTICED = 'SET session_replication_role = replica';
 
-/** A database whose tables follow by logical replication, as far as they can. All else is copied at the end. */
+/** Replicates one database's tables by logical replication where possible. Everything else is copied at the cutover. */
 export class FollowedDatabase {
   readonly #pair: DatabasePair;
   #schema = '';
   #columns: string | undefined;
   #followed: readonly string[] = [];
-  /** What turns the triggers on again that fire on a subscriber, too: their work arrives from the source. */
+  /** Statements that re-enable the ALWAYS and REPLICA triggers. These are disabled meanwhile, because their effects already arrive from the source. */
   #triggers: readonly string[] = [];
   #late: readonly string[] = [];
   #constraints: readonly string[] = [];
@@ -49,12 +51,12 @@ export class FollowedDatabase {
     this.#pair = pair;
   }
 
-  /** Null: it has no table that can follow. */
+  /** The slot's name, or null if the database has no table that can be published. */
   get slot(): string | null {
     return this.#followed.length > 0 ? this.#pair.name : null;
   }
 
-  /** Before its schema is copied. Gives the tables that cannot follow, the largest first. */
+  /** Records the source's schema and tables. Call it before copying the schema. Returns the tables that cannot be published, largest first. */
   async survey(): Promise<readonly { readonly name: string; readonly bytes: number }[]> {
     const { source } = this.#pair;
     [this.#columns] = await valuesOf(source, COLUMNS_DIGEST);
@@ -73,7 +75,7 @@ export class FollowedDatabase {
       .map(({ name, bytes }) => ({ name: `${source.database}.${name}`, bytes: Number(bytes) }));
   }
 
-  /** Waits for the transactions that are open on the source. `passfile`: holds its password. */
+  /** Creates the publication and the subscription, which waits for transactions that are open on the source. `passfile` holds the source's password. */
   async subscribe(passfile: string): Promise<void> {
     const { source, target, name, major, onNote, signal } = this.#pair;
     const constraints = await ask(target, [hinderingConstraints(this.#late)]);
@@ -88,7 +90,7 @@ export class FollowedDatabase {
     if (this.slot === null) return;
     await ask(source, [`CREATE PUBLICATION ${name} FOR TABLE ${this.#followed.map(table => `ONLY ${table}`).join(', ')}`], signal);
     const conninfo = pg.escapeLiteral(formatConninfo({ ...conninfoOf(source, SENDING), passfile }));
-    // As the superuser, like pg_restore: a table's owner may be subject to its policies.
+    // Apply changes as the superuser, like pg_restore, because a table's owner may be subject to its policies.
     const options = major >= 16 ? 'streaming = off, run_as_owner = true' : 'streaming = off';
     const slow = setTimeout(
       onNote,
@@ -102,20 +104,20 @@ export class FollowedDatabase {
     ).finally(() => clearTimeout(slow));
   }
 
-  /** How many tables do not follow yet. */
+  /** Returns the number of tables whose initial sync is not complete. */
   async tablesLeft(): Promise<number> {
     return Number((await valuesOf(this.#pair.target, "SELECT count(*) FROM pg_subscription_rel WHERE srsubstate <> 'r'"))[0]);
   }
 
-  /** Cheap enough to be asked now and then. Throws `clone-unverified`. */
+  /** A schema check that is cheap enough to run periodically. Throws `clone-unverified`. */
   async requireSameColumns(): Promise<void> {
     if ((await valuesOf(this.#pair.source, COLUMNS_DIGEST))[0] !== this.#columns) throw this.#changed();
   }
 
-  /** When it has caught up: sequences, large objects, the other tables and materialized views. Throws `clone-unverified` if the schema is another by now. */
+  /** Completes the import after the subscription has caught up: copies sequences, large objects and the unpublished tables, and refreshes materialized views. Throws `clone-unverified` if the schema has changed. */
   async finish(): Promise<void> {
     const { source, target, name, programs, signal } = this.#pair;
-    // First, so that no row is newer than its sequence.
+    // Stop replication first, so that no row is newer than its sequence.
     await ask(target, [UNNOTICED, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
     await this.requireSameColumns();
     if (!isSameScript(await this.#dumpSchema(), this.#schema)) throw this.#changed();
@@ -128,10 +130,10 @@ export class FollowedDatabase {
     await this.#refresh(await valuesOf(source, FILLED_VIEWS));
   }
 
-  /** Takes away what was made on the source, now or by a copy that was killed. */
+  /** Removes the subscription, slot and publication of this import, or of an earlier one that was killed. */
   async release(): Promise<void> {
     const { source, target, name } = this.#pair;
-    // With the slots of tables that are still being copied. The database may not be there yet.
+    // This also drops the slots of tables that are still syncing. The database may not exist yet.
     await ask(target, [`DROP SUBSCRIPTION IF EXISTS ${name}`]).catch(() => undefined);
     const slot = `FROM pg_replication_slots WHERE slot_name = '${name}'`;
     await ask(source, [`SELECT pg_terminate_backend(active_pid, 10000) ${slot}`, `SELECT pg_drop_replication_slot(slot_name) ${slot}`]);
@@ -139,7 +141,7 @@ export class FollowedDatabase {
       await ask(source, [`DROP PUBLICATION ${name}`]);
   }
 
-  /** One that reads another, perhaps through a function, fails until that is filled. No search path is guessed: it could lead to other tables. */
+  /** Refreshes materialized views in repeated passes, because a view that reads another, perhaps through a function, fails until that one is populated. No search path is guessed, since it could resolve to the wrong tables. */
   async #refresh(views: readonly string[]): Promise<void> {
     const { target, onNote, signal } = this.#pair;
     const failures = new Map<string, Error>();
@@ -149,12 +151,12 @@ export class FollowedDatabase {
       );
     signal.throwIfAborted();
     if (failures.size < views.length) return await this.#refresh([...failures.keys()]);
-    // To read one is an error until then, so nobody gets a wrong answer.
+    // Reading an unpopulated view is an error, so no client gets wrong results meanwhile.
     for (const [view, { message }] of failures)
       onNote(`Refresh the materialized view ${target.database}.${view} yourself. It failed here: ${message}`);
   }
 
-  /** Without the settings and rights of the database itself, by which people shut their application out before the switch. */
+  /** Dumps the schema without the database's own settings and privileges, because operators change those to lock the application out before the cutover. */
   #dumpSchema(): Promise<string> {
     return this.#pair.programs.script('pg_dump', this.#pair.source, ['--schema-only', '--no-publications']);
   }
@@ -164,6 +166,7 @@ export class FollowedDatabase {
   }
 }
 
+/** Returns the error for a change on the source that logical replication does not carry. `what` names the changed object. */
 export function changedMeanwhile(what: string): PostgresError {
   return new PostgresError(
     'clone-unverified',

@@ -1,3 +1,5 @@
+// Dumps the source's roles for a logical import, and compares dumps to detect changes during the import.
+
 import type { Endpoint } from '../connection.ts';
 import { AGENT_ROLE, ROUTER_ROLE, SUPERUSER } from '../credentials.ts';
 import { REPLICATION_ROLE } from '../settings.ts';
@@ -6,15 +8,12 @@ import type { DumpPrograms } from './dump-programs.ts';
 
 const OWN = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
 
-/** Hosted servers show them to nobody. */
+/** True if the role can read pg_authid. Managed services usually do not allow it. */
 export async function showsPasswords(source: Endpoint): Promise<boolean> {
   return (await valuesOf(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
 }
 
-/**
- * What makes the source's roles in a new cluster. Those that are there already keep their passwords and attributes. Memberships are granted by its superuser: from 16 on another grantor
- * needs the ADMIN option, which earlier versions did not record.
- */
+/** Returns a script that creates the source's roles in a new cluster. Roles that already exist there keep their passwords and attributes. Memberships are granted by the superuser, because from PostgreSQL 16 on any other grantor needs the ADMIN option, which earlier versions did not record. */
 export async function rolesScript(programs: DumpPrograms, source: Endpoint): Promise<string> {
   const passwords = (await showsPasswords(source)) ? [] : ['--no-role-passwords'];
   const script = await programs.script('pg_dumpall', source, ['--roles-only', `--database=${source.database ?? 'postgres'}`, ...passwords]);
@@ -23,7 +22,7 @@ export async function rolesScript(programs: DumpPrograms, source: Endpoint): Pro
     .replaceAll(/^(GRANT .*) GRANTED BY (?:\w+|(?:"[^"]*")+);$/gm, '$1;');
 }
 
-/** Whether two dumps say the same. Each has a random key for psql, and names the versions that made it. To shut a role out for the switch is no change. */
+/** True if two dumps are equivalent. Ignores psql's random restrict key and the version comments. Also ignores LOGIN and CONNECTION LIMIT, which operators change to lock a role out for the cutover. */
 export function isSameScript(a: string, b: string): boolean {
   const passing = /^(?:\\(?:un)?restrict |-- Dumped ).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+)(?<=^ALTER ROLE .*)/gm;
   return a.replaceAll(passing, '') === b.replaceAll(passing, '');

@@ -1,37 +1,39 @@
+// Decodes the WAL records that a rewind has to undo, and collects the blocks, relations and databases that they changed. It rejects records whose effects a block-level rewind cannot undo safely.
+
 import { PostgresError } from '../errors.ts';
 import type { WalRecord } from '../wal-files.ts';
 
-/** Resource managers (rmgrlist.h). From 128 on they are those of extensions, which may keep their data anywhere. */
+/** Resource manager IDs (rmgrlist.h). IDs from 128 on belong to extensions, which may store their data anywhere. */
 const MANAGER = { xlog: 0, transaction: 1, storage: 2, database: 4, tablespace: 5, firstCustom: 128 };
-/** Kinds of their records: pg_control.h, xact.h, storage_xlog.h, dbcommands_xlog.h. */
+/** Record types, from pg_control.h, xact.h, storage_xlog.h and dbcommands_xlog.h. */
 const XLOG = { shutdownCheckpoint: 0x00, onlineCheckpoint: 0x10, parameterChange: 0x60, fullPageWritesChange: 0x80 };
 const TRANSACTION = { mask: 0x70, commit: 0x00, commitPrepared: 0x30, abortPrepared: 0x40 };
 const STORAGE = { create: 0x10, truncate: 0x20 };
 const DATABASE_FILE_COPY = 0x00;
-/** XLR_SPECIAL_REL_UPDATE: the record changes files in a way that its blocks do not show. */
+/** XLR_SPECIAL_REL_UPDATE: the record changes files in a way that its block references do not show. */
 const SPECIAL_UPDATE = 0x01;
 
-/** The headers at the beginning of a record's body, and their flags (xlogrecord.h). */
+/** The header IDs at the start of a record's body, and their flags (xlogrecord.h). */
 const ID = { lastBlock: 32, topLevel: 252, origin: 253, longData: 254, shortData: 255 };
 const BLOCK = { forkMask: 0x0f, hasImage: 0x10, sameRelation: 0x80 };
 const IMAGE = { hasHole: 0x01, compressedIn14: 0x02, compressed: 0x1c };
 
-/** 32 GB of blocks: beyond that their list takes too much memory. */
+/** 32 GB of blocks. A longer list would take too much memory. */
 const MOST_BLOCKS = 4_000_000;
 
-/** `tablespace/database/file number`. */
+/** Identifies a relation's files, as `tablespace/database/file number`. */
 export type Relation = string;
 
-/** What WAL says was done to the main forks of relations. */
+/** The changes that WAL records made to the main forks of relations. */
 export interface Changes {
   readonly blocks: ReadonlyMap<Relation, ReadonlySet<number>>;
-  /** Of a relation that was made or cut: the block from which on nothing is as before. */
+  /** For each relation that was created or truncated, the first block from which no old content is valid. */
   readonly newFrom: ReadonlyMap<Relation, number>;
-  /** Those that were made, moved or dropped. */
+  /** The OIDs of databases that were created, moved or dropped. */
   readonly databases: ReadonlySet<number>;
 }
 
-/** A rewind cannot be trusted here; nothing has been changed. */
+/** Returns the error for a rewind that would be unsafe. It is thrown before anything has been changed. */
 export function impossible(why: string): PostgresError {
   return new PostgresError('rewind-impossible', why);
 }
@@ -41,23 +43,24 @@ export function isCheckpoint({ manager, info }: WalRecord): boolean {
 }
 
 /**
- * For a record that only one of the two servers has. A read on a standby marks rows as committed or aborted, and writes no WAL for it. Replay from the checkpoint takes such marks away again, but
- * not from rows that were written before it (findings/rewind-keeps-a-lost-commit.sh). `checkpointXid`: its nextXid. Throws `rewind-impossible`.
+ * Throws `rewind-impossible` if a record that only one of the two servers has commits a transaction older than the checkpoint, whose nextXid is `checkpointXid`.
+ *
+ * Reads on a standby set hint bits for committed or aborted rows without writing WAL. Replay from the checkpoint clears them again, but not on rows that were written before it (findings/rewind-keeps-a-lost-commit.sh).
  */
 export function refuseOldCommit({ manager, info, transaction }: WalRecord, checkpointXid: number): void {
   if (manager !== MANAGER.transaction || (info & TRANSACTION.mask) !== TRANSACTION.commit) return;
-  // IDs go round: TransactionIdPrecedes in transam.c.
+  // Transaction IDs wrap around; see TransactionIdPrecedes in transam.c.
   if (((transaction - checkpointXid) | 0) < 0)
     throw impossible(`transaction ${transaction} committed on one side only, and is older than the last checkpoint`);
 }
 
-/** For a record that is to be replayed. These work on files as they find them, which is not as they were at the time (dbase_redo, tblspc_redo). Throws `rewind-impossible`. */
+/** Throws `rewind-impossible` for a record that cannot be replayed after a rewind. These records operate on the files as they are at replay time, which differs from when they were written (dbase_redo, tblspc_redo). */
 export function refuseUnrepeatable({ manager, info }: WalRecord): void {
   if (manager === MANAGER.database && (info & 0xf0) === DATABASE_FILE_COPY) throw impossible('a database was copied or moved file by file');
   if (manager === MANAGER.tablespace) throw impossible('a tablespace was created or dropped');
 }
 
-/** Gathers the changes of the records that are to be undone. */
+/** Collects the changes made by the records that are to be undone. */
 export class ChangeFinder implements Changes {
   readonly blocks: Map<Relation, Set<number>> = new Map();
   readonly newFrom: Map<Relation, number> = new Map();
@@ -66,13 +69,13 @@ export class ChangeFinder implements Changes {
   readonly #checkpointXid: number;
   #count = 0;
 
-  /** `checkpointXid`: nextXid of the last checkpoint before those records. */
+  /** `checkpointXid` is the nextXid of the last checkpoint before those records. */
   constructor(major: number, checkpointXid: number) {
     this.#major = major;
     this.#checkpointXid = checkpointXid;
   }
 
-  /** Throws `rewind-impossible`. */
+  /** Adds the changes of one record. Throws `rewind-impossible` if they cannot be undone. */
   note(record: WalRecord): void {
     const { blocks, data } = readBody(record, this.#major);
     for (const { relation, block } of blocks) this.#noteBlock(relation, block);
@@ -116,13 +119,13 @@ function unknown({ manager, info }: WalRecord): PostgresError {
 }
 
 interface Body {
-  /** Of main forks. */
+  /** The referenced blocks of main forks. */
   readonly blocks: readonly { readonly relation: Relation; readonly block: number }[];
-  /** The record's own data, where it names no block. */
+  /** The record's main data. Only valid if the record references no block. */
   readonly data: Buffer;
 }
 
-/** As DecodeXLogRecord in xlogreader.c: headers go on until what they announce fills the record. Throws `rewind-impossible`. */
+/** Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c: headers continue until the lengths that they announce fill the record. Throws `rewind-impossible`. */
 export function readBody(record: WalRecord, major: number): Body {
   const { body, bodyBytes } = record;
   const compressed = major === 14 ? IMAGE.compressedIn14 : IMAGE.compressed;

@@ -1,3 +1,5 @@
+// The analysis phase of a rewind. It finds the fork point and the last checkpoint before it, reads the diverged WAL, and checks the preconditions for rewinding safely.
+
 import { join } from 'node:path';
 import { commonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
 import { type ControlFile, readControlFile } from '../control-file.ts';
@@ -7,10 +9,10 @@ import { readRecords, WalPages, type WalRecord } from '../wal-files.ts';
 import { ChangeFinder, type Changes, impossible, isCheckpoint, readBody, refuseOldCommit, refuseUnrepeatable } from './changes.ts';
 import type { RewindSource } from './source.ts';
 
-/** Where a stopped server left the history of another one, and what it did after that. */
+/** Where a stopped server diverged from the source, and what it changed afterwards. */
 export interface Divergence {
   readonly forkLsn: Lsn;
-  /** The last checkpoint before the fork, and where replay from it begins. */
+  /** The last checkpoint before the fork. Replay restarts from its redo position. */
   readonly checkpointLsn: Lsn;
   readonly checkpointTimeline: number;
   readonly checkpointXid: number;
@@ -19,13 +21,10 @@ export interface Divergence {
 }
 
 const NO_END = 2n ** 64n;
-/** In struct CheckPoint (pg_control.h). */
+/** The offset in struct CheckPoint (pg_control.h). */
 const FULL_PAGE_WRITES_OFFSET = 16;
 
-/**
- * Reads it from the server's own WAL. Blocks that were changed between checkpoint and fork need not be known: replay overwrites each with its full-page image.
- * Throws `rewind-impossible`.
- */
+/** Determines the divergence from the stopped server's own WAL. Blocks changed between the checkpoint and the fork need not be collected, because replay overwrites each with its full-page image. Throws `rewind-impossible`. */
 export async function readDivergence(directory: string, major: number, source: RewindSource): Promise<Divergence> {
   const control = await readControlFile(directory);
   const { recovery } = control;
@@ -57,7 +56,7 @@ export async function readDivergence(directory: string, major: number, source: R
   return { forkLsn, checkpointLsn: checkpoint.lsn, checkpointTimeline: data.readUInt32LE(8), checkpointXid, redoLsn, changes };
 }
 
-/** Checks the source's WAL from the fork on, as it was fetched into this directory. Returns where its last whole record ends. Throws `rewind-impossible`. */
+/** Checks the source's WAL from the fork on, after it was fetched into `walDirectory`. Returns the end of its last complete record. Throws `rewind-impossible`. */
 export async function readSourceWal(walDirectory: string, source: RewindSource, { forkLsn, checkpointXid }: Divergence): Promise<Lsn> {
   const { history, timeline, systemId, walSegmentBytes } = source;
   const pages = new WalPages(walDirectory, [...history, { timeline, endLsn: null }], systemId, walSegmentBytes);
@@ -70,7 +69,7 @@ export async function readSourceWal(walDirectory: string, source: RewindSource, 
   return endLsn;
 }
 
-/** One up to which all is in the data files: on a standby that is its last restartpoint, though the WAL may have later checkpoints. */
+/** Finds a checkpoint before the fork whose changes are all in the data files. On a standby the search starts at the last restartpoint, even if the WAL contains later checkpoints. */
 async function checkpointBefore(pages: WalPages, { checkpointLsn }: ControlFile, forkLsn: Lsn): Promise<WalRecord> {
   for (let at = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
     const record = (await readRecords(pages, at).next()).value ?? null;

@@ -1,23 +1,25 @@
+// Computes which files and blocks a rewind must remove, truncate and fetch. All functions here are pure.
+
 import { segmentName, segmentStart } from '@understudy/core/archive';
 import type { Lsn, TimelineHistory } from '@understudy/core/cluster';
 import type { Changes, Relation } from './changes.ts';
 
-/** What lies below a data directory, by relative path: the size of a file in bytes, or null for a directory. */
+/** The contents of a data directory by relative path: a file's size in bytes, or null for a directory. */
 export type Listing = ReadonlyMap<string, number | null>;
 
-/** A part of a file, in bytes. */
+/** A byte range of a file. */
 export interface Range {
   readonly path: string;
   readonly offset: number;
   readonly length: number;
 }
 
-/** What makes the files of one server those of another, in this order. */
+/** The steps that make the target's files match the source's, in the order of these fields. */
 export interface Plan {
   readonly remove: readonly string[];
-  /** Parents first. */
+  /** Directories to create, parents first. */
   readonly directories: readonly string[];
-  /** Files that are made if they are not there, and cut to so many bytes. */
+  /** Files to create if they are missing, and to truncate to this many bytes. */
   readonly cut: ReadonlyMap<string, number>;
   readonly fetch: readonly Range[];
 }
@@ -28,10 +30,10 @@ export interface Geometry {
   readonly fileBytes: number;
 }
 
-/** Folders of a data directory that are taken from the source, beside its tablespaces. Configuration and logs are a member's own. */
+/** The folders of a data directory that are synchronized with the source, in addition to tablespaces. A member keeps its own configuration and logs. */
 export const DATA_FOLDERS: readonly string[] = ['base', 'global', 'pg_commit_ts', 'pg_logical', 'pg_multixact', 'pg_twophase', 'pg_xact'];
 
-/** Folders that tell of a server's past, and are empty in a copy (excludeDirContents in basebackup.c). */
+/** Folders with a server's transient state, which are empty in a base backup (excludeDirContents in basebackup.c). */
 export const EMPTIED_FOLDERS: readonly string[] = [
   'pg_dynshmem',
   'pg_notify',
@@ -44,9 +46,9 @@ export const EMPTIED_FOLDERS: readonly string[] = [
   'pg_wal/summaries',
 ];
 
-/** Temporary files and relations, and caches. */
+/** Matches temporary files, temporary relations and caches. */
 const PASSING = /(?:^|\/)(?:pgsql_tmp|pg_internal\.init|t\d+_\d+[^/]*$)/;
-/** relpath.c: the path without fork and segment, and its parts. */
+/** Splits a relation file's path into its parts (relpath.c). `stem` is the path without fork and segment. */
 const RELATION_FILE =
   /^(?<stem>(?:global|(?:base|pg_tblspc\/(?<tablespace>\d+)\/[^/]+)\/(?<database>\d+))\/(?<number>\d+))(?:_(?<fork>fsm|vm|init))?(?:\.(?<segment>\d+))?$/;
 const [DEFAULT_TABLESPACE, GLOBAL_TABLESPACE] = [1663, 1664];
@@ -68,9 +70,7 @@ function relationFile(path: string): RelationFile | null {
   return { relation, database, stem: parts['stem']!, fork: parts['fork'] ?? 'main', segment: Number(parts['segment'] ?? 0) };
 }
 
-/**
- * Of tables and indexes: the blocks that were changed here, and those that only the source has. All other files whole. What the source has changed comes by replay.
- */
+/** Plans a rewind. For the main forks of tables and indexes, it fetches the blocks that were changed locally and those that only the source has. All other files are fetched completely. The source's own changes arrive by replay. */
 export function planFiles(here: Listing, source: Listing, changes: Changes, { blockBytes, fileBytes }: Geometry): Plan {
   const wanted = new Map([...source].filter(([path]) => !PASSING.test(path) && !isUnlogged(path, source)));
   const cut = new Map<string, number>();
@@ -79,10 +79,10 @@ export function planFiles(here: Listing, source: Listing, changes: Changes, { bl
     if (size === null) continue;
     const file = relationFile(path);
     const sizeHere = here.get(path) ?? null;
-    // Both may have given a file number to another table, and no WAL names the blocks of an unlogged one (findings/rewind-keeps-unlogged-rows.sh).
+    // Both servers may have assigned a file number to different tables, and WAL does not reference the blocks of an unlogged one (findings/rewind-keeps-unlogged-rows.sh).
     if (file?.fork !== 'main' || sizeHere === null || changes.databases.has(file.database) || isUnlogged(path, here)) {
       cut.set(path, 0);
-      // A file that is no relation may be replaced by a longer one before it is read.
+      // A non-relation file may be replaced by a longer one before it is read.
       fetch.push({ path, offset: 0, length: file === null ? size + blockBytes : size });
       continue;
     }
@@ -102,7 +102,7 @@ export function planFiles(here: Listing, source: Listing, changes: Changes, { bl
   };
 }
 
-/** A standby has nothing of an unlogged relation but its init fork. */
+/** True for the forks of an unlogged relation other than its init fork, which is the only one that a standby has. */
 function isUnlogged(path: string, listing: Listing): boolean {
   const file = relationFile(path);
   return file !== null && file.fork !== 'init' && listing.has(`${file.stem}_init`);
@@ -115,20 +115,20 @@ function append(ranges: Range[], range: Range): void {
   else ranges.push(range);
 }
 
-/** The timelines of a server, and the size of its WAL files. */
+/** A server's timelines and WAL segment size. */
 interface WalLayout {
   readonly timeline: number;
   readonly history: TimelineHistory;
   readonly walSegmentBytes: number;
 }
 
-/** The file that recovery reads this position from: a new timeline begins with a copy of the segment in which the old one ends. */
+/** Returns the WAL file that recovery reads this position from. A new timeline starts with a copy of the segment in which the old one ends. */
 export function walFileAt({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
   const older = history.find(({ endLsn }) => lsn < segmentStart(endLsn, walSegmentBytes));
   return segmentName(older?.timeline ?? timeline, lsn, walSegmentBytes);
 }
 
-/** The WAL from the beginning of the segment of `fromLsn` up to `toLsn`, a range for each file. */
+/** Returns the WAL from the start of the segment of `fromLsn` up to `toLsn`, as one range per file. */
 export function walRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly Range[] {
   const { walSegmentBytes } = layout;
   const ranges: Range[] = [];
@@ -137,7 +137,7 @@ export function walRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly
   return ranges;
 }
 
-/** These ranges in groups of at most so many bytes; a long one is divided. */
+/** Groups ranges into batches of at most `maxBytes`, splitting longer ranges. */
 export function* inBatches(ranges: readonly Range[], mostBytes: number): Generator<readonly Range[]> {
   let batch: Range[] = [];
   let bytes = 0;

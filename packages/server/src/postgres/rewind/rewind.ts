@@ -1,3 +1,7 @@
+// Rewinds a stopped server whose WAL has diverged from the primary's, so that it can follow that primary without a full clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
+//
+// The server's own WAL shows which blocks it changed after the fork point. Those blocks, all non-relation files and the primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last checkpoint before the fork, which brings in the primary's changes.
+
 import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { segmentName } from '@understudy/core/archive';
@@ -28,48 +32,47 @@ const ANSWER_DEADLINE_MS = 30_000;
 const CHECKPOINT_DEADLINE_MS = 300_000;
 
 interface RewindOptions {
-  /** The primary to agree with; connected to as superuser. */
+  /** The primary to rewind to. The connection uses superuser access. */
   readonly source: SourceAddress;
-  /** Physical slot to make there if there is none, so that the WAL after the rewind stays. */
+  /** The physical slot to create on the primary if it is missing, so that WAL after the rewind is retained. */
   readonly slotName: string;
   readonly signal?: AbortSignal;
 }
 
-/** All that has been fetched and checked before anything is changed. */
+/** Everything that is fetched and checked before the data directory is changed. */
 interface Fetched {
   readonly source: RewindSource;
   readonly divergence: Divergence;
   readonly files: Plan;
   readonly read: Read;
-  /** Holds the source's histories, and its WAL from the segment of the fork on. */
+  /** Contains the source's timeline histories, and its WAL from the segment of the fork on. */
   readonly walDirectory: string;
-  /** Who has replayed so far is consistent. */
+  /** The rewound server is consistent once it has replayed up to this position. */
   readonly endLsn: Lsn;
 }
 
 /**
- * Undoes what a stopped server wrote after it left the history of a primary, by fetching the blocks that differ. The method is pg_rewind's; docs/internals/rewind.md says where it
- * departs from that. The result is as good as a clone: it starts as a replica, and has all the WAL that it needs to become consistent. Returns the number of bytes fetched.
+ * Undoes what a stopped server wrote after it diverged from the primary, by fetching the blocks that differ. The result is equivalent to a clone: it starts as a replica, and has all the WAL that it needs to become consistent. Returns the number of bytes fetched.
  *
- * Throws `rewind-failed` when the disk failed in the middle: the data directory is gone then. With any other error (`rewind-impossible`, those of withConnection) nothing was changed.
+ * @throws `rewind-failed` if the disk failed while the files were being changed, in which case the data directory is gone. With any other error (`rewind-impossible`, or those of withConnection) nothing was changed.
  */
 export async function rewind(spec: ServerSpec, { source: address, slotName, signal }: RewindOptions): Promise<number> {
   const { dataDirectory } = spec.paths;
   if (await findPostmaster(dataDirectory)) throw new PostgresError('already-running', `a postmaster is running in ${dataDirectory}`);
-  // Children of a dead postmaster may still write.
+  // Children of a dead postmaster may still be writing.
   await fenceServer(dataDirectory, FENCE_DEADLINE_MS);
   const within = (deadlineMs: number) => ({ deadlineMs, applicationName: 'understudy_rewind', ...(signal ? { signal } : {}) });
   const endpoint = { host: address.host, port: address.port, ...asSuperuser(spec.credentials), tls: tlsOfMember(spec.settings) };
   const connection = await openConnection(endpoint, within(CONNECT_DEADLINE_MS));
   const ask: Ask = async text => (await connection.during(within(ANSWER_DEADLINE_MS), () => connection.query(text)))[0] ?? [];
   try {
-    // Compiling the question for its files would take longer than all the rest.
+    // JIT-compiling the file listing query would take longer than all the rest.
     await ask('SET jit = off');
     const source = await lookAtSource(ask);
     const divergence = await readDivergence(dataDirectory, spec.provider.version.major, source);
     await connection.during(within(CHECKPOINT_DEADLINE_MS), async () => {
       await ensureSlot(connection, slotName);
-      // Its files are read: they must not lack what was done before replay begins.
+      // The source's files must contain every change from before the point at which replay starts.
       await connection.query('CHECKPOINT');
     });
     return await fetchAndChange(spec, ask, source, divergence);
@@ -85,7 +88,7 @@ async function fetchAndChange(spec: ServerSpec, ask: Ask, source: RewindSource, 
   const folders = [...DATA_FOLDERS, ...source.tablespaces.map(oid => `pg_tblspc/${oid}/${source.releaseFolder}`)];
   const [here, there] = await Promise.all([listTarget(dataDirectory, folders), listSource(ask, folders)]);
   const files = planFiles(here, there, divergence.changes, source);
-  // Before much is fetched in vain.
+  // Fail early if the source no longer has the WAL, before fetching a lot of data.
   await planWal(ask, source, divergence);
   const directory = `${dataDirectory}.fetched`;
   await rm(directory, { recursive: true, force: true });
@@ -107,7 +110,7 @@ async function fetchAndChange(spec: ServerSpec, ask: Ask, source: RewindSource, 
   }
 }
 
-/** The source's histories, and its WAL from the fork up to now. Throws `rewind-impossible`. */
+/** Plans the fetch of the source's timeline histories and its WAL from the fork up to now. Throws `rewind-impossible`. */
 async function planWal(ask: Ask, source: RewindSource, { forkLsn }: Divergence): Promise<{ wal: Plan; lastCheckpointLsn: Lsn }> {
   const { flushLsn, lastCheckpointLsn } = await walPositions(ask);
   const there = await listSource(ask, ['pg_wal']);
@@ -119,7 +122,7 @@ async function planWal(ask: Ask, source: RewindSource, { forkLsn }: Divergence):
   return { wal: { remove: [], directories: ['pg_wal'], cut, fetch: [...histories, ...segments] }, lastCheckpointLsn };
 }
 
-/** Under another name, so that what is half done is never taken for a member. */
+/** Applies the changes under the staging name, so that a half-rewound directory is never mistaken for a member. */
 async function changeAside({ account, paths }: ServerSpec, fetched: Fetched): Promise<number> {
   const directory = unfinishedDirectory(paths);
   await rm(directory, { recursive: true, force: true });
@@ -127,7 +130,7 @@ async function changeAside({ account, paths }: ServerSpec, fetched: Fetched): Pr
   try {
     await syncDirectory(dirname(directory));
     const bytes = await change({ account, directory }, fetched);
-    // WAL and tablespaces may lie on disks of their own.
+    // WAL and tablespaces may be on separate disks.
     const elsewhere = (await linkedTablespaces(directory)).map(({ location }) => location);
     for (const place of [directory, join(directory, 'pg_wal'), ...elsewhere]) await syncTree(place);
     await rename(directory, paths.dataDirectory);
@@ -151,7 +154,7 @@ async function change(target: Target, { source, divergence, files, read, walDire
     await copyFile(join(walDirectory, name), path, constants.COPYFILE_EXCL);
     await giveTo(account, path);
   }
-  // It is the source's by now.
+  // pg_control is the source's copy at this point.
   const control = join(directory, 'global', 'pg_control');
   await writeFileAtomically(account, control, withRecoveryUpTo(await readFile(control), { timeline: source.timeline, lsn: endLsn }));
   await writeFileAtomically(account, join(directory, 'backup_label'), backupLabel(source, divergence));
@@ -159,7 +162,7 @@ async function change(target: Target, { source, divergence, files, read, walDire
   return bytes;
 }
 
-/** With `standby`, recovery takes minRecoveryPoint for the end of the copy (read_backup_label in xlogrecovery.c). */
+/** With `BACKUP FROM: standby`, recovery uses minRecoveryPoint as the end of the backup (read_backup_label in xlogrecovery.c). */
 function backupLabel(source: RewindSource, { redoLsn, checkpointLsn, checkpointTimeline }: Divergence): string {
   return [
     `START WAL LOCATION: ${formatLsn(redoLsn)} (file ${segmentName(checkpointTimeline, redoLsn, source.walSegmentBytes)})`,

@@ -1,3 +1,5 @@
+// Lists and reads the primary's files over an SQL connection during a rewind.
+
 import { type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import pg from 'pg';
 import type { Row } from '../connection.ts';
@@ -5,23 +7,23 @@ import { parseTimelineHistory } from '../timeline-files.ts';
 import { impossible } from './changes.ts';
 import type { Geometry, Listing, Range } from './plan.ts';
 
-/** Asks the source as a superuser, within a deadline. */
+/** Runs a query on the source as a superuser, with a timeout. */
 export type Ask = (text: string) => Promise<readonly Row[]>;
 
-/** The primary with which a rewind agrees. */
+/** The primary that a server is rewound to. */
 export interface RewindSource extends Geometry {
   readonly systemId: string;
   readonly timeline: number;
   readonly history: TimelineHistory;
   readonly walSegmentBytes: number;
   readonly hasChecksums: boolean;
-  /** Their OIDs, sorted. */
+  /** The OIDs of its tablespaces, sorted. */
   readonly tablespaces: readonly string[];
-  /** In a tablespace, only this folder is the cluster's own. */
+  /** The version-specific subdirectory of a tablespace. Only this one belongs to the cluster. */
   readonly releaseFolder: string;
 }
 
-/** Throws `rewind-impossible`. */
+/** Reads the source's identity, timelines and storage layout. Throws `rewind-impossible` if it is not a primary or runs without full_page_writes. */
 export async function lookAtSource(ask: Ask): Promise<RewindSource> {
   const [facts = {}] = await ask(
     `SELECT *, pg_is_in_recovery() AS is_standby, current_setting('full_page_writes') AS images, current_setting('data_checksums') AS checksums,
@@ -46,7 +48,7 @@ export async function lookAtSource(ask: Ask): Promise<RewindSource> {
   };
 }
 
-/** These folders of its data directory with all that lies below them. A link counts as what it leads to. */
+/** Recursively lists these folders of the source's data directory, following symbolic links. */
 export async function listSource(ask: Ask, folders: readonly string[]): Promise<Listing> {
   const rows = await ask(`WITH RECURSIVE found (path, size, isdir) AS (
       SELECT unnest(ARRAY[${folders.map(pg.escapeLiteral).join()}]), 0::bigint, true
@@ -57,7 +59,7 @@ export async function listSource(ask: Ask, folders: readonly string[]): Promise<
   return new Map(rows.map(({ path, size }) => [path!, size === null ? null : Number(size)]));
 }
 
-/** The content of each range: less where the file has become shorter, and null where it is gone. */
+/** Returns the content of each range. It is shorter if the file has shrunk, and null if the file was removed. */
 export async function readRanges(ask: Ask, ranges: readonly Range[]): Promise<readonly (Buffer | null)[]> {
   const values = ranges.map(({ path, offset, length }, i) => `(${i}, ${pg.escapeLiteral(path)}, ${offset}, ${length})`);
   const rows = await ask(`SELECT encode(pg_read_binary_file(path, at, length, true), 'hex') AS content
@@ -65,7 +67,7 @@ export async function readRanges(ask: Ask, ranges: readonly Range[]): Promise<re
   return rows.map(({ content }) => (typeof content === 'string' ? Buffer.from(content, 'hex') : null));
 }
 
-/** No change that is in its data files by now lies behind `flushLsn`, which may be in the middle of a record. */
+/** Returns the source's flush and checkpoint positions. Its data files contain no change beyond `flushLsn`, which may be in the middle of a record. */
 export async function walPositions(ask: Ask): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {
   const [row = {}] = await ask('SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()');
   return { flushLsn: parseLsn(row['flushed']!), lastCheckpointLsn: parseLsn(row['checkpoint_lsn']!) };

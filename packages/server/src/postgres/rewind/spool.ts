@@ -1,10 +1,10 @@
+// Buffers the data that a rewind fetches in a local file, so that losing the source halfway leaves the data directory untouched.
+
 import type { FileHandle } from 'node:fs/promises';
 import { inBatches, type Range } from './plan.ts';
 import { BATCH_BYTES, type Read } from './target.ts';
 
-/**
- * Fetches these ranges into an empty file, so that a source that is lost half-way costs the member nothing. Returns what gives them out again: once, and in the same order.
- */
+/** Fetches the ranges into an empty file. Returns a reader that yields the same batches again, once and in the same order. */
 export async function spool(file: FileHandle, ranges: readonly Range[], read: Read): Promise<Read> {
   const batches: (readonly (number | null)[])[] = [];
   for (const batch of inBatches(ranges, BATCH_BYTES)) {

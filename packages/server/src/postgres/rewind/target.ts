@@ -1,3 +1,5 @@
+// Lists and modifies the files of the data directory that is being rewound.
+
 import { constants } from 'node:fs';
 import { type FileHandle, open, readdir, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -5,20 +7,20 @@ import type { Account } from '../account.ts';
 import { exists, makePrivateDirectory } from '../files.ts';
 import { inBatches, type Listing, type Plan, type Range } from './plan.ts';
 
-/** What is asked for at once, and so what is held in memory. */
+/** The amount that is fetched at once, and therefore held in memory. */
 export const BATCH_BYTES: number = 2 * 1024 * 1024;
 const FILES_AT_ONCE = 64;
 
-/** The data directory that is rewound, and whose files those in it are. */
+/** The data directory to rewind, and the account that owns its files. */
 export interface Target {
   readonly directory: string;
   readonly account: Account | null;
 }
 
-/** The content of each range: less where the file is shorter, null where there is none. */
+/** Returns the content of each range. It is shorter if the file is, and null if the file does not exist. */
 export type Read = (ranges: readonly Range[]) => Promise<readonly (Buffer | null)[]>;
 
-/** As listSource, of a directory here. A folder that is not there is left out. */
+/** Recursively lists these folders of a local directory, like listSourceFiles. Missing folders are skipped. */
 export async function listTarget(directory: string, folders: readonly string[]): Promise<Listing> {
   const listing = new Map<string, number | null>();
   const left = [...folders];
@@ -34,7 +36,7 @@ export async function listTarget(directory: string, folders: readonly string[]):
   return listing;
 }
 
-/** Does what the plan says, and syncs nothing. Returns the number of bytes that were fetched. */
+/** Executes the plan without syncing anything. Returns the number of bytes fetched. */
 export async function applyPlan(target: Target, plan: Plan, read: Read): Promise<number> {
   const { account, directory } = target;
   for (const path of plan.remove) await rm(join(directory, path), { recursive: true, force: true });
@@ -56,19 +58,19 @@ interface Piece {
   readonly content: Buffer | null;
 }
 
-/** What the source has cut or removed meanwhile, replay cuts or removes here, too. */
+/** Writes the chunks, or deletes the file if the source has removed it. Replay repeats any truncation or removal that happened on the source meanwhile. */
 async function put(target: Target, path: string, pieces: readonly Piece[]): Promise<void> {
   if (pieces.some(({ content }) => content === null)) return await rm(join(target.directory, path), { force: true });
   await withFile(target, path, file =>
     sideBySide(pieces, async ({ offset, content }) => {
-      // A disk that is getting full takes a part.
+      // A nearly full disk may cause a short write.
       for (let done = 0; done < content!.length; )
         done += (await file.write(content!, done, content!.length - done, offset + done)).bytesWritten;
     }),
   );
 }
 
-/** The directory belongs to PostgreSQL's account, and we may be root: a link in the place of a file is not followed. */
+/** Does not follow symbolic links, because this process may be root while PostgreSQL's account owns the directory. */
 async function withFile({ account, directory }: Target, path: string, use: (file: FileHandle) => Promise<void>): Promise<void> {
   const file = await open(join(directory, path), constants.O_WRONLY | constants.O_CREAT | constants.O_NOFOLLOW, 0o600);
   try {
@@ -79,7 +81,7 @@ async function withFile({ account, directory }: Target, path: string, use: (file
   }
 }
 
-/** Nothing is under way any more when this rejects. */
+/** Runs `work` in concurrent batches. No work is still in progress when this rejects. */
 async function sideBySide<T>(items: readonly T[], work: (item: T) => Promise<void>): Promise<void> {
   for (let i = 0; i < items.length; i += FILES_AT_ONCE) {
     for (const outcome of await Promise.allSettled(items.slice(i, i + FILES_AT_ONCE).map(work)))

@@ -1,3 +1,5 @@
+// Takes a new client connection through TLS, the startup message and authentication, and enforces the connection limits.
+
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
 import { backend, type BackendKey, negotiate } from '@understudy/wire';
@@ -22,29 +24,29 @@ import type { LoginFacts } from '@understudy/router/servers/login-facts';
 import type { Identity } from '@understudy/router/servers/pool-users';
 import type { Secrets } from './secrets.ts';
 
-/** A client that has proved who it is. */
+/** A client that has authenticated. */
 export interface Admitted {
   readonly socket: Socket;
   readonly identity: Identity;
   readonly login: LoginFacts;
-  /** Minor version of protocol 3 in force. */
+  /** The negotiated minor version of protocol 3. */
   readonly minor: number;
-  /** Startup parameters for the servers, without those for the router and those of the protocol. */
+  /** Startup parameters to pass to the servers. Router settings and protocol options are removed. */
   readonly parameters: ReadonlyMap<string, string>;
-  /** What it wants of the router. */
+  /** The router settings requested at login. */
   readonly asked: Extract<LoginWishes, { ok: true }>;
-  /** Bytes that came behind the login. */
+  /** Bytes received after the last login message. */
   readonly rest: Buffer;
 }
 
-/** What became of a new connection; every other one has been told why and closed. */
+/** The outcome for a new connection. With `closed`, the client has been sent any error and disconnected. */
 export type Admission =
   | ({ readonly kind: 'session' } & Admitted)
   | ({ readonly kind: 'replication' } & Admitted)
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendKey }
   | { readonly kind: 'closed' };
 
-/** Beyond the limit of clients somebody is asked who he is only as long as it may be one of the few for whom there is a place. */
+/** Beyond `maxClients`, this many more connections are authenticated, because their roles may be entitled to a reserved slot. */
 const MAX_RESERVED_PLACES = 10;
 
 const CLOSED: Admission = { kind: 'closed' };
@@ -53,12 +55,12 @@ export interface DoorRequest {
   readonly options: ProxyOptions;
   readonly tls: ClientTls | null;
   readonly secrets: Secrets;
-  /** Clients now: all, and those of one role. */
+  /** Current client counts, in total and by role. */
   readonly clients: { readonly total: number; totalOfRole(user: string): Promise<number> };
   readonly onRefusedLogin: (address: string, user: string) => void;
 }
 
-/** The way from an accepted socket to a client that has logged in, under limits of time, size and number. */
+/** Turns accepted sockets into authenticated clients, within limits on time, message size and number of connections. */
 export class Door {
   readonly #options: ProxyOptions;
   #tls: ClientTls | null;
@@ -66,7 +68,7 @@ export class Door {
   readonly #clients: DoorRequest['clients'];
   readonly #onRefusedLogin: DoorRequest['onRefusedLogin'];
   readonly #penalties: LoginPenalties;
-  /** Connections on their way in, oldest first. */
+  /** Connections that have not finished logging in, oldest first. */
   readonly #entering = new Set<Socket>();
 
   constructor({ options, tls, secrets, clients, onRefusedLogin }: DoorRequest) {
@@ -78,7 +80,7 @@ export class Door {
     this.#penalties = new LoginPenalties({ ...DEFAULT_PENALTY_RULES, delayMs: options.failureDelayMs });
   }
 
-  /** Never rejects on what a client does. */
+  /** Runs the handshake and authentication. Client misbehavior never causes a rejection; it results in `closed`. */
   async admit(socket: Socket): Promise<Admission> {
     this.#makeRoom();
     this.#entering.add(socket);
@@ -92,7 +94,7 @@ export class Door {
     }
   }
 
-  /** Connections that do not get on with their login must not keep others out: beyond the limit the one that has taken longest goes. */
+  /** Stalled logins must not lock other clients out, so at the limit the oldest one is dropped. */
   #makeRoom(): void {
     if (this.#entering.size < this.#options.maxClients) return;
     const [slowest] = this.#entering;
@@ -124,12 +126,12 @@ export class Door {
     }
   }
 
-  /** For connections to come; those that have made their handshake keep what it gave them. */
+  /** Replaces the TLS configuration for new connections. Established connections are not affected. */
   useTls(tls: ClientTls | null): void {
     this.#tls = tls;
   }
 
-  /** A login has failed at another door of the same proxy. */
+  /** Records a login that failed on another worker of this proxy. */
   noteFailureElsewhere(address: string, user: string): void {
     this.#penalties.failed(address, user, performance.now());
   }

@@ -1,3 +1,5 @@
+// Authenticates a client with SCRAM-SHA-256. The exchange yields the client's key, with which the proxy logs in to the servers.
+
 import { randomBytes } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
@@ -8,21 +10,23 @@ import type { Identity } from '@understudy/router/servers/pool-users';
 import { nextChunk } from '@understudy/router/servers/next-chunk';
 import type { Secrets } from './secrets.ts';
 
-/** A password message has no business being larger. */
+/** No legitimate password message is larger than this. */
 const MAX_PASSWORD_BYTES = 10_000;
 
 export interface Proven {
   readonly identity: Identity;
   readonly login: LoginFacts;
-  /** Clients that the role may have at once; -1 is no limit. */
+  /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
-  /** Bytes that came after the last message. */
+  /** Bytes received after the last password message. */
   readonly rest: Buffer;
 }
 
 /**
- * Lets a client prove that it knows the secret of `user`. Throws RouterFailure; null when the client went away, as psql does when it is
- * asked for a password and has none. `certificateBinding` is the data of channel binding for connections with TLS; null offers none.
+ * Runs the SCRAM exchange for `user`. Returns `refused` for a wrong password, and null if the client disconnects, as psql does when it has no password yet.
+ *
+ * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
+ * @throws RouterFailure on a protocol violation, or if the role's verifier cannot be looked up.
  */
 export async function authenticate(
   socket: Socket,
@@ -55,7 +59,7 @@ export async function authenticate(
   }
 }
 
-/** Reads the password messages of a client, and nothing else. */
+/** Reads password messages from a client, and rejects all other messages. */
 class PasswordMessages {
   readonly #socket: Socket;
   #data: Buffer;
@@ -65,7 +69,7 @@ class PasswordMessages {
     this.#data = early;
   }
 
-  /** The next whole message; null when the client is gone. Throws ProtocolError on any other message. */
+  /** Returns the next complete message, or null if the client has disconnected. Throws ProtocolError for any other message type. */
   async next(): Promise<Buffer | null> {
     for (;;) {
       const frame = this.#whole();

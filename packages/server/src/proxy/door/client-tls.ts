@@ -1,20 +1,22 @@
+// TLS for connections from clients to the proxy.
+
 import type { Socket } from 'node:net';
 import { createServer, type Server, type TLSSocket } from 'node:tls';
 
-/** What the proxy shows its clients. All in PEM. */
+/** The proxy's TLS configuration for clients. Certificates and keys are in PEM. */
 export interface TlsMaterial {
   readonly cert: string;
   readonly key: string;
-  /** Authorities whose certificates clients must show (mutual TLS); null asks for none. */
+  /** CAs for client certificates (mutual TLS), or null to request none. */
   readonly clientCa: string | null;
   /** Clients without TLS are refused. */
   readonly required: boolean;
 }
 
-/** TLS 1.2 and 1.3 for clients: handshakes on sockets that already speak, and the certificate's part in SCRAM. */
+/** Upgrades established client connections to TLS 1.2 or 1.3, and provides the channel binding data for SCRAM. */
 export class ClientTls {
   readonly required: boolean;
-  /** Data of channel binding tls-server-end-point; null where the certificate's signature has no hash of its own (Ed25519). */
+  /** The tls-server-end-point channel binding data. Null if the certificate's signature algorithm has no separate hash function (Ed25519). */
   readonly binding: Buffer | null;
   readonly #server: Server;
   readonly #waiting = new Map<string, (secured: TLSSocket) => void>();
@@ -22,7 +24,7 @@ export class ClientTls {
   private constructor({ cert, key, clientCa, required }: TlsMaterial, binding: Buffer | null) {
     this.required = required || clientCa !== null;
     this.binding = binding;
-    // Never listens: it makes the handshakes, and turns clients without a valid certificate away.
+    // This server never listens. It only performs handshakes and rejects clients without a valid certificate.
     this.#server = createServer({
       cert,
       key,
@@ -35,14 +37,14 @@ export class ClientTls {
     this.#server.on('tlsClientError', (_error, secured) => secured.destroy());
   }
 
-  /** Rejects when certificate and key are not usable. */
+  /** Rejects if the certificate or key is invalid. */
   static async create(material: TlsMaterial): Promise<ClientTls> {
-    // Loaded only where it is needed: it is large.
+    // Loaded lazily because it is large.
     const { endPointBinding } = await import('../../certificates/channel-binding.ts');
     return new ClientTls(material, endPointBinding(material.cert));
   }
 
-  /** Continues the connection in TLS; `early` are bytes of it that were read already. Null when that fails. */
+  /** Upgrades the connection to TLS. `buffered` holds handshake bytes that were already read. Resolves to null if the handshake fails. */
   secure(raw: Socket, early: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
     const name = nameOf(raw);
     if (early.length > 0) raw.unshift(early);
@@ -65,7 +67,7 @@ export class ClientTls {
   }
 }
 
-/** One connection, as the server of its handshake knows it too. */
+/** Returns a key that is the same for a raw socket and the TLS socket that wraps it. */
 function nameOf(socket: Socket): string {
   return `${socket.remoteAddress} ${socket.remotePort} ${socket.localAddress} ${socket.localPort}`;
 }

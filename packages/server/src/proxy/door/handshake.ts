@@ -1,37 +1,39 @@
+// Handles the first packets of a client connection: SSLRequest, GSSENCRequest or direct TLS, followed by a startup message or a cancel request.
+
 import type { Socket } from 'node:net';
 import { nextChunk } from '@understudy/router/servers/next-chunk';
 import { type BackendKey, ForeignBytes, ProtocolError, readStartup, TLS_HANDSHAKE_BYTE, UnsupportedProtocol } from '@understudy/wire';
 import type { ClientTls } from './client-tls.ts';
 import { type RouterFailure, protocolViolation, tlsRequired, unsupportedProtocol } from '@understudy/router/errors';
 
-/** What a client wants, once TLS is settled. */
+/** The client's first request after TLS negotiation. */
 export type Opening =
   | {
       readonly kind: 'startup';
       readonly socket: Socket;
       readonly minor: number;
       readonly parameters: ReadonlyMap<string, string>;
-      /** Bytes that came behind the startup message. */
+      /** Bytes received after the startup message. */
       readonly rest: Buffer;
     }
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendKey }
-  /** The bytes were no protocol of ours. */
+  /** The client violated the protocol or the TLS requirement. */
   | { readonly kind: 'refused'; readonly socket: Socket; readonly failure: RouterFailure }
-  /** The client went away or took too long. */
+  /** The client disconnected or timed out. */
   | { readonly kind: 'gone' };
 
 const DENIED = Buffer.from('N');
 const GRANTED = Buffer.from('S');
 
-/** Talks with a client that has just connected until it has said what it wants. The caller limits the time. */
+/** Negotiates TLS and reads the startup message or cancel request. The caller is responsible for the timeout. */
 export async function openClient(raw: Socket, tls: ClientTls | null): Promise<Opening> {
   let socket = raw;
   let data: Buffer = Buffer.alloc(0);
-  /** Each kind of request may come once: a client that asks again and again is not waiting for a session. */
+  /** Each kind of encryption request is allowed only once, so that a client cannot loop forever. */
   const asked = new Set<string>();
   for (;;) {
     if (socket === raw && tls !== null && data[0] === TLS_HANDSHAKE_BYTE && asked.size === 0) {
-      // Direct TLS (PostgreSQL 17): no SSLRequest, ALPN says what is spoken.
+      // Direct TLS (PostgreSQL 17): there is no SSLRequest, and ALPN identifies the protocol.
       const secured = await tls.secure(raw, data, 'alpn-required');
       if (secured === null) return { kind: 'gone' };
       socket = secured;
@@ -43,7 +45,7 @@ export async function openClient(raw: Socket, tls: ClientTls | null): Promise<Op
     } catch (error) {
       if (!(error instanceof ProtocolError)) throw error;
       if (error instanceof ForeignBytes) {
-        // As pg does that is ended before it is connected.
+        // For example, pg sends such bytes when a client is ended before it has connected.
         socket.end();
         return { kind: 'gone' };
       }
@@ -69,7 +71,7 @@ export async function openClient(raw: Socket, tls: ClientTls | null): Promise<Op
         if (asked.has(packet.kind) || socket !== raw)
           return { kind: 'refused', socket, failure: protocolViolation(`unexpected ${packet.kind} request`) };
         asked.add(packet.kind);
-        // Bytes behind the request were sent in the clear before the answer: somebody may have put them there (CVE-2021-23222).
+        // Bytes after the request were sent unencrypted, before the response, and may have been injected by an attacker (CVE-2021-23222).
         if (rest.length > 0) return { kind: 'refused', socket, failure: protocolViolation('received unencrypted data after SSL request') };
         data = Buffer.alloc(0);
         if (packet.kind === 'gssenc' || tls === null) {

@@ -1,13 +1,15 @@
-/** How failed logins are slowed down. Times in milliseconds. */
+// Slows down password guessing with exponential backoff on failed logins.
+
+/** Parameters of the login throttle. Times are in milliseconds. */
 export interface PenaltyRules {
-  /** Delay of the answer to a first failure; doubled with each further one up to `maxDelayMs`. 0 switches delays off. */
+  /** Delay of the response to the first failure. It doubles with each further failure, up to `maxDelayMs`. 0 disables delays. */
   readonly delayMs: number;
   readonly maxDelayMs: number;
-  /** Failures that are on record before further attempts are refused without a look at the password. */
+  /** Number of recorded failures at which further attempts are rejected without checking the password. */
   readonly maxFailures: number;
-  /** One failure is forgiven each time this much time has passed. */
+  /** One recorded failure expires per this interval. */
   readonly forgiveMs: number;
-  /** Pairs of address and role on record; beyond it the oldest record goes. */
+  /** Maximum number of tracked address and role pairs. The oldest is evicted first. */
   readonly maxEntries: number;
 }
 
@@ -23,10 +25,7 @@ interface Entry {
   atMs: number;
 }
 
-/**
- * Failed logins by address and role: a leaky bucket each. The role is part of the key, so that one misconfigured service does not keep its neighbours
- * behind the same address out. Only answers of failures are delayed; a right password is never slowed down.
- */
+/** Tracks failed logins in one leaky bucket per address and role. The role is part of the key so that one misconfigured service does not lock out others behind the same address. Only failures are delayed, never a correct password. */
 export class LoginPenalties {
   readonly #rules: PenaltyRules;
   readonly #entries = new Map<string, Entry>();
@@ -39,18 +38,18 @@ export class LoginPenalties {
     return this.#entries.size;
   }
 
-  /** Whether the attempt is turned away before anything is checked. */
+  /** True if the attempt must be rejected without checking the password. */
   refuses(address: string, user: string, nowMs: number): boolean {
     const entry = this.#entries.get(keyOf(address, user));
     return entry !== undefined && this.#left(entry, nowMs) >= this.#rules.maxFailures;
   }
 
-  /** Notes a failure; returns how long its answer is held back. */
+  /** Records a failure and returns the delay for its response, in milliseconds. */
   failed(address: string, user: string, nowMs: number): number {
     const key = keyOf(address, user);
     const entry = this.#entries.get(key);
     const failures = (entry === undefined ? 0 : this.#left(entry, nowMs)) + 1;
-    // Deleted and set again: the map's order is by the last failure, so that the first one is the oldest.
+    // Delete and reinsert, so that the map stays ordered by the time of the last failure.
     this.#entries.delete(key);
     this.#entries.set(key, { failures, atMs: nowMs });
     if (this.#entries.size > this.#rules.maxEntries) this.#entries.delete(this.#entries.keys().next().value as string);
@@ -62,7 +61,7 @@ export class LoginPenalties {
   }
 }
 
-/** An IPv6 customer has a whole /64: their addresses count as one. */
+/** IPv6 addresses in the same /64 count as one, because a single customer usually has the whole prefix. */
 function keyOf(address: string, user: string): string {
   const plain = address.startsWith('::ffff:') ? address.slice(7) : address;
   const network = plain.includes(':') ? plain.split(':').slice(0, 4).join(':') : plain;

@@ -1,28 +1,26 @@
+// Connects replication clients (pg_basebackup, logical subscribers) directly to the primary, bypassing the router.
+
 import { connect, type Socket } from 'node:net';
 import { FrameScanner, type ScramCredential, startupMessage } from '@understudy/wire';
 import { ServerLogin } from '@understudy/router/servers/server-login';
 import type { ServerAddress } from '@understudy/router/servers/dial';
 import { secureServer, type ServerTls } from '@understudy/router/servers/server-tls';
 
-/**
- * A replication connection (pg_basebackup, logical subscribers): logged in to the primary, then bytes both ways untouched. Such a
- * connection speaks commands and a COPY in both directions that no router may reorder; it ends with the primary.
- * Resolves when both sides are joined; rejects with LoginRefused or the socket's error.
- */
+/** Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY cannot be routed, so the connection ends when the primary does. Resolves with the server socket once the two are connected. Rejects with LoginRefused or the socket's error. */
 export async function joinToPrimary(request: {
   readonly client: Socket;
   readonly early: Buffer;
   readonly server: ServerAddress;
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: ScramCredential;
-  /** Null: in the clear. */
+  /** Null for an unencrypted connection. */
   readonly tls: ServerTls | null;
   readonly timeoutMs: number;
 }): Promise<Socket> {
   const raw = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
   const login = new ServerLogin(request.credential);
   const timer = setTimeout(() => raw.destroy(new Error('the server did not answer the login in time')), request.timeoutMs);
-  // Everything after the authentication is the client's: settings, key, ReadyForQuery. The key is the server's own.
+  // Everything after authentication is forwarded to the client: parameters, the server's own cancel key and ReadyForQuery.
   const forClient: Buffer[] = [];
   let server: Socket = raw;
   try {
@@ -69,7 +67,7 @@ export async function joinToPrimary(request: {
 
 const AUTHENTICATION = 0x52;
 
-/** Pipes with back-pressure both ways; the end of one is the end of the other. */
+/** Pipes both ways with backpressure. Closing either socket closes the other. */
 function join(client: Socket, server: Socket): void {
   client.pipe(server);
   server.pipe(client);

@@ -1,3 +1,5 @@
+// Derives a SCRAM verifier from a plaintext password in the `--users` file.
+
 import { randomBytes } from 'node:crypto';
 import { makeVerifier, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
@@ -5,16 +7,13 @@ import { openAsRouter } from '@understudy/router/servers/router-connection';
 import type { ServerAddress } from '@understudy/router/servers/dial';
 import { LoginRefused } from '@understudy/router/servers/server-login';
 
-/** PostgreSQL's SCRAM_SHA_256_DEFAULT_ITERATIONS and its bytes of salt, for servers that want no proof. */
+/** PostgreSQL's default iteration count (SCRAM_SHA_256_DEFAULT_ITERATIONS) and salt length. Used if the server requires no password. */
 const ITERATIONS = 4096;
 const SALT_BYTES = 16;
-/** SQLSTATE class of a login that is refused for what it is. */
+/** The SQLSTATE class for invalid authorization. */
 const INVALID_AUTHORIZATION = '28';
 
-/**
- * The verifier of a password with the salt that the servers have for this role, so that the keys that a client proves open them too. Told by the first
- * server that answers, where the role is logged in for it. Null: the server refuses the password. Rejects when no server answers.
- */
+/** Derives the verifier with the salt that the servers have for the role, so that the keys from a client's login also work on the servers. The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the password, and rejects if no server responds. */
 export async function saltedAsOn(
   servers: readonly ServerAddress[],
   user: string,

@@ -1,3 +1,5 @@
+// Looks up the SCRAM verifiers against which the proxy authenticates clients, like PgBouncer's auth_query.
+
 import { createHash, randomBytes } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import { parseVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
@@ -8,7 +10,7 @@ import { openAsRouter } from '@understudy/router/servers/router-connection';
 import type { ServerAddress } from '@understudy/router/servers/dial';
 import type { ServerConnection } from '@understudy/router/servers/server-connection';
 
-/** A function that runs with its owner's rights in a fixed search_path (see postgres/initialize.ts), or what it reads. */
+/** The verifier comes either from a SECURITY DEFINER function with a fixed search_path, which is created with the cluster, or directly from pg_authid. */
 const STORED: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
   function: user => `understudy.user_secret(${user})`,
   catalog: user =>
@@ -20,10 +22,7 @@ const rolesAndDatabase = (user: string, database: string): string =>
   `pg_catalog.pg_roles AS r LEFT JOIN pg_catalog.pg_database AS d ON d.datname OPERATOR(pg_catalog.=) ${quote(database)}::pg_catalog.name
     WHERE r.rolname OPERATOR(pg_catalog.=) ${quote(user)}::pg_catalog.name`;
 
-/**
- * The secret of a role; all names are full, so nothing that a user plants in another schema is ever called. One whose password has
- * expired has none; that a role may not log in the server says itself. CONNECTION LIMIT does not hold for superusers, as in PostgreSQL.
- */
+/** Builds the query for a role's verifier. All names are schema-qualified, so that objects planted in another schema are never called. A role whose password has expired returns no row. NOLOGIN is left for the server to report. As in PostgreSQL, CONNECTION LIMIT does not apply to superusers. */
 const secretQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
   `SELECT s.verifier, CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_FACTS}
      FROM ${STORED[kind](quote(user))} AS s, ${rolesAndDatabase(user, database)}
@@ -31,12 +30,12 @@ const secretQuery = (user: string, database: string, kind: 'function' | 'catalog
 
 const factsQuery = (user: string, database: string): string => `SELECT ${LOGIN_FACTS} FROM ${rolesAndDatabase(user, database)}`;
 
-/** As a string of code points: no character of a name that a stranger chose has a meaning of its own. */
+/** Quotes untrusted text with every character as a Unicode escape, so that none can have a special meaning. */
 function quote(text: string): string {
   return `U&'${[...text].map(c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`).join('')}'`;
 }
 
-/** What the servers know of a role that may log in. */
+/** A role's verifier and login properties, as stored on the servers. */
 interface Role {
   readonly verifier: ScramVerifier;
   readonly connectionLimit: number;
@@ -45,27 +44,27 @@ interface Role {
 
 interface Known {
   readonly role: Role | null;
-  /** Of the operator's list, of which the verifier was made. */
+  /** The password from the users file from which the verifier was derived. */
   readonly password?: string;
   readonly atMs: number;
 }
 
-/** What a login is checked against. */
+/** The data that a login is checked against. */
 export interface RoleSecret {
   readonly secret: ScramSecret;
-  /** Clients that the role may have at once; -1 is no limit. */
+  /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
   readonly login: LoginFacts;
 }
 
-/** Verifiers of the cluster's roles, as the servers have them. */
+/** Fetches role verifiers from the servers, and caches them for use while no server is reachable. */
 export class Secrets {
   readonly #options: ProxyOptions;
-  /** Servers to ask, best first. */
+  /** Returns the servers to query, in order of preference. */
   readonly #servers: () => readonly ServerAddress[];
   readonly #known = new Map<string, Known>();
   readonly #asking = new Map<string, { readonly answer: Promise<Role | null>; next: Promise<Role | null> | null }>();
-  /** Makes the salt of roles that do not exist the same at each attempt, as it is for real ones. */
+  /** Seeds the mock salt of nonexistent roles, so that it is the same on every attempt, like a real one. */
   readonly #mockSecret: Buffer = randomBytes(32);
   #connection: ServerConnection | null = null;
   readonly #opening = new Set<AbortController>();
@@ -76,10 +75,7 @@ export class Secrets {
     this.#servers = servers;
   }
 
-  /**
-   * The secret to check `user` against. Asked for at each login, so that a new role or a changed password works at once; while no
-   * server can be asked, what was true a moment ago still is. Rejects when nothing is known either.
-   */
+  /** Returns the secret to authenticate `user` against, or a mock secret if there is no such role. It is fetched on every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached value is used; without one, the promise rejects. */
   async secretOf(user: string, database: string): Promise<RoleSecret> {
     const role = await this.#ask(user, database).catch((error: unknown) => this.#remembered(user, database, error as Error));
     if (role !== null) {
@@ -90,7 +86,7 @@ export class Secrets {
     return { secret: { kind: 'mock', salt }, connectionLimit: -1, login: UNKNOWN_LOGIN };
   }
 
-  /** Another server may be the one to ask now. A question that a hanging server was asked is asked again elsewhere. */
+  /** Drops the connections when a new term begins, so that a query stuck on a hung server is retried on another. */
   onTerm(term: number): void {
     if (term === this.#term) return;
     this.#term = term;
@@ -110,7 +106,7 @@ export class Secrets {
     return known.role;
   }
 
-  /** Who comes while a question is under way shares the next one: the answer may be from before a change that he knows of. */
+  /** Callers that arrive during a lookup share the next one, because the running one may predate a change that they depend on. */
   #ask(user: string, database: string): Promise<Role | null> {
     const name = nameOf(user, database);
     const asking = this.#asking.get(name);
@@ -146,7 +142,7 @@ export class Secrets {
     return verifier === null ? null : { verifier, connectionLimit: Number(limit ?? -1), login: readLoginFacts(row) };
   }
 
-  /** A role of the operator's list. What it proves must open the servers, so that its password takes their salt; they count its connections themselves. */
+  /** Looks up a role in the users file. Its verifier uses the servers' salt, so that the client's keys work there too. The servers enforce its connection limit. */
   async #listed(user: string, database: string, passwords: Readonly<Record<string, string>>): Promise<Role | null> {
     const password = Object.hasOwn(passwords, user) ? passwords[user] : undefined;
     if (password === undefined) return null;
@@ -164,7 +160,7 @@ export class Secrets {
 
   async #query(sql: string): Promise<(string | null)[][]> {
     const [best] = this.#servers();
-    // A replica that was asked while there was no primary may be behind.
+    // Reconnect to the preferred server: a replica that was used while there was no primary may be behind.
     if (this.#connection !== null && best !== undefined && !isAt(this.#connection, best)) {
       this.#connection.end();
       this.#connection = null;

@@ -1,9 +1,11 @@
+// Row types and formatting of the admin tables `SHOW understudy.clients`, `servers`, `pools` and `stats`.
+
 import type { RouterTable } from '@understudy/core/sql';
 import type { Activity } from '@understudy/router/session/limits';
 import type { LocalResult } from '@understudy/router/session/local-answer';
 import type { PoolReport } from '@understudy/router/servers/pools';
 
-/** One client, as `SHOW understudy.clients` tells of it. */
+/** One row of `SHOW understudy.clients`. */
 export interface ClientFacts {
   readonly user: string;
   readonly database: string;
@@ -13,13 +15,13 @@ export interface ClientFacts {
   readonly tls: boolean;
   readonly connectedMs: number;
   readonly state: Activity | 'replication';
-  /** Who answered last, and why it was asked; '' before the first statement. */
+  /** The server that ran the last statement, and the routing reason. '' before the first statement. */
   readonly lastRoute: string;
-  /** Which worker serves it, from 1. */
+  /** The worker that serves the client, numbered from 1. */
   readonly worker: number;
 }
 
-/** One server, as the router sees it. */
+/** One row of `SHOW understudy.servers`. */
 export interface ServerFacts {
   readonly member: string;
   readonly role: 'primary' | 'replica';
@@ -28,7 +30,7 @@ export interface ServerFacts {
   readonly reads: number;
 }
 
-/** One line of each table, before it is text. */
+/** The row type of each table, before formatting. */
 export interface TableFacts {
   readonly clients: ClientFacts;
   readonly servers: ServerFacts;
@@ -36,20 +38,20 @@ export interface TableFacts {
   readonly stats: readonly [name: string, value: number];
 }
 
-/** What the tables of one worker are made of, asked for at the moment of the question. */
+/** Functions that produce one worker's rows for each table on demand. */
 export type TableSources = { readonly [T in RouterTable]: () => Iterable<TableFacts[T]> };
 
-/** Rows beyond this are not sent: such an answer is made in memory. */
+/** Results are built in memory, so further rows are dropped. */
 const MAX_ROWS = 10_000;
 
-/** What one worker has for a table. */
+/** Returns one worker's rows for a table. */
 export function factsFor(table: RouterTable, sources: TableSources): TableFacts[RouterTable][] {
   const made: TableFacts[RouterTable][] = [];
   for (const fact of sources[table]()) if (made.push(fact) >= MAX_ROWS) break;
   return made;
 }
 
-/** The answer to `SHOW understudy.clients`, `servers`, `pools` or `stats`, from what the workers have for it. */
+/** Combines the rows from all workers into the result of `SHOW understudy.<table>`. */
 export function showTable(table: RouterTable, ofWorkers: readonly (readonly TableFacts[RouterTable][])[]): LocalResult {
   switch (table) {
     case 'clients':
@@ -104,7 +106,7 @@ export function showTable(table: RouterTable, ofWorkers: readonly (readonly Tabl
 
 const poolKey = ({ server, role, user, database }: PoolReport): string => JSON.stringify([server, role, user, database]);
 
-/** Lines of the same key are added up, in the order in which the first of each came. */
+/** Combines items with the same key using `add`, in order of first appearance. */
 function added<T>(all: readonly T[], key: (item: T) => string, add: (a: T, b: T) => T): readonly T[] {
   const found = new Map<string, T>();
   for (const item of all) {

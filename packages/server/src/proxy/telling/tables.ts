@@ -1,9 +1,11 @@
+// The proxy's admin console, similar to PgBouncer's SHOW commands.
+
 import type { RouterTable } from '@understudy/core/sql';
 import { factsFor, showTable, type TableSources } from './admin-tables.ts';
 import type { LocalResult } from '@understudy/router/session/local-answer';
 import type { Place } from '../workers/place.ts';
 
-/** `SHOW understudy.clients`, `servers`, `pools` and `stats`: what this worker knows, with what the others do. */
+/** Serves `SHOW understudy.clients`, `servers`, `pools` and `stats` by combining this worker's rows with those of the other workers. */
 export class Tables {
   readonly #sources: TableSources;
   readonly #place: Pick<Place, 'slots' | 'ask'>;

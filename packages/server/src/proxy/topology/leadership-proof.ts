@@ -1,26 +1,25 @@
+// Confirms without the store that a server is still the primary. A router uses this to keep serving strong reads while the store is unreachable.
+
 import type { RoutableServer } from '@understudy/core/routing';
 import type { ProxyOptions } from '../options.ts';
 import { withAnyPassword } from '@understudy/router/servers/router-connection';
 import { ServerConnection } from '@understudy/router/servers/server-connection';
 
-/**
- * A commit that replicas must acknowledge. With names of this term in force, its acknowledgement proves that no newer term had enough of them when it
- * was sent: the primary still leads, whatever has become of the store.
- */
+/** Commits a WAL message that the synchronous standbys must acknowledge. If the standby names belong to this term, the acknowledgement proves that no newer term had recruited enough standbys when the commit was sent. The server was then still the primary, whatever the state of the store. */
 const PROOF = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
-/** Asks a primary to prove that it leads; one question at a time, on a connection of its own. */
+/** Runs the proof on a dedicated connection, one at a time. */
 export class LeadershipProof {
   readonly #options: () => ProxyOptions;
   #connection: { readonly to: string; readonly open: Promise<ServerConnection> } | null = null;
   #asking = false;
 
-  /** `options`: as they are now; passwords and certificates are renewed. */
+  /** @param options Returns the current options, since passwords and certificates are rotated. */
   constructor(options: () => ProxyOptions) {
     this.#options = options;
   }
 
-  /** Whether it has proved just now that it leads the term. False: not shown within the time, which proves nothing. */
+  /** Resolves to true if the server has just proved that it is the primary of `term`. False means only that it did not prove this in time. */
   async ask(server: RoutableServer, term: number, timeoutMs: number): Promise<boolean> {
     if (this.#asking) return false;
     this.#asking = true;
@@ -72,7 +71,7 @@ export class LeadershipProof {
   }
 }
 
-/** Whether commits wait for replicas that stream under this term: `ANY 1 (n2_t7, n3_t7)`. */
+/** True if synchronous_standby_names, such as `ANY 1 (n2_t7, n3_t7)`, requires acknowledgement from standbys of this term only. */
 export function provesTerm(synchronousNames: string, term: number): boolean {
   const names = /^ANY [1-9]\d* \((.+)\)$/.exec(synchronousNames)?.[1]?.split(', ') ?? [];
   return names.length > 0 && names.every(name => name.endsWith(`_t${term}`));

@@ -1,11 +1,10 @@
+// Adds Unix socket paths to the topology for servers on the proxy's machine.
+
 import { join } from 'node:path';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
 import { socketPath } from '../../postgres/socket.ts';
 
-/**
- * The topology with the Unix sockets of servers on this machine, whose members keep their things in folders of `membersDirectory`. What a server and a router
- * say to each other costs both of them much less that way (docs/performance.md).
- */
+/** Returns the topology with each server's Unix socket, located in its member's subdirectory of `membersDirectory`. A Unix socket costs both the router and the server much less than TCP (docs/performance.md). */
 export function withSockets(topology: Topology, membersDirectory: string): Topology {
   const local = (server: RoutableServer): RoutableServer => {
     const socket = socketPath(join(membersDirectory, server.id), server.port);

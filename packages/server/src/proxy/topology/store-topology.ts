@@ -1,3 +1,5 @@
+// The topology source of a proxy in an Understudy cluster. It derives the topology from the store's cluster state and member reports, and marks it stale if neither the store nor the primary confirms it in time.
+
 import type { FailoverConfig, MemberId, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
 import { type DrainClock, drainingIntent, type RoutableServer, type Topology, topologyOf } from '@understudy/core/routing';
 import { withSockets } from './local-sockets.ts';
@@ -10,27 +12,27 @@ const NOTHING_HEARD: Topology = {
   history: [],
 };
 
-/** How a router comes to know that its view of the cluster still holds. */
+/** Specifies how a router confirms that its view of the cluster is still valid. */
 export interface ViewConfirmation {
-  /** A view that nobody has confirmed for this long is stale. */
+  /** A view that has not been confirmed for this long is stale. */
   readonly ttlMs: number;
-  /** Asks the primary to prove that it leads the term; only asked while the store is silent. */
+  /** Asks the server to prove that it is the primary of the term. Called only while the store is unresponsive. */
   readonly prove: (server: RoutableServer, term: number, timeoutMs: number) => Promise<boolean>;
 }
 
-/** What differs between a router on its members' machine and one elsewhere. */
+/** The options that differ between a single-machine cluster and a router on a separate machine. */
 export interface StoreTopologyOptions {
-  /** Where the members of this machine keep their things; null: servers are reached by address alone. */
+  /** The directory of this machine's members. If null, servers are reached over TCP only. */
   readonly membersDirectory: string | null;
-  /** Null where the store cannot be lost, since it lives on this machine. */
+  /** Null if the store is on this machine and so cannot become unreachable. */
   readonly confirmation: ViewConfirmation | null;
 }
 
-/** Parts of the time to live after which the primary is asked, and how often. */
+/** The primary is asked for proof once the view is older than the TTL divided by this. The age is checked `CHECKS_PER_TTL` times per TTL. */
 const PROVE_AFTER = 3;
 const LOOKS = 10;
 
-/** The cluster as the store tells it, on this process's own clock. */
+/** Derives the topology from the store. All times are on this process's clock. */
 export class StoreTopology implements WatchedTopology {
   readonly #config: FailoverConfig;
   readonly #now: () => number;
@@ -72,7 +74,7 @@ export class StoreTopology implements WatchedTopology {
     return this.#topology;
   }
 
-  /** The switchover that is being drained for; null when there is none. */
+  /** ID of the switchover that the router is draining for, or null. */
   get drainingFor(): string | null {
     return this.#topology.primary.kind === 'draining' ? (this.#drain?.intentId ?? null) : null;
   }
@@ -92,12 +94,12 @@ export class StoreTopology implements WatchedTopology {
     this.#onSourcePosition(source.newest.lsn, this.#now() - source.newest.ageMs);
   }
 
-  /** The store tells what there is as soon as it can. */
+  /** There is nothing to wait for: the store delivers its state as soon as it can. */
   start(): Promise<void> {
     return Promise.resolve();
   }
 
-  /** All that there was to hear at that moment (on this process's clock) has been heard. */
+  /** Records that all updates up to `atMs` (on this process's clock) have been received. */
   confirm(atMs: number): void {
     this.#confirmedAtMs = Math.max(this.#confirmedAtMs, atMs);
     if (this.#topology.isStale) this.#update();
@@ -118,7 +120,7 @@ export class StoreTopology implements WatchedTopology {
     return this.#confirmation !== null && this.#now() - this.#confirmedAtMs > this.#confirmation.ttlMs;
   }
 
-  /** While the store is silent the primary itself is asked whether it leads, and in the end the view is stale. */
+  /** While the store is unresponsive, asks the primary for proof instead. Marks the view stale when the TTL expires. */
   #lookAtAge({ ttlMs, prove }: ViewConfirmation): void {
     const askedAtMs = this.#now();
     const rule = this.#versioned?.state.rule;
@@ -131,7 +133,7 @@ export class StoreTopology implements WatchedTopology {
     if (this.#isStale && !this.#topology.isStale) this.#update();
   }
 
-  /** Heartbeats change positions, not the topology: listeners hear of real changes only. */
+  /** Notifies listeners only if the topology has changed. Most reports only update WAL positions. */
   #update(): void {
     if (!this.#versioned) return;
     const named = topologyOf(this.#versioned.state, this.#reports, this.#drain);
@@ -145,7 +147,7 @@ export class StoreTopology implements WatchedTopology {
   }
 }
 
-/** New work for the primary is held: it could not be acknowledged anyway, or not by the one that leads. */
+/** Marks the primary as unconfirmed, so that new work for it is held. It may no longer be the primary, or may be unable to get commits acknowledged. */
 function stale(topology: Topology): Topology {
   const { primary } = topology;
   const held = primary.kind === 'absent' ? primary : ({ kind: 'unconfirmed', server: primary.server } as const);

@@ -1,12 +1,14 @@
+// Low-level access to bound TCP sockets through a Node.js internal. It is needed to share a port among threads and to use a socket passed by systemd.
+
 import net from 'node:net';
 import { getSystemErrorName } from 'node:util';
 
-/** A socket of the operating system that is bound, as node:cluster makes them for its own workers. */
+/** A bound operating system socket, as node:cluster creates for its workers. */
 export interface BoundHandle {
   readonly fd: number;
-  /** Fills in the address, or tells what went wrong when it was bound: a negative number of the system's. */
+  /** Fills in the address and returns 0, or returns the negative errno of a failed bind. */
   getsockname(into: Partial<BoundAddress>): number;
-  /** 0 where somebody is at the other end. */
+  /** Returns 0 if the socket is connected to a peer. */
   getpeername(into: object): number;
   close(): void;
 }
@@ -18,7 +20,7 @@ export interface BoundAddress {
 
 type CreateHandle = (address: string | null, port: number, family: 4 | 6 | null, fd?: number) => BoundHandle | number;
 
-/** A new socket on this address. Throws when the port is taken. */
+/** Binds a new socket to the address. Throws if the port is in use. */
 export function bindHandle(address: string, port: number, family: 4 | 6): BoundHandle {
   const made = creator()(address, port, family);
   const failure = typeof made === 'number' ? made : made.getsockname({});
@@ -26,7 +28,7 @@ export function bindHandle(address: string, port: number, family: 4 | 6): BoundH
   throw new Error(`the router cannot listen on port ${port} of ${address}: ${getSystemErrorName(failure)}`);
 }
 
-/** The socket behind a descriptor that this process was handed, and its address. Throws, with the reason, when nobody can connect to it. */
+/** Wraps an inherited descriptor and returns it with its address. Throws, with the reason, if it is not a socket that clients can connect to. */
 export function openHandle(fd: number): { readonly handle: BoundHandle; readonly address: BoundAddress } {
   const handle = creator()(null, 0, null, fd);
   if (typeof handle === 'number' || typeof handle.getsockname !== 'function') throw new Error(`descriptor ${fd} is not a TCP socket`);

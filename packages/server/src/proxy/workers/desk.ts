@@ -1,10 +1,12 @@
+// Handles the requests and notifications that a proxy worker receives from the other workers.
+
 import type { Tables } from '../telling/tables.ts';
 import type { Door } from '../door/admission.ts';
 import type { Clients } from '../clients.ts';
 import type { SessionContext } from '@understudy/router/session/session-context';
 import type { Answer, Colleague, News, Question } from './place.ts';
 
-/** Where other workers ask this one. */
+/** Applies messages from other workers to this worker's clients, pools, caches and login throttle. */
 export class Desk implements Colleague {
   readonly #clients: Clients;
   readonly #context: Pick<SessionContext, 'databases' | 'pools'>;

@@ -1,3 +1,5 @@
+// Runs the proxy's worker threads and presents them to the supervisor as a single proxy.
+
 import { Worker } from 'node:worker_threads';
 import { programUrl } from '../../program-url.ts';
 import { channel, type Link } from '../../store/link.ts';
@@ -16,9 +18,9 @@ import type { FromHub, ThreadStart, ToHub } from './thread-place.ts';
 const STATS_INTERVAL_MS = 500;
 const FIRST_RESTART_MS = 100;
 const LAST_RESTART_MS = 5_000;
-/** A worker that lived this long is not taken for one that cannot start. */
+/** A worker that ran for this long restarts without backoff. */
 const SETTLED_MS = 10_000;
-/** For a message to leave the process before it ends. */
+/** Time allowed for a last message to leave the process before it exits. */
 const LAST_WORDS_MS = 50;
 
 interface Running {
@@ -27,25 +29,22 @@ interface Running {
   readonly peers: Link;
   readonly startedAtMs: number;
   listening: boolean;
-  /** Why it cannot serve, in its own words. */
+  /** The error that the worker reported or threw, if any. */
   failure: string | null;
 }
 
 export interface HubRequest {
   readonly begin: Begin;
   readonly link: Link;
-  /** How many workers. */
+  /** Number of workers. */
   readonly slots: number;
-  /** What a thread runs. */
+  /** The module that each thread runs. */
   readonly program: URL;
-  /** Ends this process. */
+  /** Exits this process. */
   readonly exit: (code: number) => void;
 }
 
-/**
- * Several workers as one proxy: each is a thread that speaks to the hub as a proxy's process speaks to its supervisor. The hub starts them, again when one
- * dies, makes one voice of theirs, and carries what they ask each other. Clients and servers never pass through it.
- */
+/** Each worker is a thread that talks to the hub in the same way that a proxy process talks to its supervisor. The hub starts the workers, restarts any that die, aggregates their statistics and events, and relays messages between them. Client and server traffic never passes through it. */
 export class WorkerHub {
   readonly #begin: Begin;
   readonly #program: URL;
@@ -94,14 +93,14 @@ export class WorkerHub {
     }
   }
 
-  /** Whoever started this process starts it again. */
+  /** Reports the failure and exits. The supervisor restarts the process. */
   #giveUp(message: string): void {
     this.#stopping = true;
     this.#say({ kind: 'failed', message });
     setTimeout(() => this.#exit(1), LAST_WORDS_MS);
   }
 
-  // ---- from the supervisor
+  // ---- Messages from the supervisor
 
   #hear(said: ToProxy): void {
     switch (said.kind) {
@@ -145,7 +144,7 @@ export class WorkerHub {
     if (stats !== null) this.#say({ kind: 'stats', stats });
   }
 
-  // ---- the workers' lives
+  // ---- Worker lifecycle
 
   #startWorker(slot: number, listenFd: number): void {
     const begin: Begin = { ...this.#begin, options: shareOf(this.#options, this.#slots) };
@@ -205,7 +204,7 @@ export class WorkerHub {
     this.#say({ kind: 'event', event: { kind: 'router-warning', message, member: null, term: null, atMs: Date.now(), inputs: {} } });
   }
 
-  // ---- from a worker
+  // ---- Messages from workers
 
   #hearWorker(slot: number, worker: Running, said: FromProxy): void {
     switch (said.kind) {
@@ -236,7 +235,7 @@ export class WorkerHub {
     }
   }
 
-  /** Among the workers. */
+  /** Relays a request, response or notification between workers. */
   #carry(from: number, said: ToHub): void {
     switch (said.kind) {
       case 'ask': {

@@ -1,26 +1,25 @@
+// Shares one listening port among the proxy's worker threads.
+
 import { type ChildProcess, spawn } from 'node:child_process';
 import { lookup } from 'node:dns/promises';
 import { isIP, type Server } from 'node:net';
 import { bindHandle, type BoundHandle, openHandle } from './bound-handle.ts';
 
 const DUPLICATE_LIMIT_MS = 10_000;
-/** Sends back every handle that it is sent: the kernel gives each copy a descriptor of its own. */
+/** A child program that sends back every handle that it receives. The kernel gives each copy a new descriptor. */
 const ECHO = "process.on('message', (message, handle) => process.send(message, handle));";
 
-/**
- * One bound port with a descriptor for each worker. A descriptor ends with the thread that listens on it, so threads cannot share one; Node.js can neither
- * duplicate descriptors nor set SO_REUSEPORT before version 22, but it hands sockets to child processes and back.
- */
+/** A bound port with one descriptor per worker. Threads cannot share a descriptor, because it is closed when the thread that listens on it exits. Node.js cannot duplicate descriptors, and cannot set SO_REUSEPORT before version 22, but it can pass sockets to a child process and back. */
 export class ListeningSocket {
   readonly #handle: BoundHandle;
-  /** Ours only as numbers: the threads close them. The objects are kept, for closing them here would close what has the number then. */
+  /** The threads own and close these descriptors. The handles are kept referenced, because closing one here would close whatever has reused its number. */
   readonly #handed: BoundHandle[] = [];
 
   private constructor(handle: BoundHandle) {
     this.#handle = handle;
   }
 
-  /** Rejects when the port is taken. */
+  /** Rejects if the port is in use. */
   static async bind(host: string, port: number): Promise<ListeningSocket> {
     const { address, family } = isIP(host) > 0 ? { address: host, family: isIP(host) } : await lookup(host);
     const handle = bindHandle(address, port, family === 6 ? 6 : 4);
@@ -28,12 +27,12 @@ export class ListeningSocket {
     return new ListeningSocket(handle);
   }
 
-  /** One that this process was handed. Throws when the descriptor is none. */
+  /** Wraps an inherited descriptor. Throws if it is not a bound TCP socket. */
   static adopt(fd: number): ListeningSocket {
     return new ListeningSocket(openHandle(fd).handle);
   }
 
-  /** Descriptors to listen on, each of them for one thread to keep. */
+  /** Returns `count` new descriptors for the port. Each belongs to the thread that listens on it. */
   async descriptors(count: number): Promise<number[]> {
     const child = spawn(process.execPath, ['-e', ECHO], { stdio: ['ignore', 'ignore', 'ignore', 'ipc'] });
     try {

@@ -1,8 +1,10 @@
+// Combines the statistics, events and drain reports of several workers into those of one proxy.
+
 import type { EventDraft } from '@understudy/core/cluster';
 import { addCounts, addTraffic, endedTraffic } from '@understudy/core/routing';
 import type { ProxyStats } from '../proxy-stats.ts';
 
-/** The statistics of several workers as those of one proxy. Counters of workers that have ended stay in; their clients and lanes do not. */
+/** Sums the statistics of all workers. The counters of exited workers are kept, but their gauges (clients, lanes) are not. */
 export class StatsMerge {
   readonly #now = new Map<number, ProxyStats>();
   readonly #ended: ProxyStats[] = [];
@@ -16,11 +18,11 @@ export class StatsMerge {
     this.#now.delete(slot);
     if (last === undefined) return;
     const ended = { ...last, ...endedTraffic(last), clients: 0, held: 0 };
-    // One entry for all of them, however many there have been.
+    // Fold all exited workers into one entry.
     this.#ended.splice(0, this.#ended.length, this.#ended.reduce(add, ended));
   }
 
-  /** Null before the first worker has told. */
+  /** Null until a worker has reported. */
   get total(): ProxyStats | null {
     const [first, ...others] = [...this.#now.values(), ...this.#ended];
     return first === undefined ? null : others.reduce(add, first);
@@ -38,12 +40,12 @@ function add(a: ProxyStats, b: ProxyStats): ProxyStats {
   };
 }
 
-/** Events of several workers as those of one proxy: what all of them notice is told once. */
+/** Filters the workers' events, so that one that every worker observes is reported only once. */
 export class EventMerge {
   readonly #holding = new Set<number>();
   #switchedTerm = 0;
 
-  /** The event to tell; null: it was told already, or another worker will. */
+  /** Returns the event if it should be reported, or null if another worker has reported it or will. */
   take(slot: number, event: EventDraft): EventDraft | null {
     switch (event.kind) {
       case 'router-switched': {
@@ -68,19 +70,19 @@ export class EventMerge {
   }
 }
 
-/** Which workers have drained for a switchover. */
+/** Tracks which workers have drained for a switchover. */
 export class DrainMerge {
   readonly #slots: () => readonly number[];
   #intentId: string | null = null;
   #told = false;
   readonly #drained = new Set<number>();
 
-  /** `slots`: the workers that run. */
+  /** @param slots Returns the slots of the running workers. */
   constructor(slots: () => readonly number[]) {
     this.#slots = slots;
   }
 
-  /** True when with this one all have drained. */
+  /** Returns true if this was the last worker to drain. */
   note(slot: number, intentId: string): boolean {
     if (intentId !== this.#intentId) {
       this.#intentId = intentId;
@@ -91,7 +93,7 @@ export class DrainMerge {
     return this.#isNews();
   }
 
-  /** The intent that all who are left have drained for, if that is news. */
+  /** Returns the switchover's ID if the exit leaves only drained workers and this has not been reported yet. Otherwise returns null. */
   gone(slot: number): string | null {
     this.#drained.delete(slot);
     return this.#intentId !== null && this.#drained.size > 0 && this.#isNews() ? this.#intentId : null;

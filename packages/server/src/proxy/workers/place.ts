@@ -1,3 +1,5 @@
+// Defines what a proxy worker shares with the other workers, and the messages that they exchange.
+
 import type { BackendKey } from '@understudy/wire';
 import type { RouterTable } from '@understudy/core/sql';
 import type { RouterNews } from '@understudy/router/session/session-context';
@@ -5,12 +7,12 @@ import type { TableFacts } from '../telling/admin-tables.ts';
 import { SharedCommits } from '@understudy/router/freshness/shared-commits';
 import { SharedCounts } from './shared-counts.ts';
 
-/** What a worker asks of others. */
+/** A request from one worker to others. */
 export type Question =
   | { readonly kind: 'table'; readonly table: RouterTable }
-  /** How many clients of this role it has. */
+  /** Asks for the number of clients of this role. */
   | { readonly kind: 'role'; readonly user: string }
-  /** To end what the client with this key runs. Answered when its server has taken note. */
+  /** Cancels the statement of the client with this key. The response is sent once the server has processed the cancel. */
   | { readonly kind: 'cancel'; readonly key: BackendKey };
 
 export type Answer =
@@ -18,32 +20,32 @@ export type Answer =
   | { readonly kind: 'role'; readonly clients: number }
   | { readonly kind: 'cancel' };
 
-/** What a worker tells the others. */
+/** A one-way message from one worker to all others. */
 export type News = RouterNews | { readonly kind: 'login-failed'; readonly address: string; readonly user: string };
 
-/** Who answers for a worker. */
+/** Handles the messages that a worker receives from other workers. */
 export interface Colleague {
   answer(question: Question): Promise<Answer> | Answer;
   hear(news: News): void;
 }
 
-/** A worker's place among the workers of one proxy, which share its port, its clients and the floors. */
+/** A worker's link to the other workers of its proxy. They share the port, the client count and the commit counter. */
 export interface Place {
-  /** From 0; there are `slots` of them. */
+  /** This worker's index, from 0 to `slots` - 1. */
   readonly slot: number;
   readonly slots: number;
-  /** A bound socket to listen on; null: the worker binds its own. */
+  /** A bound socket to listen on, or null if the worker binds its own. */
   readonly listenFd: number | null;
   readonly commits: SharedArrayBuffer;
-  /** Clients of each worker. */
+  /** The number of clients of each worker. */
   readonly clients: SharedCounts;
   join(colleague: Colleague): void;
-  /** The answers of all the others, or of the one in that slot. One that does not answer in time is left out. */
+  /** Sends a request to all other workers, or only to the one in `slot`, and resolves with their responses. Workers that do not respond in time are omitted. */
   ask(question: Question, slot?: number): Promise<readonly Answer[]>;
   tell(news: News): void;
 }
 
-/** The place of a proxy that is its only worker, on a bound socket that it was handed, if it was. */
+/** Returns the context for a proxy with a single worker, optionally with an inherited listening socket. */
 export function onlyPlace(listenFd: number | null = null): Place {
   return {
     slot: 0,

@@ -1,12 +1,14 @@
+// Adapts a worker thread's message port to the `Link` interface that is used between processes.
+
 import type { MessagePort, Worker } from 'node:worker_threads';
 import type { Link } from '../../store/link.ts';
 
-/** The link between a thread and the one that started it; each has one end. Messages of one direction stay in order. */
+/** Returns one end of the link between a thread and its parent. Messages in each direction stay in order. */
 export function portLink(port: MessagePort | Worker): Link {
   return {
     send: (message, onSent) => {
       port.postMessage(message);
-      // There is no word of when it was read: whoever sends in step goes on in the next turn.
+      // A port gives no delivery confirmation, so `onSent` runs on the next event loop iteration.
       if (onSent !== undefined) setImmediate(onSent);
     },
     onMessage: listener => port.on('message', listener),

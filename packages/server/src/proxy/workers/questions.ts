@@ -1,8 +1,10 @@
+// The hub's bookkeeping for requests between workers.
+
 import type { Answer, Question } from './place.ts';
 
-/** A worker that does not answer for so long is left out. */
+/** A worker that does not respond within this time is omitted from the result. */
 const ANSWER_LIMIT_MS = 2_000;
-/** Questions under way at a time; beyond it nobody is asked. */
+/** Maximum number of pending requests. Further ones complete immediately with no responses. */
 const MAX_OPEN = 10_000;
 
 interface Open {
@@ -12,12 +14,12 @@ interface Open {
   readonly timer: NodeJS.Timeout;
 }
 
-/** Questions of workers to others, and the answers that have come so far. */
+/** Fans a request out to several workers and collects their responses. */
 export class Questions {
   readonly #open = new Map<number, Open>();
   #lastId = 0;
 
-  /** Asks these workers; `done` is called once, with the answers that came. */
+  /** Sends the request to these workers. `done` is called once, with the responses that arrived. */
   ask(slots: readonly number[], question: Question, put: (slot: number, id: number, question: Question) => void, done: Open['done']): void {
     if (slots.length === 0 || this.#open.size >= MAX_OPEN) return done([]);
     this.#lastId += 1;
@@ -34,7 +36,7 @@ export class Questions {
     if (open.waitingFor.size === 0) this.#close(id);
   }
 
-  /** The worker will answer nothing more. */
+  /** Stops waiting for a worker that has exited. */
   gone(slot: number): void {
     for (const id of this.#open.keys()) this.answered(id, slot, null);
   }

@@ -1,3 +1,5 @@
+// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the control channel of its supervisor or hub.
+
 import type { EventDraft } from '@understudy/core/cluster';
 import { askedTopology } from '@understudy/router/topology/asked-topology';
 import { channel, type Link } from '../../store/link.ts';
@@ -13,13 +15,13 @@ import { StoreTopology } from '../topology/store-topology.ts';
 import type { Place } from './place.ts';
 
 const STATS_INTERVAL_MS = 500;
-/** Often enough to look live. */
+/** Frequent enough for the display to appear live. */
 const STATEMENTS_INTERVAL_MS = 250;
 const DRAIN_POLL_MS = 5;
 
 const monotonicMs = (): number => performance.now();
 
-/** Serves until the other end of the link says so or is gone; then `exit` ends this process, or this thread. */
+/** Serves clients until told to stop or until the link closes, then calls `exit` to end this process or thread. */
 export function serveProxy(first: Begin, link: Link, place: Place, exit: (code: number) => void = code => process.exit(code)): void {
   const control = channel(link, 'control');
   const say = (message: FromProxy): void => control.send(message);
@@ -58,7 +60,7 @@ export function serveProxy(first: Begin, link: Link, place: Place, exit: (code: 
   });
 }
 
-/** Threads and processes of one machine share this clock, and no other. */
+/** The `hrtime` clock is the only one that all threads and processes of a machine share. */
 function ageMs(atNs: bigint): number {
   return Number(process.hrtime.bigint() - atNs) / 1e6;
 }
@@ -79,7 +81,7 @@ function topologyFor(first: Begin, link: Link, options: () => ProxyOptions): Wat
   }
 }
 
-/** Where the store may be lost while this process goes on, the view of the cluster has a time to live. */
+/** If the store can become unreachable while this process runs, the view of the cluster gets a time to live. */
 function storeTopology(
   { failover, viewTtlMs, membersDirectory }: Extract<Begin, { kind: 'begin' }>,
   store: RemoteStore,
@@ -93,13 +95,13 @@ function storeTopology(
   });
 }
 
-/** Whether somebody looks at what is routed; that may be known before the router is. */
+/** Whether statement sampling is requested. The request can arrive before the router has started. */
 interface Watching {
   active: boolean;
   apply: (active: boolean) => void;
 }
 
-/** Only what has changed: an idle proxy wakes nobody. */
+/** Sends statistics only when they have changed, so that an idle proxy does not wake its supervisor. */
 function tellStats(server: ProxyServer, say: (message: FromProxy) => void): NodeJS.Timeout {
   let told = '';
   return setInterval(() => {
@@ -138,7 +140,7 @@ async function begin(
   };
 }
 
-/** Sends samples of what is routed for as long as somebody looks. */
+/** Sends samples of routed statements while sampling is active. Returns a function that stops it. */
 function tellStatements(statements: StatementWatch, watching: Watching, say: (message: FromProxy) => void): () => void {
   let timer: NodeJS.Timeout | undefined;
   const tell = (): void => {
@@ -154,7 +156,7 @@ function tellStatements(statements: StatementWatch, watching: Watching, say: (me
   return () => clearInterval(timer);
 }
 
-/** While a switchover drains: tells, once, when no client has a transaction open on the primary any more. */
+/** During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. */
 function watchDrain(topology: WatchedTopology, server: ProxyServer, say: (message: FromProxy) => void): () => void {
   let timer: NodeJS.Timeout | null = null;
   let told: string | null = null;

@@ -1,4 +1,6 @@
-/** A number a worker, in memory that all of them read. */
+// A counter in shared memory, used to enforce the client limit across worker threads.
+
+/** One number per worker, which all workers can read. */
 export class SharedCounts {
   readonly #counts: Int32Array;
 
@@ -6,7 +8,7 @@ export class SharedCounts {
     this.#counts = new Int32Array(memory);
   }
 
-  /** To be made once, and handed to every worker. */
+  /** Allocates the shared memory. Call it once and pass the result to every worker. */
   static memory(slots: number): SharedArrayBuffer {
     return new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT * slots);
   }

@@ -1,9 +1,11 @@
+// The `WorkerContext` of a worker thread, and the messages that it exchanges with other workers through the hub.
+
 import type { Link } from '../../store/link.ts';
 import type { Answer, Colleague, News, Place, Question } from './place.ts';
 import type { Begin } from '../messages.ts';
 import { SharedCounts } from './shared-counts.ts';
 
-/** What a thread is started with. */
+/** The `workerData` of a worker thread. */
 export interface ThreadStart {
   readonly begin: Begin;
   readonly slot: number;
@@ -13,19 +15,19 @@ export interface ThreadStart {
   readonly counts: SharedArrayBuffer;
 }
 
-/** From a worker to the hub. */
+/** A message from a worker to the hub. */
 export type ToHub =
   | { readonly kind: 'ask'; readonly id: number; readonly slot: number | null; readonly question: Question }
   | { readonly kind: 'answer'; readonly id: number; readonly answer: Answer | null }
   | { readonly kind: 'tell'; readonly news: News };
 
-/** From the hub to a worker. */
+/** A message from the hub to a worker. */
 export type FromHub =
   | { readonly kind: 'asked'; readonly id: number; readonly question: Question }
   | { readonly kind: 'answers'; readonly id: number; readonly answers: readonly Answer[] }
   | { readonly kind: 'told'; readonly news: News };
 
-/** A worker's place, with the others behind the hub. */
+/** Reaches the other workers by sending messages through the hub. */
 export class ThreadPlace implements Place {
   readonly slot: number;
   readonly slots: number;

@@ -1,10 +1,11 @@
+// Entry point of a proxy worker thread. The hub starts it.
+
 import { parentPort, workerData } from 'node:worker_threads';
 import { channel } from '../../store/link.ts';
 import { portLink } from './port-link.ts';
 import { serveProxy } from './serve.ts';
 import { ThreadPlace, type ThreadStart } from './thread-place.ts';
 
-/** The program of a worker's thread. */
 function main(): void {
   if (parentPort === null) throw new Error('this program is started by the hub of the workers only');
   const { begin, ...place } = workerData as ThreadStart;

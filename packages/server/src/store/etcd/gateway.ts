@@ -1,33 +1,32 @@
+// A minimal client for etcd's v3 JSON gateway, with failover between nodes, authentication and streaming responses.
+
 import { Agent as HttpAgent, type ClientRequest, type IncomingMessage, request as httpRequest } from 'node:http';
 import { Agent as HttpsAgent, request as httpsRequest } from 'node:https';
 import { createSecureContext } from 'node:tls';
 
-/** Texts in PEM: whom to trust, and what to show. */
+/** The CA certificate to trust and the client certificate to present, in PEM format. */
 export interface EtcdTls {
   readonly ca: string;
   readonly cert: string | null;
   readonly key: string | null;
 }
 
-/** How to reach an etcd cluster (3.4 or later). */
+/** Connection options for an etcd cluster (version 3.4 or later). */
 export interface EtcdOptions {
-  /** `https://host:2379`, one for each etcd node. */
+  /** One URL per etcd node, such as `https://host:2379`. */
   readonly endpoints: readonly string[];
-  /** Null: plain HTTP, or what Node.js trusts by itself. */
+  /** Null for plain HTTP, or for HTTPS with the default trust store of Node.js. */
   readonly tls: EtcdTls | null;
-  /** User and password of etcd's own authentication. */
+  /** Credentials for etcd's own authentication. */
   readonly login: { readonly user: string; readonly password: string } | null;
-  /** One node gets this long to answer before the next one is asked. */
+  /** Timeout for one node, after which the next node is tried. */
   readonly attemptMs: number;
 }
 
-/**
- * `unreachable`: no node gave an answer, and the request may or may not have taken effect, now or a little later. `refused`: etcd said no, and it
- * did not.
- */
+/** A failed etcd request. `unreachable` means that no node gave a result, so the request may have taken effect or may still do so. `refused` means that etcd rejected it and it had no effect. */
 export class EtcdError extends Error {
   readonly kind: 'unreachable' | 'refused';
-  /** gRPC status code, where etcd gave one. */
+  /** The gRPC status code, if etcd returned one. */
   readonly status: number | null;
 
   constructor(kind: EtcdError['kind'], message: string, status: number | null = null, options?: ErrorOptions) {
@@ -38,23 +37,23 @@ export class EtcdError extends Error {
   }
 }
 
-/** gRPC codes (google.golang.org/grpc/codes) that are etcd's last word: another node would say the same. */
+/** gRPC codes (google.golang.org/grpc/codes) that are not retried, because another node would return the same. */
 const INVALID_ARGUMENT = 3;
 export const NOT_FOUND = 5;
 const UNAUTHENTICATED = 16;
 const FINAL: ReadonlySet<number> = new Set([INVALID_ARGUMENT, NOT_FOUND, 6, 7, 9, 11, 12]);
-/** The token is not known to this node, or older than the list of users. */
+/** Errors for a token that this node does not know or that predates a change of the users. */
 const TOKEN_TROUBLE = /auth token|revision of auth store is old|user name is empty/;
 
 const ANSWER_LIMIT_BYTES = 8 * 1024 * 1024;
-/** The part of etcd that is asked for a token. It hashes the password slowly on purpose (bcrypt), so it gets its own time. */
+/** The login endpoint has a longer timeout, because bcrypt is slow on purpose. */
 const LOGIN_PATH = 'auth/authenticate';
 const LOGIN_MS = 5000;
 
-/** Lines of a stream of etcd's, until it ends. */
+/** Callbacks for a streaming response, which has one JSON document per line. */
 export interface StreamHandlers {
   onLine(line: unknown): void;
-  /** Called once, also after `close`. */
+  /** Called exactly once, including after `close`. */
   onEnd(error: Error): void;
 }
 
@@ -63,7 +62,7 @@ export interface EtcdStream {
   close(why: Error): void;
 }
 
-/** etcd's JSON gateway: requests to one node after the other until one answers. The node that failed last is asked last. */
+/** Sends each request to one etcd node after another until one responds. A node that fails moves to the end of the list. */
 export class EtcdGateway {
   readonly #options: EtcdOptions;
   #tls: EtcdTls | null;
@@ -81,8 +80,9 @@ export class EtcdGateway {
   }
 
   /**
-   * Shows and trusts these from now on, once one node has taken them. What is under way, and streams that are open, go on as they were: etcd looks at a
-   * certificate when a connection begins. Throws EtcdError and changes nothing when no node does, and what Node.js says of texts that are no certificates.
+   * Switches to new certificates once a node has accepted them. Running requests and open streams are unaffected, because etcd checks certificates only when a connection is established.
+   *
+   * @throws `EtcdError` if no node accepts them, or the error from Node.js if they are malformed. Nothing changes in either case.
    */
   async useTls(tls: EtcdTls): Promise<void> {
     createSecureContext(tlsOptions(tls));
@@ -102,7 +102,7 @@ export class EtcdGateway {
     return secure ? new HttpsAgent({ ...limits, ...tlsOptions(this.#tls) }) : new HttpAgent(limits);
   }
 
-  /** Any answer will do: a certificate that is not taken ends the connection. */
+  /** Any HTTP response counts as success, because a rejected certificate closes the connection. */
   #tryTls(endpoint: string, tls: EtcdTls): Promise<void> {
     return new Promise((resolve, reject) => {
       const options = { ...tlsOptions(tls), agent: false as const, timeout: this.#options.attemptMs };
@@ -117,7 +117,7 @@ export class EtcdGateway {
     });
   }
 
-  /** Asks every node at most once (twice after a new login). Throws EtcdError. */
+  /** Sends a request, trying each node at most once (twice if a new login is needed). Throws `EtcdError`. */
   async call<Answer>(path: string, body: object): Promise<Answer> {
     let last: EtcdError = new EtcdError('unreachable', 'etcd has no endpoints');
     for (const endpoint of this.#endpoints) {
@@ -132,10 +132,7 @@ export class EtcdGateway {
     throw last;
   }
 
-  /**
-   * Asks etcd itself where its nodes are, and from then on knows those, too: a machine that takes the place of another one stands in no file that was written before. They are asked after
-   * those of the files. Throws EtcdError.
-   */
+  /** Adds the nodes in etcd's member list after the configured endpoints. A replacement machine is not listed in configuration files that were written before it joined. Throws `EtcdError`. */
   async learnEndpoints(): Promise<void> {
     const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>('cluster/member/list', {});
     const named = this.#options.endpoints;
@@ -144,7 +141,7 @@ export class EtcdGateway {
     this.#endpoints = [...known, ...[...found].filter(endpoint => !known.includes(endpoint))];
   }
 
-  /** Opens a stream at the node that is best at the moment; whoever uses it demotes the node when it does not do. */
+  /** Opens a stream to the currently preferred node. The caller should call `deprioritize` if that node turns out not to work. */
   async stream(path: string, body: object, handlers: StreamHandlers): Promise<EtcdStream> {
     const endpoint = this.#endpoints[0]!;
     if (this.#options.login && this.#token === null) await this.#authorized(endpoint, () => Promise.resolve(null));
@@ -173,7 +170,7 @@ export class EtcdGateway {
     return stream;
   }
 
-  /** From now on this node is asked after the others. A stream there is as silent as the node, and would not end by itself for a long time. */
+  /** Moves a node to the end of the list and closes its streams, which would otherwise stay open without data for a long time. */
   demote(endpoint: string): void {
     this.#endpoints = [...this.#endpoints.filter(each => each !== endpoint), endpoint];
     for (const stream of this.#streams) if (stream.endpoint === endpoint) stream.close(new Error(`${endpoint} does not answer`));
@@ -184,7 +181,7 @@ export class EtcdGateway {
     this.#agent.destroy();
   }
 
-  /** A node that was restarted, or a token that grew old, asks for a new login: once. */
+  /** Runs a request with the auth token. Logs in again, once, if the token has expired or the node was restarted. */
   async #authorized<Answer>(endpoint: string, ask: (token: string | null) => Promise<Answer>): Promise<Answer> {
     const { login } = this.#options;
     if (!login) return await ask(null);
@@ -235,7 +232,7 @@ export class EtcdGateway {
   #open(endpoint: string, path: string, token: string | null, pooled: boolean): ClientRequest {
     const url = new URL(`/v3/${path}`, endpoint);
     const secure = url.protocol === 'https:';
-    // A node that has lost the others ends a stream, and refuses, rather than being silent.
+    // With `hasleader`, a node that has lost its leader rejects requests and ends streams instead of hanging.
     const headers = {
       'content-type': 'application/json',
       'grpc-metadata-hasleader': 'true',
@@ -246,7 +243,7 @@ export class EtcdGateway {
   }
 }
 
-/** Where a node that was told nothing better says that it is; from another machine that would be somebody else. */
+/** Hosts that a node advertises by default. From another machine, they would refer to the wrong node. */
 const LOOPBACK = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
 
 function isElsewhere(url: string, like: string): boolean {
@@ -284,9 +281,9 @@ async function readAll(response: IncomingMessage): Promise<string> {
   return Buffer.concat(chunks).toString('utf8');
 }
 
-/** One JSON document a line. */
+/** Parses newline-delimited JSON. */
 function readLines(response: IncomingMessage, onLine: (line: unknown) => void, onEnd: (error: Error) => void): void {
-  // Pieces of a line that has not ended: a long one comes in a hundred.
+  // Fragments of the current, unfinished line. A long line can arrive in a hundred of them.
   let pieces: string[] = [];
   let length = 0;
   response.setEncoding('utf8');

@@ -1,3 +1,5 @@
+// The local cache of the cluster's keys in etcd, kept up to date by the watch.
+
 import { type ClusterState, type MemberReport, UnderstudyError, type VersionedState } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
 import { Heard } from '../heard.ts';
@@ -5,7 +7,7 @@ import { tellAll } from '../listeners.ts';
 import { decodeValue, fromBase64, type RawPair, type Stamp, type Stamped } from './values.ts';
 import type { KeyEvent } from './watch.ts';
 
-/** A word of one process that is no report of a member: what routers and machines tell each other. `null`: its process is gone. */
+/** A message that a router or a machine publishes through the store, other than a member report. `content` is null once the publishing process has exited. */
 export interface Notice {
   readonly topic: string;
   readonly from: string;
@@ -14,42 +16,39 @@ export interface Notice {
 
 export type NoticeListener = (notice: Notice) => void;
 
-/** What the key of the state holds. Each change has a name of its own. */
+/** The value of the state key. `change` is a unique ID of the write that produced it. */
 export interface StateContent {
   readonly change: string;
   readonly state: ClusterState;
 }
 
-/**
- * What the cluster's keys say, as far as they were heard, and who is told of what is new. Below the prefix stand `state`, `members/ID` with its report, `notices/TOPIC/FROM`,
- * and `news/FROM`, which is told once and not kept.
- */
+/** Caches the cluster's keys and notifies listeners of changes. The keys below the prefix are `state`, `members/ID` (reports), `notices/TOPIC/FROM`, and `news/FROM` (broadcasts, which are delivered once and not cached). */
 export class KnownKeys {
   readonly heard: Heard = new Heard(null);
   readonly #prefix: string;
   readonly #notices = new Map<string, Notice>();
   readonly #listeners = new Set<NoticeListener>();
-  /** The newest stamp of each key, against puts that come late. */
+  /** The latest stamp of each key, used to ignore puts that arrive out of order. */
   readonly #stamps = new Map<string, Stamp>();
 
   constructor(prefix: string) {
     this.#prefix = prefix;
   }
 
-  /** Calls the listener with every present notice, then with every new one; returns how to stop. */
+  /** Calls the listener with every current notice and then with each new one. Returns a function that unsubscribes. */
   watchNotices(listener: NoticeListener): () => void {
     this.#listeners.add(listener);
     for (const notice of this.#notices.values()) listener(notice);
     return () => this.#listeners.delete(listener);
   }
 
-  /** Nobody is told anything any more. */
+  /** Removes all listeners. */
   close(): void {
     this.heard.close();
     this.#listeners.clear();
   }
 
-  /** All keys as they are now. `isFirst`: what was told to those who watched before we did is not for us. */
+  /** Replaces the cache with a full listing of the keys. In the first listing, broadcasts are skipped, because they were sent before this process started watching. */
   hearAll(pairs: readonly RawPair[], isFirst: boolean): void {
     const present = new Set(pairs.map(pair => this.#nameOf(pair)));
     const gone = [...[...this.heard.reporters].map(id => `members/${id}`), ...this.#notices.keys()].filter(name => !present.has(name));
@@ -61,7 +60,7 @@ export class KnownKeys {
     }
   }
 
-  /** What is not ours, or cannot be read, is left alone and said in the log: who runs already goes on by what it knows, and does nothing new. */
+  /** Applies one watch event. A foreign or unreadable value is logged and ignored, so a running process continues with the last state that it could read. */
   hear({ pair, deleted }: KeyEvent): void {
     const name = this.#nameOf(pair);
     try {
@@ -78,7 +77,7 @@ export class KnownKeys {
     }
   }
 
-  /** Throws `state-newer`, ZodError. */
+  /** Decodes the state key. Throws `state-newer` or `ZodError`. */
   readState(pair: RawPair): VersionedState {
     const { state } = decodeValue(pair.value ?? '').content as { state: { schema?: unknown } };
     if (typeof state.schema === 'number' && state.schema > 1)

@@ -1,9 +1,8 @@
+// Manages the etcd lease to which a process's reports and notices are attached.
+
 import { type EtcdGateway, EtcdError, NOT_FOUND } from './gateway.ts';
 
-/**
- * The lease that a process's own words in the store hang on: when the process is gone they go too. Nobody is judged by it (members age what they
- * hear by their own clocks); it only keeps what is long untrue from those who come later.
- */
+/** A lease that removes a process's keys after the process has exited. It is not used for failure detection, since members age reports by their own clocks. It only keeps stale keys from being seen by processes that start later. */
 export class EtcdLease {
   readonly #gateway: EtcdGateway;
   readonly #ttlS: number;
@@ -18,7 +17,7 @@ export class EtcdLease {
     this.#now = now;
   }
 
-  /** Runs a write under the lease, which is granted or renewed when it is due; a lease that has expired is replaced, once. */
+  /** Runs a write with the lease, granting or renewing the lease as needed. If it has expired, the write is retried once with a new one. */
   async with<Answer>(write: (leaseId: string) => Promise<Answer>): Promise<Answer> {
     const id = await this.#valid();
     try {
@@ -30,7 +29,7 @@ export class EtcdLease {
     }
   }
 
-  /** Gives the lease up: all that hangs on it goes at once. */
+  /** Revokes the lease, which deletes all attached keys at once. */
   async revoke(): Promise<void> {
     const id = this.#id;
     this.#id = null;
@@ -55,7 +54,7 @@ export class EtcdLease {
     return ID;
   }
 
-  /** Not awaited: the write goes on meanwhile. One that fails is tried again with the next write. */
+  /** Renews in the background while the write proceeds. A failed renewal is retried with the next write. */
   async #renew(id: string): Promise<void> {
     const before = this.#renewedAtMs;
     this.#renewedAtMs = this.#now();

@@ -1,18 +1,20 @@
+// Administrative queries about the etcd cluster itself: its members and their health.
+
 import { EtcdGateway, type EtcdTls } from './gateway.ts';
 
 const ATTEMPT_MS = 2000;
 
-/** A node of etcd as the others have it (rpc.proto: Member). */
+/** An entry of etcd's member list (`Member` in rpc.proto). */
 export interface EtcdMember {
   readonly ID: string;
-  /** Empty until a node that was added has started. */
+  /** Empty until a newly added node has started. */
   readonly name?: string;
   readonly peerURLs: readonly string[];
-  /** None until it has started for the first time. */
+  /** Empty until the node has started for the first time. */
   readonly clientURLs?: readonly string[];
 }
 
-/** Asks etcd something through the nodes at these addresses. Throws EtcdError. */
+/** Sends a single request to etcd through the given endpoints. Throws `EtcdError`. */
 export async function askEtcd<Answer>(endpoints: readonly string[], tls: EtcdTls | null, path: string, body: object): Promise<Answer> {
   const gateway = new EtcdGateway({ endpoints, tls, login: null, attemptMs: ATTEMPT_MS });
   try {
@@ -22,7 +24,7 @@ export async function askEtcd<Answer>(endpoints: readonly string[], tls: EtcdTls
   }
 }
 
-/** Null when none answers. */
+/** Returns etcd's member list, or null if no node responds. */
 export async function membersOf(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly EtcdMember[] | null> {
   if (endpoints.length === 0) return null;
   return await askEtcd<{ members: readonly EtcdMember[] }>(endpoints, tls, 'cluster/member/list', {}).then(
@@ -31,16 +33,16 @@ export async function membersOf(endpoints: readonly string[], tls: EtcdTls | nul
   );
 }
 
-/** One node of etcd as an operator wants to see it. */
+/** The health of one etcd node, for display to an operator. */
 export interface NodeStatus {
   readonly name: string;
   readonly url: string;
   readonly role: 'leader' | 'follower' | 'none';
   readonly version: string | null;
   readonly databaseBytes: number | null;
-  /** `NOSPACE`, `CORRUPT`. */
+  /** Active alarms, such as `NOSPACE` or `CORRUPT`. */
   readonly alarms: readonly string[];
-  /** Why it does not answer; null: it does. */
+  /** The reason why the node is not working, or null if it is healthy. */
   readonly trouble: string | null;
 }
 
@@ -51,7 +53,7 @@ interface StatusAnswer {
   readonly leader?: string;
 }
 
-/** Every node, asked by itself; those that are named here when nobody says who there is, as without a majority. */
+/** Queries each node's status directly. If the member list is unavailable, as it is without a quorum, the given endpoints are queried instead. */
 export async function nodesStatus(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly NodeStatus[]> {
   const members = (await membersOf(endpoints, tls)) ?? endpoints.map(url => ({ ID: '', name: '', peerURLs: [], clientURLs: [url] }));
   const { alarms = [] } = await askEtcd<{ alarms?: readonly { memberID: string; alarm: string }[] }>(endpoints, tls, 'maintenance/alarm', {

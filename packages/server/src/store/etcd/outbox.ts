@@ -1,7 +1,6 @@
-/**
- * Writes of one key, one at a time and always the newest: what is given while one is on its way waits, and a newer value takes its place. Whoever
- * gave a value that was replaced is answered when the newer one is there.
- */
+// Serializes and coalesces the writes to one etcd key.
+
+/** Runs one write at a time. A value that is submitted meanwhile waits, and is replaced if a newer one arrives. The promise for a replaced value settles with the write of the newer value. */
 export class Outbox<Value> {
   readonly #write: (value: Value) => Promise<void>;
   #running: Promise<void> | null = null;

@@ -1,9 +1,11 @@
-/** How far the watch has told the store's changes, by their revisions, and who waits until it has told one. */
+// Lets a writer wait until the etcd watch has delivered its write.
+
+/** Tracks the revision up to which the watch has delivered all changes, and wakes the callers that wait for one. */
 export class WatchProgress {
   readonly #waiting = new Set<{ readonly revision: number; readonly resolve: () => void }>();
   #revision = 0;
 
-  /** All changes up to here have been told; 0: nothing has been heard yet. */
+  /** All changes up to this revision have been delivered. It is 0 before the first read. */
   get revision(): number {
     return this.#revision;
   }
@@ -13,7 +15,7 @@ export class WatchProgress {
     for (const each of this.#waiting) if (each.revision <= this.#revision) each.resolve();
   }
 
-  /** Whether all up to this revision was told within the limit. */
+  /** Resolves to true once the watch has reached the revision, or to false after the timeout. */
   reaches(revision: number, limitMs: number): Promise<boolean> {
     if (this.#revision >= revision) return Promise.resolve(true);
     return new Promise(resolve => {

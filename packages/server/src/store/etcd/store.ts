@@ -1,3 +1,9 @@
+// The store of a multi-machine cluster, backed by etcd.
+//
+// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member writes its report to a key of its own, under a lease. A single watch on the prefix feeds all listeners.
+//
+// A report counts as stored only once it has come back through that watch. By then the process has also received everything that others wrote earlier, so a delayed watch cannot make another member appear unresponsive.
+
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import {
@@ -16,22 +22,22 @@ import { WatchProgress } from './progress.ts';
 import { decodeValue, encodeValue, prefixEnd, type RawPair, type Stamp, toBase64 } from './values.ts';
 import { type KeyEvent, watchPrefix } from './watch.ts';
 
-/** What is under a lease goes this long after its writer has gone. */
+/** A process's leased keys are deleted this many seconds after it has exited. */
 const LEASE_TTL_S = 5;
-/** A watch that has not shown a write of ours after so many attempts' time is stuck (at a node that lost the others), and is replaced. */
+/** A watch that has not delivered this process's write within this many attempt timeouts is considered stuck, for example on a partitioned node, and is replaced. */
 const WATCH_LAG_ATTEMPTS = 2;
-/** How often the nodes of etcd are asked for. */
+/** How often etcd's member list is refreshed. */
 const ENDPOINTS_INTERVAL_MS = 30_000;
 const FIRST_RETRY_MS = 50;
-/** Nodes that have just lost their leader refuse until they have another one, and a failover waits for that. */
+/** The backoff stays short, because nodes reject requests until they have elected a new leader and a failover may be waiting. */
 const LAST_RETRY_MS = 250;
-/** Events of ours that wait to be told while the store is away. */
+/** Maximum number of broadcasts that are queued while etcd is unreachable. */
 const NEWS_LIMIT = 1000;
 
 const monotonicMs = (): number => performance.now();
 
 export interface EtcdStoreOptions extends EtcdOptions {
-  /** All keys of the cluster begin with this; it ends with a slash. */
+  /** Prefix of all the cluster's keys. It ends with a slash. */
   readonly prefix: string;
 }
 
@@ -48,11 +54,7 @@ interface TxnAnswer {
   readonly responses?: readonly { readonly response_range?: { readonly kvs?: readonly RawPair[] } }[];
 }
 
-/**
- * The store of many machines. One key holds the state, and its mod_revision is the revision that changes are compared with; a key a member holds
- * its report. One watch of the whole prefix feeds all listeners, and a report counts as stored only when it has come back through that watch: then
- * everything that others had said before it has been heard, too.
- */
+/** Implements `Store` on etcd, and adds notices and broadcasts between processes. */
 export class EtcdStore implements Store {
   readonly #options: EtcdStoreOptions;
   readonly #gateway: EtcdGateway;
@@ -77,8 +79,9 @@ export class EtcdStore implements Store {
   }
 
   /**
-   * Reads the cluster's state, or puts the one given there if there is none: of several who do that at once, one wins. Null when there is none and
-   * none is given. Throws EtcdError, `state-newer`.
+   * Opens the store. If it has no state yet, writes the one from `initial`; of several concurrent callers, one wins. Returns null if there is no state and `initial` is null.
+   *
+   * @throws `EtcdError`, `state-newer`
    */
   static async open(options: EtcdStoreOptions, initial: Initial): Promise<EtcdStore>;
   static async open(options: EtcdStoreOptions, initial: Initial | null): Promise<EtcdStore | null>;
@@ -102,22 +105,22 @@ export class EtcdStore implements Store {
     }
   }
 
-  /** The newest state that has been heard. */
+  /** The latest state that has been received. */
   get current(): VersionedState {
     return this.#known.heard.state!;
   }
 
-  /** When the newest request was sent whose answer shows that all before it has been heard (monotonic). */
+  /** The send time (monotonic clock) of the latest write that came back through the watch. Everything written before it has been received. */
   get contactAtMs(): number {
     return this.#contactAtMs;
   }
 
-  /** When anything was last heard, of whomever (monotonic). */
+  /** When anything was last received from etcd (monotonic clock). */
   get heardAtMs(): number {
     return Math.max(this.#heardAtMs, this.#contactAtMs);
   }
 
-  /** See EtcdGateway. */
+  /** See `EtcdGateway.useTls`. */
   async useTls(tls: EtcdTls): Promise<void> {
     await this.#gateway.useTls(tls);
   }
@@ -141,15 +144,12 @@ export class EtcdStore implements Store {
     await this.#put(`members/${report.id}`, report);
   }
 
-  /** Says something under this process's name, until the process ends or says something else. */
+  /** Publishes a notice, which stays until this process replaces it or exits. */
   async notify(topic: string, from: string, content: unknown): Promise<void> {
     await this.#put(`notices/${topic}/${from}`, content);
   }
 
-  /**
-   * Tells everybody who watches at that moment, each thing once; those who come later do not hear it. While the store is away the newest
-   * are kept.
-   */
+  /** Sends a message once to all processes that are currently watching. Processes that start later do not receive it. While etcd is unreachable, the latest messages are queued. */
   tell(from: string, news: unknown): void {
     this.#news.push(news);
     if (this.#news.length > NEWS_LIMIT) this.#news.shift();
@@ -160,7 +160,7 @@ export class EtcdStore implements Store {
     return this.#known.heard.watch(listener);
   }
 
-  /** See KnownKeys. */
+  /** See `EtcdKeyCache.watchNotices`. */
   watchNotices(listener: NoticeListener): () => void {
     return this.#known.watchNotices(listener);
   }
@@ -178,10 +178,7 @@ export class EtcdStore implements Store {
     return `${this.#options.prefix}state`;
   }
 
-  /**
-   * Compare-and-swap. An attempt whose answer was lost may have taken effect, or may yet: each change has a name of its own, so that the next
-   * attempt's refusal shows whether it was we who won.
-   */
+  /** Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still do so. Each change therefore carries a unique ID, by which a retry that fails the comparison recognizes its own earlier write. */
   async #swap(expectedRevision: number, state: ClusterState): Promise<ChangeResult> {
     const key = toBase64(this.#stateKey);
     const content: StateContent = { change: randomUUID(), state };
@@ -197,7 +194,7 @@ export class EtcdStore implements Store {
     return { kind: (decodeValue(pair.value ?? '').content as StateContent).change === content.change ? 'done' : 'conflict', now };
   }
 
-  /** Puts a value under the lease, and waits until the watch has brought it back. */
+  /** Writes a value under the lease and waits until the watch has delivered it. */
   #put(name: string, content: unknown): Promise<void> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
     let outbox = this.#outboxes.get(name);
@@ -220,13 +217,13 @@ export class EtcdStore implements Store {
     if (sentAtMs - this.#endpointsAtMs > ENDPOINTS_INTERVAL_MS) this.#learnEndpoints(sentAtMs);
   }
 
-  /** Not awaited, nor missed: those that are known do for now. */
+  /** Runs in the background and ignores failures, because the known endpoints are sufficient for now. */
   #learnEndpoints(nowMs: number): void {
     this.#endpointsAtMs = nowMs;
     this.#gateway.learnEndpoints().catch(() => undefined);
   }
 
-  /** Resolves when the watch has told all up to this revision; a watch that does not get there is replaced. */
+  /** Waits until the watch has reached the revision. On timeout, replaces the watch and throws `EtcdError`. */
   async #echo(revision: number): Promise<void> {
     const limitMs = this.#options.attemptMs * WATCH_LAG_ATTEMPTS;
     if (await this.#progress.reaches(revision, limitMs)) return;
@@ -253,10 +250,7 @@ export class EtcdStore implements Store {
     return { by: this.#life, n: this.#count };
   }
 
-  /**
-   * Watches for as long as the store is open: from where the last watch ended, or from the present when that is not kept any more, or is too much to catch up with.
-   * etcd tells a watch that is behind a thousand revisions in one answer, which may be more than anybody takes, and would be so again.
-   */
+  /** Keeps a watch open until the store is closed. A new watch resumes after the last revision, or starts from a full read if that revision was compacted or the watch fell too far behind. etcd sends a lagging watch up to a thousand revisions in one message, which can exceed the size limit on every retry. */
   async #follow(): Promise<void> {
     let retryMs = FIRST_RETRY_MS;
     while (!this.#closed) {
@@ -268,7 +262,7 @@ export class EtcdStore implements Store {
     }
   }
 
-  /** One watch at one node, to its end. */
+  /** Runs one watch on one node until it ends. */
   async #watchOnce(): Promise<{ worked: boolean; next: 'from-last' | 'from-present' }> {
     let worked = false;
     const { attemptMs, prefix } = this.#options;
@@ -294,7 +288,7 @@ export class EtcdStore implements Store {
     }
   }
 
-  /** Everything as it is now: at the beginning, and when a watch has missed what is not kept any more. */
+  /** Reads all keys. This happens at startup and whenever a watch cannot resume. */
   async #readAll(): Promise<void> {
     const { prefix } = this.#options;
     const answer = await this.#gateway.call<RangeAnswer>('kv/range', { key: toBase64(prefix), range_end: toBase64(prefixEnd(prefix)) });
@@ -314,7 +308,7 @@ export class EtcdStore implements Store {
   }
 }
 
-/** A watch that works, and is too far behind. */
+/** The watch is connected but too far behind. */
 class WatchLag extends Error {
   override readonly name = 'WatchLag';
 }

@@ -1,19 +1,21 @@
+// Encodes and decodes the keys and values that Understudy stores in etcd.
+
 import { decodeState, encodeState } from '@understudy/core/cluster';
 
-/** A key and its value as the gateway gives it: bytes in base64, 64-bit numbers as text. */
+/** A key-value pair as the JSON gateway returns it, with bytes in base64 and 64-bit numbers as strings. */
 export interface RawPair {
   readonly key: string;
   readonly value?: string;
   readonly mod_revision?: string;
 }
 
-/** The stamp of one writer's life on what it writes: a put that was thought lost and comes late is told apart from news. */
+/** Identifies a write by process instance (`by`) and sequence number (`n`), so that a delayed put that was believed lost is not mistaken for a newer value. */
 export interface Stamp {
   readonly by: string;
   readonly n: number;
 }
 
-/** What every value under our prefix is. */
+/** The envelope of every value below the cluster's prefix. */
 export interface Stamped<Content> {
   readonly stamp: Stamp;
   readonly content: Content;
@@ -31,14 +33,14 @@ export function encodeValue(value: Stamped<unknown>): string {
   return toBase64(encodeState(value));
 }
 
-/** Throws SyntaxError or RangeError on what is not ours. */
+/** Throws `SyntaxError` or `RangeError` for a value that Understudy did not write. */
 export function decodeValue(value: string): Stamped<unknown> {
   const decoded = decodeState(fromBase64(value)) as Partial<Stamped<unknown>> | null;
   if (typeof decoded?.stamp?.by !== 'string') throw new RangeError('it was not written by Understudy');
   return decoded as Stamped<unknown>;
 }
 
-/** The first key after all keys that begin with the prefix (etcd's range_end). */
+/** Returns the first key after all keys with the prefix, for etcd's `range_end`. */
 export function prefixEnd(prefix: string): string {
   return `${prefix.slice(0, -1)}${String.fromCharCode(prefix.charCodeAt(prefix.length - 1) + 1)}`;
 }

@@ -1,16 +1,18 @@
+// Opens an etcd watch on a key prefix and decodes its events.
+
 import type { EtcdGateway, EtcdStream } from './gateway.ts';
 import { prefixEnd, type RawPair, toBase64 } from './values.ts';
 
-/** One change of a key; `value` is null when the key is gone. */
+/** A put or a delete of one key. */
 export interface KeyEvent {
   readonly pair: RawPair;
   readonly deleted: boolean;
 }
 
 export interface WatchHandlers {
-  /** In the order of their revisions. `revision`: all up to here has been told. */
+  /** Receives events in revision order. All changes up to `revision` have then been delivered. */
   onEvents(events: readonly KeyEvent[], revision: number): void;
-  /** Called once, when this watch is over. `compacted`: what came after the revision is not kept any more, and must be read anew. */
+  /** Called once when the watch ends. If `compacted` is true, etcd no longer has the requested revisions, and all keys must be read again. */
   onLost(error: Error, compacted: boolean): void;
 }
 
@@ -25,7 +27,7 @@ interface WatchLine {
   readonly error?: { readonly message?: string };
 }
 
-/** Watches all keys of a prefix from a revision on, at one node, until it fails or is closed. */
+/** Watches all keys with the prefix on one node, starting at `fromRevision`, until the watch fails or is closed. */
 export async function watchPrefix(
   gateway: EtcdGateway,
   prefix: string,
@@ -48,7 +50,7 @@ export async function watchPrefix(
         return stream.close(new Error(result.cancel_reason || 'etcd canceled the watch'));
       }
       const events = (result.events ?? []).map(({ type, kv }) => ({ pair: kv, deleted: type === 'DELETE' }));
-      // Not the header's revision: that may be ahead of events that are still to come.
+      // The header's revision cannot be used, because it may be ahead of events that are still to come.
       const revision = Math.max(0, ...events.map(({ pair }) => Number(pair.mod_revision ?? 0)));
       if (events.length > 0) handlers.onEvents(events, revision);
     },

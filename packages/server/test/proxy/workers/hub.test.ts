@@ -40,7 +40,7 @@ class Supervised {
     for (const listener of this.#toHub) listener({ channel: 'control', body });
   }
 
-  /** The first message of the hub that fits, now or later. */
+  /** Resolves with the first message from the hub, past or future, for which `pick` returns a value. */
   async hears<T>(pick: (said: FromProxy) => T | null): Promise<T> {
     for (;;) {
       for (const said of this.heard) {
@@ -69,7 +69,7 @@ class Supervised {
     this.port = await this.hears(said => (said.kind === 'listening' ? said.port : null));
   }
 
-  /** A client, and the worker that has taken it. */
+  /** Connects a client and returns it with the slot of the worker that accepted it. */
   async client(): Promise<{ socket: Socket; slot: number }> {
     const socket = connect(this.port, '127.0.0.1');
     socket.on('error', () => undefined);
@@ -101,7 +101,7 @@ describe('the hub of several workers', () => {
   let on: Supervised;
   afterEach(() => on.stop());
 
-  it('listens once for all of them, on one port', async () => {
+  it('reports listening once for all workers, on one port', async () => {
     on = new Supervised(3);
     await on.listening();
     const slots = new Set<number>();
@@ -109,7 +109,7 @@ describe('the hub of several workers', () => {
     expect(on.heard.filter(said => said.kind === 'listening')).toHaveLength(1);
   });
 
-  it('listens on a port that it was handed', async () => {
+  it('listens on an inherited socket', async () => {
     const handed = bindHandle('127.0.0.1', 0, 4);
     const at: Partial<BoundAddress> = {};
     handed.getsockname(at);
@@ -120,7 +120,7 @@ describe('the hub of several workers', () => {
     await on.clientOf(1);
   });
 
-  it('a worker that dies takes its own clients with it, nobody else, and comes back', async () => {
+  it('a crashed worker disconnects only its own clients and is restarted', async () => {
     on = new Supervised(2);
     await on.listening();
     const [doomed, spared] = [await on.clientOf(0), await on.clientOf(1)];
@@ -129,13 +129,13 @@ describe('the hub of several workers', () => {
     await ended;
     await on.hearsWarning('Worker 1 of the router ended (a defect)');
     await tell(spared, 'still there');
-    // Meanwhile the other one takes all clients; in the end both do again.
+    // The other worker accepts all clients until the restart, after which both do.
     await on.clientOf(1);
     await on.clientOf(0);
     await tell(spared, 'still there');
   });
 
-  it('adds up what workers count, also of those that have died', async () => {
+  it('sums the counters of all workers, including exited ones', async () => {
     on = new Supervised(2);
     await on.listening();
     const doomed = await on.clientOf(0);
@@ -149,7 +149,7 @@ describe('the hub of several workers', () => {
     await stats(2, n => n >= 1);
   });
 
-  it('tells that all have drained, when all have', async () => {
+  it('reports drained once all workers have drained', async () => {
     on = new Supervised(2);
     await on.listening();
     const [first, second] = [await on.clientOf(0), await on.clientOf(1)];
@@ -160,7 +160,7 @@ describe('the hub of several workers', () => {
     expect(on.heard.filter(said => said.kind === 'drained')).toHaveLength(1);
   });
 
-  it('a worker that dies while a switchover waits for it is not waited for', async () => {
+  it('does not wait for a worker that exits during a drain', async () => {
     on = new Supervised(2);
     await on.listening();
     const [first, second] = [await on.clientOf(0), await on.clientOf(1)];
@@ -169,14 +169,14 @@ describe('the hub of several workers', () => {
     await on.hearsOf('drained');
   });
 
-  it('carries questions to the others and all their answers back', async () => {
+  it('relays a request to the other workers and returns all their responses', async () => {
     on = new Supervised(3);
     await on.listening();
     await tell(await on.clientOf(1), 'ask postgres');
     await on.hearsWarning('answers 0,20');
   });
 
-  it('a worker that dies instead of answering is left out', async () => {
+  it('omits a worker that exits instead of responding', async () => {
     on = new Supervised(2);
     await on.listening();
     const [asking, silent] = [await on.clientOf(0), await on.clientOf(1)];
@@ -185,7 +185,7 @@ describe('the hub of several workers', () => {
     await on.hearsWarning('answers ');
   });
 
-  it('shares out the limits of connections in new options', async () => {
+  it('divides the connection limits of reloaded options among the workers', async () => {
     on = new Supervised(2);
     await on.listening();
     on.say({ kind: 'reload', options: { ...DEFAULT_PROXY_OPTIONS, poolSize: 9, router: { user: 'r', password: 'p', database: 'd' } } });
@@ -194,7 +194,7 @@ describe('the hub of several workers', () => {
     await Promise.all([failed('0: 5'), failed('1: 5')]);
   });
 
-  it('a port that is taken is told, and ends the process', async () => {
+  it('reports a port that is in use, and exits', async () => {
     const other = createServer().listen(0, '127.0.0.1');
     await once(other, 'listening');
     on = new Supervised(2, (other.address() as AddressInfo).port);

@@ -1,4 +1,5 @@
-// A worker as the hub sees one: it listens where it is told, says its number to whoever connects, and does as it is told by them.
+// A fake worker for the hub's tests. It listens on the given descriptor, sends its slot number to each client, and executes the commands that clients send.
+
 import { createServer } from 'node:net';
 import { parentPort, workerData } from 'node:worker_threads';
 
