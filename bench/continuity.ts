@@ -5,10 +5,10 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import { Cluster } from '../test/support/cluster.ts';
-import { expectDone, run } from '../test/support/program.ts';
+import { TestCluster } from '../test/support/cluster.ts';
+import { expectSuccess, run } from '../test/support/program.ts';
 import { parseSummary } from './lib/pgbench.ts';
-import { cpuMicroseconds, processTable } from './lib/process-times.ts';
+import { cpuMicroseconds, readProcessTable } from './lib/process-times.ts';
 import { quantile } from './lib/stats.ts';
 
 const { values } = parseArgs({
@@ -39,45 +39,45 @@ interface Sample {
   readonly cpuMicroseconds: number;
 }
 
-async function measure(cluster: Cluster, work: readonly string[], continuity: 'on' | 'off'): Promise<Sample> {
+async function measure(cluster: TestCluster, workloadArgs: readonly string[], continuity: 'on' | 'off'): Promise<Sample> {
   const { members } = await cluster.status();
-  const { parent } = processTable().get(members[0]?.agentPid ?? -1) ?? { parent: -1 };
+  const { parent } = readProcessTable().get(members[0]?.agentPid ?? -1) ?? { parent: -1 };
   // An adopted postmaster has outlived its agent, and is no longer a descendant of the supervisor.
   const roots = [parent, ...members.map(({ postmasterPid }) => postmasterPid ?? -1)];
-  const args = ['-n', '-c', values.clients, '-j', '2', '-T', values.seconds, ...work, cluster.url];
-  const before = cpuMicroseconds(processTable(), roots);
+  const args = ['-n', '-c', values.clients, '-j', '2', '-T', values.seconds, ...workloadArgs, cluster.url];
+  const before = cpuMicroseconds(readProcessTable(), roots);
   const outcome = await run('pgbench', args, { cwd: cluster.parent, env: { PGOPTIONS: `-c understudy.continuity=${continuity}` } });
-  const used = cpuMicroseconds(processTable(), roots) - before;
-  expectDone(outcome);
+  const used = cpuMicroseconds(readProcessTable(), roots) - before;
+  expectSuccess(outcome);
   const done = Number(/actually processed: (\d+)/.exec(outcome.stdout)?.[1]);
   return { tps: parseSummary(outcome.stdout).tps, cpuMicroseconds: used / done };
 }
 
 /** Measures both settings. The order alternates by round, so that neither benefits from running first. */
-async function measureBoth(cluster: Cluster, work: readonly string[], round: number): Promise<Readonly<Record<'on' | 'off', Sample>>> {
+async function measureBoth(cluster: TestCluster, workloadArgs: readonly string[], round: number): Promise<Readonly<Record<'on' | 'off', Sample>>> {
   const order = round % 2 === 0 ? (['on', 'off'] as const) : (['off', 'on'] as const);
-  const first = await measure(cluster, work, order[0]);
-  const second = await measure(cluster, work, order[1]);
+  const first = await measure(cluster, workloadArgs, order[0]);
+  const second = await measure(cluster, workloadArgs, order[1]);
   return round % 2 === 0 ? { on: first, off: second } : { on: second, off: first };
 }
 
 const cells = (...numbers: readonly (number | string)[]): string => numbers.map(each => String(each).padStart(9)).join('');
 
-const cluster = await Cluster.start();
+const cluster = await TestCluster.start();
 try {
-  expectDone(await run('pgbench', ['-i', '-s', String(SCALE), '-q', cluster.url], { limitMs: 300_000 }));
+  expectSuccess(await run('pgbench', ['-i', '-s', String(SCALE), '-q', cluster.url], { timeoutMs: 300_000 }));
   writeFileSync(join(cluster.parent, INSERT), '\\set n random(1, 1000000)\nINSERT INTO pgbench_history (aid, delta) VALUES (:n, 1);\n');
-  await cluster.whenHealthy();
+  await cluster.waitUntilHealthy();
   process.stdout.write(`${''.padEnd(26)}${cells('off', 'on', 'on/off')}   transactions a second\n`);
   process.stdout.write(`${''.padEnd(26)}${cells('off', 'on', 'off/on')}   CPU of the cluster for each, in microseconds\n`);
-  for (const [name, work] of Object.entries(LOADS).filter(([load]) => load.includes(values.only))) {
-    const seen: Readonly<Record<'on' | 'off', Sample>>[] = [];
-    for (let round = 0; round < Number(values.rounds); round++) seen.push(await measureBoth(cluster, work, round));
-    for (const of of ['tps', 'cpuMicroseconds'] as const) {
-      const [off, on] = [median(seen.map(each => each.off[of])), median(seen.map(each => each.on[of]))];
+  for (const [name, workloadArgs] of Object.entries(LOADS).filter(([load]) => load.includes(values.only))) {
+    const samples: Readonly<Record<'on' | 'off', Sample>>[] = [];
+    for (let round = 0; round < Number(values.rounds); round++) samples.push(await measureBoth(cluster, workloadArgs, round));
+    for (const metric of ['tps', 'cpuMicroseconds'] as const) {
+      const [off, on] = [median(samples.map(each => each.off[metric])), median(samples.map(each => each.on[metric]))];
       // Ratios are taken within each round, because the machine's load may change between rounds. Above 1 means better with continuity on.
-      const ratio = median(seen.map(each => (of === 'tps' ? each.on.tps / each.off.tps : each.off[of] / each.on[of])));
-      process.stdout.write(`${(of === 'tps' ? name : '').padEnd(26)}${cells(off.toFixed(0), on.toFixed(0), ratio.toFixed(3))}\n`);
+      const ratio = median(samples.map(each => (metric === 'tps' ? each.on.tps / each.off.tps : each.off[metric] / each.on[metric])));
+      process.stdout.write(`${(metric === 'tps' ? name : '').padEnd(26)}${cells(off.toFixed(0), on.toFixed(0), ratio.toFixed(3))}\n`);
     }
   }
 } finally {

@@ -4,7 +4,7 @@
 
 import { parseArgs } from 'node:util';
 import pg from 'pg';
-import { Cluster } from '../test/support/cluster.ts';
+import { TestCluster } from '../test/support/cluster.ts';
 
 const { values } = parseArgs({
   options: {
@@ -29,16 +29,16 @@ interface Result {
 
 const ROWS = 10_000;
 
-async function waitsOf(client: pg.Client): Promise<Map<string, number>> {
+async function fetchWaitCounts(client: pg.Client): Promise<Map<string, number>> {
   const { rows } = await client.query<{ name: string; value: string }>('SHOW understudy.stats');
   return new Map(rows.filter(row => row.name.startsWith('waits.')).map(row => [row.name.slice('waits.'.length), Number(row.value)]));
 }
 
-async function measure(cluster: Cluster, set: string): Promise<Result> {
+async function measure(cluster: TestCluster, set: string): Promise<Result> {
   const clients = Array.from({ length: Number(values.clients) }, () => cluster.client());
   await Promise.all(clients.map(client => client.connect()));
   for (const client of clients) await client.query(set);
-  const before = await waitsOf(clients[0]!);
+  const before = await fetchWaitCounts(clients[0]!);
   const latenciesMs: number[] = [];
   const byPort = new Map<number, number>();
   const result = { latenciesMs, byPort, writes: 0 };
@@ -61,7 +61,7 @@ async function measure(cluster: Cluster, set: string): Promise<Result> {
       }
     }),
   );
-  const after = await waitsOf(clients[0]!);
+  const after = await fetchWaitCounts(clients[0]!);
   await Promise.all(clients.map(client => client.end()));
   return { ...result, waits: new Map([...after].map(([reason, n]) => [reason, n - (before.get(reason) ?? 0)])) };
 }
@@ -70,14 +70,14 @@ function quantile(sorted: readonly number[], share: number): string {
   return (sorted[Math.min(sorted.length - 1, Math.floor(sorted.length * share))] ?? 0).toFixed(2);
 }
 
-const cluster = await Cluster.start();
+const cluster = await TestCluster.start();
 try {
   const client = cluster.client();
   await client.connect();
   await client.query('CREATE TABLE posts(id int PRIMARY KEY, views int NOT NULL)');
   await client.query(`INSERT INTO posts SELECT i, 0 FROM generate_series(0, ${ROWS - 1}) i`);
   await client.end();
-  const { members } = await cluster.whenHealthy();
+  const { members } = await cluster.waitUntilHealthy();
   const replicaPorts = new Set(members.filter(member => member.role === 'replica').map(member => member.port));
   await measure(cluster, MODES.strong);
   process.stdout.write('mode            reads/s  on replicas   p50 ms   p99 ms   writes  waited, of the reads\n');

@@ -8,13 +8,13 @@ import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
-import { type Cell, type CellResult, runCell } from './lib/cell.ts';
+import { type Scenario, type ScenarioResult, runScenario } from './lib/cell.ts';
 import { BENCH_SETTINGS, BenchCluster } from './lib/cluster.ts';
-import { thisMachine } from './lib/machine.ts';
-import { readReport, tableOf, writeReport } from './lib/report.ts';
-import { cellsFor } from './parts/index.ts';
-import { STARTERS } from './peers/index.ts';
-import { PEERS, type Peer, type PeerName, type PeerSetting } from './peers/peer.ts';
+import { describeMachine } from './lib/machine.ts';
+import { readReport, formatReport, writeReport } from './lib/report.ts';
+import { selectScenarios } from './parts/index.ts';
+import { PEER_STARTERS } from './peers/index.ts';
+import { PEERS, type Peer, type PeerName, type PeerConfig } from './peers/peer.ts';
 
 const { values } = parseArgs({
   options: {
@@ -29,29 +29,29 @@ const { values } = parseArgs({
   },
 });
 
-const say = (line: string): void => void process.stderr.write(`${line}\n`);
-const words = (list: string): string[] => list.split(',').filter(word => word !== '');
+const log = (line: string): void => void process.stderr.write(`${line}\n`);
+const splitList = (list: string): string[] => list.split(',').filter(word => word !== '');
 
-function peersNamed(list: string): readonly PeerName[] {
-  return words(list).map(word => {
+function parsePeerNames(list: string): readonly PeerName[] {
+  return splitList(list).map(word => {
     const name = PEERS.find(peer => peer === word);
     if (name === undefined) throw new Error(`no peer is called ${word}; there are ${PEERS.join(', ')}`);
     return name;
   });
 }
 
-async function startPeers(names: readonly PeerName[], setting: PeerSetting): Promise<Peer[]> {
+async function startPeers(names: readonly PeerName[], setting: PeerConfig): Promise<Peer[]> {
   const peers: Peer[] = [];
   for (const name of names) {
-    const started = await STARTERS[name](setting).catch((error: Error) => ({ name, missing: error.message }));
-    if ('missing' in started) say(`without ${name}: ${started.missing}`);
+    const started = await PEER_STARTERS[name](setting).catch((error: Error) => ({ name, missing: error.message }));
+    if ('missing' in started) log(`without ${name}: ${started.missing}`);
     else peers.push(started);
   }
   return peers;
 }
 
-async function measureAll(cluster: BenchCluster, cells: readonly Cell[], directory: string): Promise<CellResult[]> {
-  const setting: PeerSetting = {
+async function measureAll(cluster: BenchCluster, scenarios: readonly Scenario[], directory: string): Promise<ScenarioResult[]> {
+  const setting: PeerConfig = {
     directory,
     primary: cluster.primary,
     replicas: cluster.replicas,
@@ -61,16 +61,16 @@ async function measureAll(cluster: BenchCluster, cells: readonly Cell[], directo
       (values.against ?? values.runtime) === undefined
         ? null
         : [values.runtime ?? process.execPath, resolve(values.against ?? '.', 'packages/server/bin/understudy.mjs')],
-    maxClients: Math.max(...cells.map(cell => cell.clients)),
+    maxClients: Math.max(...scenarios.map(scenario => scenario.clients)),
   };
-  const peers = await startPeers(peersNamed(values.peers), setting);
-  const world = { setting, postmasters: cluster.postmasterPids, seconds: Number(values.seconds) };
-  const results: CellResult[] = [];
+  const peers = await startPeers(parsePeerNames(values.peers), setting);
+  const environment = { setting, postmasters: cluster.postmasterPids, seconds: Number(values.seconds) };
+  const results: ScenarioResult[] = [];
   try {
     await cluster.warmUp();
-    for (const cell of cells) {
-      say(cell.title);
-      results.push(await runCell(cell, peers, world, Number(values.rounds), say));
+    for (const scenario of scenarios) {
+      log(scenario.title);
+      results.push(await runScenario(scenario, peers, environment, Number(values.rounds), log));
     }
   } finally {
     for (const peer of peers) await peer.stop();
@@ -79,25 +79,25 @@ async function measureAll(cluster: BenchCluster, cells: readonly Cell[], directo
 }
 
 async function main(): Promise<void> {
-  const cells = cellsFor(words(values.only));
+  const cells = selectScenarios(splitList(values.only));
   const directory = mkdtempSync(join(tmpdir(), 'understudy-bench-peers-'));
   chmodSync(directory, 0o755);
-  const kept = values.data === undefined ? null : resolve(values.data);
-  const cluster = await BenchCluster.start({ kept, replicas: 2, postgres: BENCH_SETTINGS });
+  const keptDirectory = values.data === undefined ? null : resolve(values.data);
+  const cluster = await BenchCluster.start({ keptDirectory, replicas: 2, postgres: BENCH_SETTINGS });
   try {
     const [server] = await cluster.query(cluster.primary, 'SHOW server_version');
     const measured = await measureAll(cluster, cells, directory);
     const before = readReport(values.out);
-    const versions = Object.fromEntries(measured.flatMap(cell => Object.entries(cell.peers).map(([name, peer]) => [name, peer.version])));
+    const versions = Object.fromEntries(measured.flatMap(scenario => Object.entries(scenario.peers).map(([name, peer]) => [name, peer.version])));
     const report = {
       schema: 1,
-      machine: thisMachine(),
+      machine: describeMachine(),
       postgres: String(server?.['server_version']),
       versions: { ...before?.versions, ...versions },
-      cells: { ...before?.cells, ...Object.fromEntries(measured.map(cell => [cell.id, cell])) },
+      cells: { ...before?.cells, ...Object.fromEntries(measured.map(scenario => [scenario.id, scenario])) },
     } as const;
     writeReport(values.out, report);
-    process.stdout.write(tableOf({ ...report, cells: Object.fromEntries(measured.map(cell => [cell.id, cell])) }));
+    process.stdout.write(formatReport({ ...report, cells: Object.fromEntries(measured.map(scenario => [scenario.id, scenario])) }));
   } finally {
     await cluster.stop();
     rmSync(directory, { recursive: true, force: true });
@@ -105,6 +105,6 @@ async function main(): Promise<void> {
 }
 
 main().catch((error: Error) => {
-  say(error.message);
+  log(error.message);
   process.exit(1);
 });

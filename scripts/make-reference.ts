@@ -2,14 +2,14 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { ERRORS, EVENT_KINDS, EXIT } from '@understudy/core/cluster';
+import { ERROR_CATALOG, EVENT_KINDS, EXIT_CODES } from '@understudy/core/cluster';
 import { describeSettings } from '@understudy/core/schemas';
 import type { Command } from 'commander';
-import { statusOf } from '../packages/server/src/api/errors.ts';
-import { fullName, METRICS, type MetricName, specOf } from '../packages/server/src/api/metrics-catalogue.ts';
+import { httpStatusForError } from '../packages/server/src/api/errors.ts';
+import { prefixedMetricName, METRICS, type MetricName, getMetricSpec } from '../packages/server/src/api/metrics-catalogue.ts';
 import type { CommandContext } from '../packages/server/src/cli/context.ts';
 import { createProgram } from '../packages/server/src/cli/program.ts';
-import { environmentName } from '../packages/server/src/settings/environment.ts';
+import { toEnvironmentVariable } from '../packages/server/src/settings/environment.ts';
 import { MAY_DIFFER } from '../test/twin/may-differ.ts';
 
 const MADE = '<!-- Made from the code by `npm run reference`; edit the code, not this file. -->';
@@ -60,9 +60,9 @@ function errorsPage(): string {
     'All errors, by code. Commands print the message and what to do on stderr. With `--json` they print one line of JSON instead, the same object that the HTTP API',
     'returns: `{"error": {"code", "message", "action", "details"}}`. Words in braces stand for details.',
   ].join('\n');
-  const codes = Object.keys(ERRORS).sort() as (keyof typeof ERRORS)[];
+  const codes = Object.keys(ERROR_CATALOG).sort() as (keyof typeof ERROR_CATALOG)[];
   const body = codes.flatMap(code => {
-    const error: { message: string; action: string; exit: keyof typeof EXIT; sqlState?: string } = ERRORS[code];
+    const error: { message: string; action: string; exit: keyof typeof EXIT_CODES; sqlState?: string } = ERROR_CATALOG[code];
     const sqlState = error.sqlState === undefined ? '' : ` · SQLSTATE ${error.sqlState}`;
     return [
       `## ${code}`,
@@ -71,7 +71,7 @@ function errorsPage(): string {
       '',
       `What to do: ${error.action}`,
       '',
-      `Exit code ${EXIT[error.exit]} · HTTP ${statusOf(code)}${sqlState}`,
+      `Exit code ${EXIT_CODES[error.exit]} · HTTP ${httpStatusForError(code)}${sqlState}`,
       '',
     ];
   });
@@ -100,7 +100,7 @@ function configurationPage(): string {
   ].join('\n');
   const rows = describeSettings().map(({ key, description, default: value, values }) => [
     `\`${key}\``,
-    `\`${environmentName(key)}\``,
+    `\`${toEnvironmentVariable(key)}\``,
     value === null ? '' : `\`${value}\``,
     values === ''
       ? ''
@@ -120,7 +120,7 @@ function cliPage(): string {
     'Commands find the cluster through `--data DIR` (default `./understudy-data`), or through `--url URL` on another machine. Results go to stdout, messages to stderr.',
     'There are no colors if `NO_COLOR` is set or the output is not a terminal.',
   ].join('\n');
-  const exits: Record<keyof typeof EXIT, string> = {
+  const exits: Record<keyof typeof EXIT_CODES, string> = {
     ok: 'done; the cluster is healthy',
     error: 'an error',
     usage: 'wrong usage or configuration; nothing was changed',
@@ -131,7 +131,7 @@ function cliPage(): string {
   };
   const codes = table(
     ['Exit code', 'Meaning'],
-    (Object.keys(EXIT) as (keyof typeof EXIT)[]).map(name => [String(EXIT[name]), exits[name]]),
+    (Object.keys(EXIT_CODES) as (keyof typeof EXIT_CODES)[]).map(name => [String(EXIT_CODES[name]), exits[name]]),
   );
   const program = createProgram(NOWHERE, () => {}, '');
   return page('Commands', introduction, [...codes, '', ...program.commands.flatMap(command => commandLines(command, []))])
@@ -145,8 +145,8 @@ function metricsPage(): string {
     '`understudy_router_…`, and the process that answers the request for all others. A histogram `x` has the series `x_bucket`, `x_sum` and `x_count`.',
   ].join('\n');
   const rows = (Object.keys(METRICS) as MetricName[]).map(name => {
-    const { type, labels, help } = specOf(name);
-    return [`\`${fullName(name)}\``, type, labels.map(label => `\`${label}\``).join(', '), help];
+    const { type, labels, help } = getMetricSpec(name);
+    return [`\`${prefixedMetricName(name)}\``, type, labels.map(label => `\`${label}\``).join(', '), help];
   });
   return page('Metrics', introduction, table(['Metric', 'Type', 'Labels', 'Meaning'], rows));
 }

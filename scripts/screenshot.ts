@@ -5,8 +5,8 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import type { Browser } from 'playwright-core';
 import { launch, openPage } from '../test/browser/browser.ts';
-import { mayMount, mountDisks } from '../test/chaos/disks.ts';
-import { Cluster, primaryOf } from '../test/support/cluster.ts';
+import { canMount, mountDisks } from '../test/chaos/disks.ts';
+import { TestCluster, primaryOf } from '../test/support/cluster.ts';
 import { freeze } from '../test/support/freeze.ts';
 
 const PICTURE = 'docs/images/dashboard-failover.png';
@@ -24,7 +24,7 @@ const DRAWN_MS = 6000;
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 const { values } = parseArgs({ options: { all: { type: 'string' } } });
 
-const cluster = await Cluster.start('--replicas', '2');
+const cluster = await TestCluster.start('--replicas', '2');
 const browser = await launch();
 try {
   if (values.all === undefined) await pictureOfReadme();
@@ -43,7 +43,7 @@ async function pictureOfReadme(): Promise<void> {
   await underTraffic(async () => {
     const { page } = await openPage(browser, address(), LOOK);
     await pause(BEFORE_MS);
-    process.kill(primaryOf(await cluster.whenHealthy()).postmasterPid!, 'SIGKILL');
+    process.kill(primaryOf(await cluster.waitUntilHealthy()).postmasterPid!, 'SIGKILL');
     await pause(AFTER_MS);
     mkdirSync('docs/images', { recursive: true });
     await page.screenshot({ path: PICTURE });
@@ -65,19 +65,19 @@ async function allPictures(directory: string, on: Browser): Promise<void> {
   };
   await take('idle');
   await underTraffic(async () => {
-    process.kill(primaryOf(await cluster.whenHealthy()).postmasterPid!, 'SIGKILL');
+    process.kill(primaryOf(await cluster.waitUntilHealthy()).postmasterPid!, 'SIGKILL');
     await take('failover');
-    const { members } = await cluster.whenHealthy();
+    const { members } = await cluster.waitUntilHealthy();
     const thaw = await freeze(cluster, members.find(({ role }) => role === 'replica')!);
     await take('frozen-replica').finally(thaw);
   });
-  if (!mayMount(cluster.parent)) return void process.stderr.write('Nothing may be mounted here: no picture of a full disk.\n');
+  if (!canMount(cluster.parent)) return void process.stderr.write('Nothing may be mounted here: no picture of a full disk.\n');
   await cluster.command('down');
   const unmount = mountDisks(cluster);
   await cluster.up();
-  const { id } = (await cluster.whenHealthy()).members.find(({ role }) => role === 'replica')!;
+  const { id } = (await cluster.waitUntilHealthy()).members.find(({ role }) => role === 'replica')!;
   const filler = fill(join(cluster.data, 'members', id, 'filler'));
-  await cluster.whenStatus('a full disk', ({ verdict }) => verdict !== 'healthy');
+  await cluster.waitForStatus('a full disk', ({ verdict }) => verdict !== 'healthy');
   await take('full-disk');
   rmSync(filler);
   await cluster.command('down');
@@ -115,7 +115,7 @@ async function underTraffic(use: () => Promise<void>): Promise<void> {
 }
 
 /** One visitor: many reads, and now and then a post. */
-async function visit(pool: ReturnType<Cluster['pool']>, seed: number, work: { readonly ended: boolean }): Promise<void> {
+async function visit(pool: ReturnType<TestCluster['pool']>, seed: number, work: { readonly ended: boolean }): Promise<void> {
   for (let n = seed; !work.ended; n++) {
     if (n % 60 === 0) await pool.query('insert into posts(title) values ($1)', [`Post ${n}`]).catch(() => undefined);
     await pool.query('select id, title from posts where id = $1', [1 + (n % 1000)]).catch(() => undefined);

@@ -7,17 +7,17 @@ import { promisify } from 'node:util';
 import type { ArchivedPosition } from '@understudy/core/archive';
 import { Archive } from '../../packages/server/src/archive/archive.ts';
 import { takeBaseBackup } from '../../packages/server/src/archive/base-backup-taker.ts';
-import { DirectoryPlace } from '../../packages/server/src/archive/directory-place.ts';
-import { restoreMoment } from '../../packages/server/src/archive/restore-moment.ts';
-import { archiveWal, lookAtWal } from '../../packages/server/src/archive/wal-session.ts';
-import { asSuperuser } from '../../packages/server/src/postgres/credentials.ts';
+import { DirectoryStorage } from '../../packages/server/src/archive/directory-place.ts';
+import { restoreToTarget } from '../../packages/server/src/archive/restore-moment.ts';
+import { archiveWal, queryWalInfo } from '../../packages/server/src/archive/wal-session.ts';
+import { superuserLogin } from '../../packages/server/src/postgres/credentials.ts';
 import type { Endpoint } from '../../packages/server/src/postgres/connection.ts';
 import { type Account, withConnection } from '../../packages/server/src/postgres/index.ts';
 import {
-  type Bench,
+  type Sandbox,
   CREDENTIALS,
-  type Member,
-  openBench,
+  type TestMember,
+  createSandbox,
   sql,
   startPrimary,
 } from '../../packages/server/test/integration/postgres-fixture.ts';
@@ -26,7 +26,7 @@ import { freePort } from '../../test/support/free-port.ts';
 /** Process count for pgBackRest. It matches the four threads of Node's pool, which Understudy's archive uses. */
 const PROCESSES = 4;
 
-export interface CopyTimes {
+export interface BackupTimes {
   /** Size of the data. */
   readonly bytes: number;
   /** Duration of each round, in seconds. */
@@ -36,17 +36,17 @@ export interface CopyTimes {
 
 const run = promisify(execFile);
 
-async function secondsOf(work: () => Promise<unknown>): Promise<number> {
+async function timeSeconds(work: () => Promise<unknown>): Promise<number> {
   const beganAtMs = performance.now();
   await work();
   return (performance.now() - beganAtMs) / 1000;
 }
 
 /** Times a full backup, and a restore of the latest state until PostgreSQL accepts queries. The two tools alternate, and both use gzip level 1. */
-export async function measureCopies(scale: number, rounds: number, note: (text: string) => void): Promise<CopyTimes> {
-  const bench = await openBench('system');
+export async function measureBackups(scale: number, rounds: number, log: (text: string) => void): Promise<BackupTimes> {
+  const bench = await createSandbox('system');
   try {
-    const backRest = await BackRest.prepare(bench);
+    const backRest = await PgBackRest.prepare(bench);
     const source = await bench.member('source', 30, {
       operator: { archive_mode: 'on', archive_command: `sh ${backRest.push} %p`, max_wal_size: '4GB', shared_buffers: '1GB' },
     });
@@ -57,54 +57,54 @@ export async function measureCopies(scale: number, rounds: number, note: (text: 
     await sql(source, 'CHECKPOINT');
     const [size] = await sql(source, 'SELECT sum(pg_database_size(oid))::bigint AS bytes FROM pg_database');
     await backRest.begin(source);
-    const own = await Own.prepare(bench, source);
-    const times: CopyTimes = {
+    const understudy = await UnderstudyArchive.prepare(bench, source);
+    const times: BackupTimes = {
       bytes: Number(size?.['bytes']),
       backup: { Understudy: [], pgBackRest: [] },
       restore: { Understudy: [], pgBackRest: [] },
     };
     for (let round = 0; round < rounds; round++) {
-      const ways = round % 2 === 0 ? ([own, backRest] as const) : ([backRest, own] as const);
-      for (const what of ['backup', 'restore'] as const) {
-        for (const way of ways) {
-          const seconds = await secondsOf(() => way[what]());
-          times[what][way.name].push(seconds);
-          note(`${what} by ${way.name}: ${seconds.toFixed(1)} s`);
-          if (what === 'restore') await way.removeRestored();
+      const tools = round % 2 === 0 ? ([understudy, backRest] as const) : ([backRest, understudy] as const);
+      for (const operation of ['backup', 'restore'] as const) {
+        for (const tool of tools) {
+          const seconds = await timeSeconds(() => tool[operation]());
+          times[operation][tool.name].push(seconds);
+          log(`${operation} by ${tool.name}: ${seconds.toFixed(1)} s`);
+          if (operation === 'restore') await tool.removeRestored();
         }
       }
     }
-    await own.end();
+    await understudy.end();
     return times;
   } finally {
     await bench.close();
   }
 }
 
-class Own {
+class UnderstudyArchive {
   readonly name = 'Understudy';
-  readonly #bench: Bench;
+  readonly #bench: Sandbox;
   readonly #source: Endpoint;
   readonly #archive: Archive;
   readonly #ended = new AbortController();
   #archiving: Promise<unknown> = Promise.resolve();
-  #restored: Member | null = null;
+  #restored: TestMember | null = null;
 
-  private constructor(bench: Bench, source: Endpoint, archive: Archive) {
+  private constructor(bench: Sandbox, source: Endpoint, archive: Archive) {
     this.#bench = bench;
     this.#source = source;
     this.#archive = archive;
   }
 
-  static async prepare(bench: Bench, source: Member): Promise<Own> {
-    const endpoint = { host: '127.0.0.1', port: source.spec.settings.port, ...asSuperuser(CREDENTIALS) };
-    const wal = await withConnection(endpoint, { deadlineMs: 10_000 }, lookAtWal);
+  static async prepare(bench: Sandbox, source: TestMember): Promise<UnderstudyArchive> {
+    const endpoint = { host: '127.0.0.1', port: source.spec.settings.port, ...superuserLogin(CREDENTIALS) };
+    const wal = await withConnection(endpoint, { timeoutMs: 10_000 }, queryWalInfo);
     const owner = { schema: 1, id: 'a', cluster: 'main', systemId: wal.systemId, segmentBytes: wal.segmentBytes } as const;
-    const archive = await Archive.claim(new DirectoryPlace(join(bench.directory, 'archive')), owner, true);
-    const own = new Own(bench, endpoint, archive);
+    const archive = await Archive.claim(new DirectoryStorage(join(bench.directory, 'archive')), owner, true);
+    const understudy = new UnderstudyArchive(bench, endpoint, archive);
     const onPosition = (position: ArchivedPosition): Promise<void> => archive.setPosition(position);
-    own.#archiving = archiveWal({ archive, endpoint, wal, known: null, signal: own.#ended.signal, onPosition }).catch(() => undefined);
-    return own;
+    understudy.#archiving = archiveWal({ archive, endpoint, wal, archived: null, signal: understudy.#ended.signal, onPosition }).catch(() => undefined);
+    return understudy;
   }
 
   async backup(): Promise<void> {
@@ -117,7 +117,7 @@ class Own {
     const copy = await this.#bench.member(`own${Math.round(performance.now())}`);
     this.#restored = copy;
     const { plan } = result;
-    await restoreMoment(copy.spec, this.#archive, { plan, moment: { kind: 'newest' }, timeline: null, onProgress: () => undefined });
+    await restoreToTarget(copy.spec, this.#archive, { plan, recoveryTarget: { kind: 'newest' }, timeline: null, onProgress: () => undefined });
     await copy.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await copy.server.waitUntilReady(60_000);
   }
@@ -133,7 +133,7 @@ class Own {
   }
 }
 
-class BackRest {
+class PgBackRest {
   readonly name = 'pgBackRest';
   /** The script that `archive_command` runs. Until `begin` is called, it only reports success. */
   readonly push: string;
@@ -141,21 +141,21 @@ class BackRest {
   readonly #account: Account | null;
   readonly #binDirectory: string;
 
-  private constructor({ directory, account, provider }: Bench) {
+  private constructor({ directory, account, provider }: Sandbox) {
     this.#directory = join(directory, 'backrest');
     this.#account = account;
     this.#binDirectory = provider.binDirectory;
     this.push = join(this.#directory, 'pgbackrest-push.sh');
   }
 
-  static async prepare(bench: Bench): Promise<BackRest> {
-    const backRest = new BackRest(bench);
+  static async prepare(bench: Sandbox): Promise<PgBackRest> {
+    const backRest = new PgBackRest(bench);
     for (const name of ['', 'repo', 'log', 'spool']) await mkdir(join(backRest.#directory, name));
     await writeFile(backRest.push, 'exit 0\n');
     return backRest;
   }
 
-  async begin(source: Member): Promise<void> {
+  async begin(source: TestMember): Promise<void> {
     const { paths, settings } = source.spec;
     await writeFile(
       this.#config,

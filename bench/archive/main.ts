@@ -5,9 +5,9 @@
 // Requires Debian's PostgreSQL and pgBackRest. pgbench scale 340 is 5 GB.
 
 import { parseArgs } from 'node:util';
-import { markdownTable, publish } from '../lib/publish.ts';
+import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median, ratioOfRounds } from '../lib/stats.ts';
-import { measureCopies } from './copies.ts';
+import { measureBackups } from './copies.ts';
 import { measureWrites } from './writes.ts';
 
 const { values } = parseArgs({
@@ -20,16 +20,16 @@ const { values } = parseArgs({
   },
 });
 const rounds = Number(values.rounds);
-const note = (text: string): void => void process.stderr.write(`${text}\n`);
+const log = (text: string): void => void process.stderr.write(`${text}\n`);
 const ratioText = (ours: readonly number[], theirs: readonly number[]): string => ratioOfRounds(ours, theirs)?.median.toFixed(2) ?? '';
 
-const copies = values.only === 'writes' ? null : await measureCopies(Number(values.scale), rounds, note);
-const writes = values.only === 'copies' ? null : await measureWrites(Number(values.seconds), rounds * 3, note);
+const copies = values.only === 'writes' ? null : await measureBackups(Number(values.scale), rounds, log);
+const writes = values.only === 'copies' ? null : await measureWrites(Number(values.seconds), rounds * 3, log);
 const parts: string[] = [];
 if (copies !== null) {
-  const rows = (['backup', 'restore'] as const).map(what => {
-    const { Understudy: ours, pgBackRest: theirs } = copies[what];
-    return [what, median(ours).toFixed(1), median(theirs).toFixed(1), ratioText(theirs, ours)];
+  const rows = (['backup', 'restore'] as const).map(operation => {
+    const { Understudy: ours, pgBackRest: theirs } = copies[operation];
+    return [operation, median(ours).toFixed(1), median(theirs).toFixed(1), ratioText(theirs, ours)];
   });
   parts.push(markdownTable([[`${(copies.bytes / 1e9).toFixed(1)} GB, seconds`, 'Understudy', 'pgBackRest', 'times as fast'], ...rows]));
 }
@@ -45,5 +45,5 @@ if (writes !== null) {
 }
 const report = parts.join('\n');
 process.stdout.write(report);
-publish(values.out, 'archive', { copies, writes }, report);
+publishResults(values.out, 'archive', { copies, writes }, report);
 process.exit(0);

@@ -10,8 +10,8 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import pg from 'pg';
 import { Pool } from '@understudy/client';
-import { CREDENTIALS, openBench, startPrimary } from '../../packages/server/test/integration/postgres-fixture.ts';
-import { markdownTable, publish } from '../lib/publish.ts';
+import { CREDENTIALS, createSandbox, startPrimary } from '../../packages/server/test/integration/postgres-fixture.ts';
+import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
 import type { Endpoint } from '../peers/peer.ts';
 import { startPgbouncer } from '../peers/pgbouncer.ts';
@@ -49,7 +49,7 @@ async function readsPerSecond(pool: AnyPool, durationMs: number): Promise<number
   return done / ((performance.now() - start) / 1000);
 }
 
-async function fill(url: string): Promise<void> {
+async function createTable(url: string): Promise<void> {
   const client = new pg.Client(url);
   await client.connect();
   await client.query(`drop table if exists understudy_bench;
@@ -59,7 +59,7 @@ async function fill(url: string): Promise<void> {
 }
 
 async function measure(direct: string, bouncer: string | null): Promise<void> {
-  await fill(direct);
+  await createTable(direct);
   // There is no replica, so the same server runs every read and only the client's overhead differs.
   const routed = new Pool({ connectionString: direct, max: READERS });
   const pools: Record<string, AnyPool> = {
@@ -80,22 +80,22 @@ async function measure(direct: string, bouncer: string | null): Promise<void> {
     const value = median(rounds);
     return [name, value.toFixed(0), (value / base).toFixed(2)];
   });
-  const words = markdownTable([[`${READERS} readers`, 'reads/s', 'of pg direct'], ...rows]);
-  process.stdout.write(words);
-  publish(values.out, 'client', { readers: READERS, results }, words);
+  const table = markdownTable([[`${READERS} readers`, 'reads/s', 'of pg direct'], ...rows]);
+  process.stdout.write(table);
+  publishResults(values.out, 'client', { readers: READERS, results }, table);
   const { reads, shared } = routed.routes;
   const all = Object.values(reads).reduce((sum, count) => sum + count, 0);
   process.stdout.write(`${((100 * shared) / all).toFixed(1)} % of the client's reads shared a connection\n`);
   await Promise.all(Object.values(pools).map(pool => pool.end()));
 }
 
-const urlOf = ({ host, port, user, password, database }: Endpoint): string =>
+const formatUrl = ({ host, port, user, password, database }: Endpoint): string =>
   `postgres://${user}:${encodeURIComponent(password)}@${host}:${port}/${database}`;
 
-async function onServersOfItsOwn(): Promise<void> {
+async function measureOnTemporaryServers(): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-bench-client-'));
   chmodSync(directory, 0o755);
-  const bench = await openBench('embedded');
+  const bench = await createSandbox('embedded');
   const primary = await bench.member('n1', READERS * 3 + 50);
   await startPrimary(primary);
   const { port } = primary.spec.settings;
@@ -104,7 +104,7 @@ async function onServersOfItsOwn(): Promise<void> {
   const bouncer = await startPgbouncer(setting);
   try {
     const endpoint = 'missing' in bouncer ? null : bouncer.endpoint('read', 'extended');
-    await measure(urlOf(server), endpoint === null || 'cannot' in endpoint ? null : urlOf(endpoint));
+    await measure(formatUrl(server), endpoint === null || 'cannot' in endpoint ? null : formatUrl(endpoint));
   } finally {
     if (!('missing' in bouncer)) await bouncer.stop();
     await bench.close();
@@ -113,7 +113,7 @@ async function onServersOfItsOwn(): Promise<void> {
 }
 
 async function main(): Promise<void> {
-  await (values.url === undefined ? onServersOfItsOwn() : measure(values.url, null));
+  await (values.url === undefined ? measureOnTemporaryServers() : measure(values.url, null));
 }
 
 main().catch((error: Error) => {

@@ -8,9 +8,9 @@ import { execFile } from 'node:child_process';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseArgs, promisify } from 'node:util';
-import { clone } from '../../packages/server/src/postgres/index.ts';
-import { CREDENTIALS, openBench, startPrimary } from '../../packages/server/test/integration/postgres-fixture.ts';
-import { markdownTable, publish } from '../lib/publish.ts';
+import { cloneServer } from '../../packages/server/src/postgres/index.ts';
+import { CREDENTIALS, createSandbox, startPrimary } from '../../packages/server/test/integration/postgres-fixture.ts';
+import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
 import { measureRewinds } from './rewind.ts';
 
@@ -23,7 +23,7 @@ const { values } = parseArgs({
 });
 
 const run = promisify(execFile);
-const bench = await openBench('system');
+const bench = await createSandbox('system');
 try {
   const source = await bench.member('source');
   await startPrimary(source);
@@ -34,10 +34,10 @@ try {
   await run('psql', ['-c', 'CHECKPOINT', 'postgres'], { env: login });
 
   let copies = 0;
-  const ways: Record<string, () => Promise<string>> = {
+  const methods: Record<string, () => Promise<string>> = {
     'copy by Understudy': async () => {
       const { spec } = await bench.member(`copy${++copies}`);
-      const { bytes } = await clone(spec, { source: { host: '127.0.0.1', port }, systemId, slotName: null });
+      const { bytes } = await cloneServer(spec, { source: { host: '127.0.0.1', port }, systemId, slotName: null });
       process.stderr.write(`${Math.round(bytes / 1e6)} MB\n`);
       return spec.paths.memberDirectory;
     },
@@ -50,7 +50,7 @@ try {
   };
   const secondsOf: Record<string, number[]> = {};
   for (let round = 0; round < Number(values.rounds); round++) {
-    for (const [name, copy] of Object.entries(ways)) {
+    for (const [name, copy] of Object.entries(methods)) {
       const beganAtMs = performance.now();
       const directory = await copy();
       const seconds = (performance.now() - beganAtMs) / 1000;
@@ -63,7 +63,7 @@ try {
   const rows = Object.entries(secondsOf).map(([name, all]) => [name, median(all).toFixed(1), Math.min(...all).toFixed(1)]);
   const table = markdownTable([['', 'median s', 'best s'], ...rows]);
   process.stdout.write(table);
-  publish(values.out, 'clone', { scale: Number(values.scale), secondsOf }, table);
+  publishResults(values.out, 'clone', { scale: Number(values.scale), secondsOf }, table);
 } finally {
   await bench.close();
 }

@@ -6,17 +6,17 @@ import type pg from 'pg';
 export const FAULTS = ['crash', 'loss', 'hang'] as const;
 export type Fault = (typeof FAULTS)[number];
 
-export const FAULT_TEXTS: Readonly<Record<Fault, string>> = {
+export const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
   crash: 'postmaster killed (SIGKILL)',
   loss: 'agent and all of PostgreSQL killed together',
   hang: 'all of PostgreSQL stopped (SIGSTOP), continued later',
 };
 
 /** The duration of each failover phase in milliseconds, from the system's own records. Empty if the system keeps none. */
-export type Phases = Readonly<Record<string, number>>;
+export type FailoverPhases = Readonly<Record<string, number>>;
 
 /** A fault that has been injected into a cluster. */
-export interface Inflicted {
+export interface InjectedFault {
   /** Wall-clock time just before the first signal. */
   readonly atMs: number;
   /** Simulates the machine's return: resumes stopped processes and restarts a killed agent. */
@@ -33,8 +33,8 @@ export interface Contender<F extends string = Fault> {
   connect(): Promise<pg.Client>;
   /** Connects directly to the current primary, bypassing any router. This models a client that never notices a failover. */
   connectToPrimary(): Promise<pg.Client>;
-  inflict(fault: F): Promise<Inflicted>;
+  injectFault(fault: F): Promise<InjectedFault>;
   /** Returns the phases of the last failover. `writableAtMs` is the wall-clock time of the first write acknowledged after the fault. */
-  phases(faultAtMs: number, writableAtMs: number): Promise<Phases>;
+  phases(faultAtMs: number, writableAtMs: number): Promise<FailoverPhases>;
   stop(): Promise<void>;
 }

@@ -5,11 +5,11 @@
 
 import { existsSync } from 'node:fs';
 import { parseArgs } from 'node:util';
-import { FAULT_TEXTS, FAULTS } from './contender.ts';
-import type { Measurement } from './measure.ts';
+import { FAULT_DESCRIPTIONS, FAULTS } from './contender.ts';
+import type { FailoverMeasurement } from './measure.ts';
 import { Patroni } from './patroni.ts';
-import { PATRONI_DEFAULTS, PATRONI_FLOOR } from './patroni-config.ts';
-import { has, measured, measuredBuilds, note, report } from './run.ts';
+import { PATRONI_DEFAULTS, PATRONI_FASTEST } from './patroni-config.ts';
+import { isInstalled, measureContender, measureBuilds, logProgress, reportResults } from './run.ts';
 import { Understudy } from './understudy.ts';
 
 const { values } = parseArgs({
@@ -28,16 +28,16 @@ const faults = values.faults.split(',').map(name => {
   if (!fault) throw new Error(`unknown fault ${name}; there are ${FAULTS.join(', ')}`);
   return fault;
 });
-const hasPatroni = has('patroni') && has('etcd') && existsSync('/usr/lib/postgresql/15/bin/postgres');
+const hasPatroni = isInstalled('patroni') && isInstalled('etcd') && existsSync('/usr/lib/postgresql/15/bin/postgres');
 if (!hasPatroni && values.only !== 'understudy')
-  note('without Patroni beside it: that needs the Debian packages patroni, etcd-server and postgresql-15');
+  logProgress('without Patroni beside it: that needs the Debian packages patroni, etcd-server and postgresql-15');
 
-const measurements: Measurement[] = [];
-const wants = (name: string): boolean => values.only === undefined || values.only.split(',').includes(name);
-if (wants('understudy')) measurements.push(...(await measuredBuilds(Understudy, values.against, faults, Number(values.rounds))));
-if (hasPatroni && wants('patroni')) {
-  measurements.push(await measured(new Patroni('Patroni, defaults', PATRONI_DEFAULTS), faults, Number(values['patroni-rounds'])));
-  measurements.push(await measured(new Patroni('Patroni, tuned to its floor', PATRONI_FLOOR), faults, Number(values['patroni-rounds'])));
+const measurements: FailoverMeasurement[] = [];
+const isSelected = (name: string): boolean => values.only === undefined || values.only.split(',').includes(name);
+if (isSelected('understudy')) measurements.push(...(await measureBuilds(Understudy, values.against, faults, Number(values.rounds))));
+if (hasPatroni && isSelected('patroni')) {
+  measurements.push(await measureContender(new Patroni('Patroni, defaults', PATRONI_DEFAULTS), faults, Number(values['patroni-rounds'])));
+  measurements.push(await measureContender(new Patroni('Patroni, tuned to its floor', PATRONI_FASTEST), faults, Number(values['patroni-rounds'])));
 }
-report(values.out, 'failover', measurements, FAULT_TEXTS);
+reportResults(values.out, 'failover', measurements, FAULT_DESCRIPTIONS);
 process.exit(0);

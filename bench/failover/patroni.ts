@@ -5,13 +5,13 @@ import { closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } fr
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type pg from 'pg';
-import { chooseAccount, giveTo } from '../../packages/server/src/postgres/account.ts';
-import { serverProcesses } from '../../packages/server/src/postgres/processes.ts';
+import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/account.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
 import { until } from '../../test/support/wait.ts';
-import type { Contender, Fault, Inflicted, Phases } from './contender.ts';
-import { close, connectToWritable, isComplete } from './patroni-client.ts';
-import { patroniConfig, type PatroniNode, type PatroniTimes } from './patroni-config.ts';
-import { signal } from './signal.ts';
+import type { Contender, Fault, InjectedFault, FailoverPhases } from './contender.ts';
+import { closeQuietly, connectToWritable, checkFullyReplicated } from './patroni-client.ts';
+import { patroniConfig, type PatroniNode, type PatroniTimeouts } from './patroni-config.ts';
+import { sendSignal } from './signal.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
 interface Node extends PatroniNode {
@@ -21,13 +21,13 @@ interface Node extends PatroniNode {
 /** Three Patroni members in synchronous mode with one etcd node. Clients find the primary themselves, like libpq's target_session_attrs. */
 export class Patroni implements Contender {
   readonly name: string;
-  readonly #times: PatroniTimes;
+  readonly #times: PatroniTimeouts;
   readonly #directory = mkdtempSync(join(tmpdir(), 'understudy-bench-patroni-'));
   readonly #nodes: Node[] = [];
   #etcd: ChildProcess | null = null;
   #identity: { readonly uid?: number; readonly gid?: number } = {};
 
-  constructor(name: string, times: PatroniTimes) {
+  constructor(name: string, times: PatroniTimeouts) {
     this.name = name;
     this.#times = times;
   }
@@ -35,7 +35,7 @@ export class Patroni implements Contender {
   async start(): Promise<void> {
     const account = await chooseAccount();
     if (account) this.#identity = { uid: account.uid, gid: account.gid };
-    await giveTo(account, this.#directory);
+    await chownToAccount(account, this.#directory);
     const [client, peer] = [await freePort(), await freePort()];
     const etcdUrl = `http://127.0.0.1:${client}`;
     const etcdArguments = ['--data-dir', join(this.#directory, 'etcd'), '--name', 'bench', '--listen-client-urls', etcdUrl];
@@ -45,16 +45,16 @@ export class Patroni implements Contender {
     for (const name of ['p1', 'p2', 'p3']) {
       const directory = join(this.#directory, name);
       mkdirSync(directory);
-      await giveTo(account, directory);
+      await chownToAccount(account, directory);
       const node = { name, host: '127.0.0.1', port: await freePort(), restPort: await freePort(), directory };
       writeFileSync(join(directory, 'patroni.json'), JSON.stringify(patroniConfig(node, [`127.0.0.1:${client}`], this.#times)));
       this.#nodes.push({ ...node, agent: this.#spawn('patroni', [join(directory, 'patroni.json')], name) });
     }
-    await until('a primary', async () => await this.connect().then(close, () => null), 120_000);
+    await until('a primary', async () => await this.connect().then(closeQuietly, () => null), 120_000);
   }
 
   async whenReady(): Promise<void> {
-    await until('two replicas, one of them synchronous', () => isComplete(this.#nodes).catch(() => null), 300_000);
+    await until('two replicas, one of them synchronous', () => checkFullyReplicated(this.#nodes).catch(() => null), 300_000);
   }
 
   async connect(): Promise<pg.Client> {
@@ -65,17 +65,17 @@ export class Patroni implements Contender {
     return await this.connect();
   }
 
-  async inflict(fault: Fault): Promise<Inflicted> {
+  async injectFault(fault: Fault): Promise<InjectedFault> {
     const node = await this.#primary();
-    const all = (await serverProcesses(join(node.directory, 'data'))).map(process => process.pid);
-    const postmaster = (await serverProcesses(join(node.directory, 'data'))).find(process => !all.includes(process.parentPid));
+    const all = (await listServerProcesses(join(node.directory, 'data'))).map(process => process.pid);
+    const postmaster = (await listServerProcesses(join(node.directory, 'data'))).find(process => !all.includes(process.parentPid));
     const atMs = Date.now();
     switch (fault) {
       case 'crash':
-        signal('SIGKILL', [postmaster!.pid]);
+        sendSignal('SIGKILL', [postmaster!.pid]);
         return { atMs, undo: async () => undefined };
       case 'loss':
-        signal('SIGKILL', [node.agent.pid!, ...all]);
+        sendSignal('SIGKILL', [node.agent.pid!, ...all]);
         return {
           atMs,
           undo: async () => {
@@ -83,36 +83,36 @@ export class Patroni implements Contender {
           },
         };
       case 'hang':
-        signal('SIGSTOP', all);
-        return { atMs, undo: async () => signal('SIGCONT', all) };
+        sendSignal('SIGSTOP', all);
+        return { atMs, undo: async () => sendSignal('SIGCONT', all) };
       default:
         return fault satisfies never;
     }
   }
 
-  phases(): Promise<Phases> {
+  phases(): Promise<FailoverPhases> {
     return Promise.resolve({});
   }
 
   async stop(): Promise<void> {
     const agents = this.#nodes.map(node => node.agent);
-    signal(
+    sendSignal(
       'SIGKILL',
       [...agents, this.#etcd].flatMap(child => child?.pid ?? []),
     );
     for (const { directory } of this.#nodes) {
-      signal(
+      sendSignal(
         'SIGKILL',
-        (await serverProcesses(join(directory, 'data'))).map(process => process.pid),
+        (await listServerProcesses(join(directory, 'data'))).map(process => process.pid),
       );
     }
     rmSync(this.#directory, { recursive: true, force: true, maxRetries: 5 });
   }
 
   async #primary(): Promise<Node> {
-    const { place, client } = await connectToWritable(this.#nodes);
-    close(client);
-    return place;
+    const { server, client } = await connectToWritable(this.#nodes);
+    closeQuietly(client);
+    return server;
   }
 
   #spawn(program: string, args: readonly string[], log: string): ChildProcess {

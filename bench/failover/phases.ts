@@ -1,10 +1,10 @@
 // Splits an Understudy failover into phases, using the timestamps in the cluster's term history.
 
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
-import type { Phases } from './contender.ts';
+import type { FailoverPhases } from './contender.ts';
 
 /** Returns the phase durations of the last term's failover. The result is empty if that term began before the fault or its record is incomplete. */
-export function phasesOf(last: TermRecord | undefined, faultAtMs: number, writableAtMs: number): Phases {
+export function computeFailoverPhases(last: TermRecord | undefined, faultAtMs: number, writableAtMs: number): FailoverPhases {
   if (!last || last.promotedAtMs === null || last.establishedAtMs === null || last.raisedAtMs < faultAtMs) return {};
   return {
     notice: last.raisedAtMs - faultAtMs,

@@ -1,7 +1,7 @@
 // Formats failover measurements as Markdown tables.
 
 import { markdownTable } from '../lib/publish.ts';
-import { type Measurement, OUTAGE_LIMIT_MS } from './measure.ts';
+import { type FailoverMeasurement, OUTAGE_LIMIT_MS } from './measure.ts';
 
 export function median(values: readonly number[]): number {
   const sorted = values.toSorted((a, b) => a - b);
@@ -13,17 +13,17 @@ const ms = (value: number): string => (Number.isFinite(value) ? String(Math.roun
 const count = (value: number | null): string => (value === null ? 'unknown' : String(value));
 
 /** Returns the tables of outages, phases and lost rows. `faults` maps each fault to its description, in table order. */
-export function tables(measurements: readonly Measurement[], faults: Readonly<Record<string, string>>): string {
+export function formatFailoverTables(measurements: readonly FailoverMeasurement[], faults: Readonly<Record<string, string>>): string {
   const outages = [['fault of the primary', 'system', 'rounds', 'outage, median ms', 'worst ms']];
   const steps = [['fault of the primary', 'system', 'step', 'median ms', 'worst ms']];
   for (const [fault, text] of Object.entries(faults)) {
     for (const { contender, rounds } of measurements) {
-      const own = rounds.filter(round => round.fault === fault);
-      if (own.length === 0) continue;
-      const values = own.map(round => round.outageMs);
-      outages.push([text, contender, String(own.length), ms(median(values)), ms(Math.max(...values))]);
-      for (const step of Object.keys(own.find(round => Object.keys(round.phases).length > 0)?.phases ?? {})) {
-        const times = own.flatMap(round => round.phases[step] ?? []);
+      const faultRounds = rounds.filter(round => round.fault === fault);
+      if (faultRounds.length === 0) continue;
+      const values = faultRounds.map(round => round.outageMs);
+      outages.push([text, contender, String(faultRounds.length), ms(median(values)), ms(Math.max(...values))]);
+      for (const step of Object.keys(faultRounds.find(round => Object.keys(round.phases).length > 0)?.phases ?? {})) {
+        const times = faultRounds.flatMap(round => round.phases[step] ?? []);
         steps.push([text, contender, step, ms(median(times)), ms(Math.max(...times))]);
       }
     }

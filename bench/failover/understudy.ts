@@ -3,74 +3,74 @@
 import { join } from 'node:path';
 import pg from 'pg';
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
-import { serverProcesses } from '../../packages/server/src/postgres/processes.ts';
-import { Cluster, primaryOf } from '../../test/support/cluster.ts';
-import { expectDone } from '../../test/support/program.ts';
-import type { Contender, Fault, Inflicted, Phases } from './contender.ts';
-import { phasesOf } from './phases.ts';
-import { signal } from './signal.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
+import { TestCluster, primaryOf } from '../../test/support/cluster.ts';
+import { expectSuccess } from '../../test/support/program.ts';
+import type { Contender, Fault, InjectedFault, FailoverPhases } from './contender.ts';
+import { computeFailoverPhases } from './phases.ts';
+import { sendSignal } from './signal.ts';
 
 /** Understudy with its defaults: quorum durability and two replicas. Clients connect through its router. */
 export class Understudy implements Contender {
   readonly name: string;
   readonly #bin: string;
-  #cluster: Cluster | null = null;
+  #cluster: TestCluster | null = null;
 
   constructor(name: string, bin: string) {
     this.name = name;
     this.#bin = bin;
   }
 
-  get #running(): Cluster {
+  get #running(): TestCluster {
     if (this.#cluster === null) throw new Error('not started');
     return this.#cluster;
   }
 
   async start(): Promise<void> {
-    this.#cluster = await Cluster.prepare();
+    this.#cluster = await TestCluster.prepare();
     this.#cluster.bin = this.#bin;
-    expectDone(await this.#cluster.up());
+    expectSuccess(await this.#cluster.up());
   }
 
   async whenReady(): Promise<void> {
-    await this.#running.whenStatus('every member in its place', s => s.verdict === 'healthy' && s.durability.cohort.length === 2);
+    await this.#running.waitForStatus('every member in its place', s => s.verdict === 'healthy' && s.durability.cohort.length === 2);
   }
 
   async connect(): Promise<pg.Client> {
-    return await connected(this.#running.url);
+    return await openClient(this.#running.url);
   }
 
   async connectToPrimary(): Promise<pg.Client> {
     const primary = primaryOf(await this.#running.status());
     const url = new URL(this.#running.url);
     url.port = String(primary.port);
-    return await connected(url.href);
+    return await openClient(url.href);
   }
 
-  async inflict(fault: Fault): Promise<Inflicted> {
+  async injectFault(fault: Fault): Promise<InjectedFault> {
     const primary = primaryOf(await this.#running.status());
-    const processes = await serverProcesses(join(this.#running.data, 'members', primary.id, 'data'));
+    const processes = await listServerProcesses(join(this.#running.data, 'members', primary.id, 'data'));
     const all = processes.map(process => process.pid);
     const atMs = Date.now();
     switch (fault) {
       case 'crash':
-        signal('SIGKILL', [primary.postmasterPid!]);
+        sendSignal('SIGKILL', [primary.postmasterPid!]);
         return { atMs, undo: async () => undefined };
       case 'loss':
-        signal('SIGKILL', [primary.agentPid!, ...all]);
+        sendSignal('SIGKILL', [primary.agentPid!, ...all]);
         return { atMs, undo: async () => undefined };
       case 'hang':
-        signal('SIGSTOP', all);
-        return { atMs, undo: async () => signal('SIGCONT', all) };
+        sendSignal('SIGSTOP', all);
+        return { atMs, undo: async () => sendSignal('SIGCONT', all) };
       default:
         return fault satisfies never;
     }
   }
 
-  async phases(faultAtMs: number, writableAtMs: number): Promise<Phases> {
+  async phases(faultAtMs: number, writableAtMs: number): Promise<FailoverPhases> {
     const response = await fetch(`http://127.0.0.1:${this.#running.httpPort}/history`);
     const { terms } = (await response.json()) as { terms: TermRecord[] };
-    return phasesOf(terms.at(-1), faultAtMs, writableAtMs);
+    return computeFailoverPhases(terms.at(-1), faultAtMs, writableAtMs);
   }
 
   async stop(): Promise<void> {
@@ -78,7 +78,7 @@ export class Understudy implements Contender {
   }
 }
 
-async function connected(connectionString: string): Promise<pg.Client> {
+async function openClient(connectionString: string): Promise<pg.Client> {
   const client = new pg.Client({ connectionString });
   client.on('error', () => undefined);
   await client.connect();

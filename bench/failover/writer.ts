@@ -4,33 +4,33 @@ import type pg from 'pg';
 
 const RETRY_MS = 10;
 /** A client that gets no response for this long drops its connection and opens another. */
-const PATIENCE_MS = 1000;
+const RESPONSE_TIMEOUT_MS = 1000;
 
 /** One acknowledged row. */
-interface Acknowledged {
+interface AcknowledgedRow {
   readonly n: number;
   /** When the row was acknowledged (wall clock). */
   readonly atMs: number;
 }
 
-export const TABLE = 'create table if not exists outage(writer int, n int)';
+export const CREATE_OUTAGE_TABLE = 'create table if not exists outage(writer int, n int)';
 
 /** Inserts rows one commit at a time and records when each is acknowledged. It reconnects when its connection fails or times out, so the longest gap between acknowledgements is the time without a writable primary. */
 export class OutageWriter {
-  readonly acknowledged: Acknowledged[] = [];
+  readonly acknowledged: AcknowledgedRow[] = [];
   /** Error counts by SQLSTATE, or under `lost` for a lost connection. */
   readonly errors = new Map<string, number>();
   readonly #id: number;
   readonly #connect: () => Promise<pg.Client>;
-  readonly #patienceMs: number | null;
+  readonly #responseTimeoutMs: number | null;
   #stopped = false;
   #done: Promise<void> | null = null;
 
   /** @param keepsConnection If true, the writer never times out and never reconnects. */
-  constructor(id: number, connect: () => Promise<pg.Client>, keeps = false) {
+  constructor(id: number, connect: () => Promise<pg.Client>, keepsConnection = false) {
     this.#id = id;
     this.#connect = connect;
-    this.#patienceMs = keeps ? null : PATIENCE_MS;
+    this.#responseTimeoutMs = keepsConnection ? null : RESPONSE_TIMEOUT_MS;
   }
 
   start(): void {
@@ -59,8 +59,8 @@ export class OutageWriter {
   /** Counts the acknowledged rows that are missing from the table. */
   async lost(client: pg.Client): Promise<number> {
     const { rows } = await client.query<{ n: number }>('/* understudy:primary */ select n from outage where writer = $1', [this.#id]);
-    const there = new Set(rows.map(row => row.n));
-    return this.acknowledged.filter(({ n }) => !there.has(n)).length;
+    const storedRows = new Set(rows.map(row => row.n));
+    return this.acknowledged.filter(({ n }) => !storedRows.has(n)).length;
   }
 
   async #run(): Promise<void> {
@@ -71,35 +71,35 @@ export class OutageWriter {
     for (let n = 1; !this.#stopped; n++) {
       try {
         client ??= await this.#connect();
-        const answer = await Promise.race([
+        const result = await Promise.race([
           client.query('insert into outage values ($1, $2)', [this.#id, n]),
-          silence(this.#patienceMs),
+          timeoutAfter(this.#responseTimeoutMs),
           stopped,
         ]);
-        if (answer === 'stopped') break;
-        if (answer === 'silent') throw new Error('silent');
+        if (result === 'stopped') break;
+        if (result === 'silent') throw new Error('silent');
         this.acknowledged.push({ n, atMs: Date.now() });
       } catch (error) {
         const code = (error as { code?: string }).code ?? 'lost';
         this.errors.set(code, (this.errors.get(code) ?? 0) + 1);
-        drop(client);
+        destroyConnection(client);
         client = null;
-        if (this.#patienceMs === null) return;
+        if (this.#responseTimeoutMs === null) return;
         await new Promise(resolve => setTimeout(resolve, RETRY_MS));
       }
     }
-    drop(client);
+    destroyConnection(client);
   }
 }
 
-function silence(ms: number | null): Promise<'silent'> {
+function timeoutAfter(ms: number | null): Promise<'silent'> {
   return new Promise(resolve => {
     if (ms !== null) setTimeout(() => resolve('silent'), ms).unref();
   });
 }
 
 /** Destroys the socket instead of closing it gracefully, which would hang on a stopped server. */
-function drop(client: pg.Client | null): void {
+function destroyConnection(client: pg.Client | null): void {
   if (client === null) return;
   const { stream } = (client as unknown as { connection: { stream: { destroy(): void } } }).connection;
   stream.destroy();

@@ -1,7 +1,7 @@
 // The event queue of the fleet simulation.
 
 /** A binary min-heap of values ordered by time. */
-export class Agenda<T> {
+export class EventQueue<T> {
   readonly #times: number[] = [];
   readonly #values: T[] = [];
 
@@ -31,21 +31,21 @@ export class Agenda<T> {
     if (time === undefined || this.#times.length === 0) return first;
     this.#times[0] = time;
     this.#values[0] = value as T;
-    this.#sink();
+    this.#siftDown();
     return first;
   }
 
-  #sink(): void {
+  #siftDown(): void {
     let at = 0;
     for (;;) {
       const left = at * 2 + 1;
       const right = left + 1;
-      let least = at;
-      if (left < this.#times.length && (this.#times[left] as number) < (this.#times[least] as number)) least = left;
-      if (right < this.#times.length && (this.#times[right] as number) < (this.#times[least] as number)) least = right;
-      if (least === at) return;
-      this.#swap(at, least);
-      at = least;
+      let smallest = at;
+      if (left < this.#times.length && (this.#times[left] as number) < (this.#times[smallest] as number)) smallest = left;
+      if (right < this.#times.length && (this.#times[right] as number) < (this.#times[smallest] as number)) smallest = right;
+      if (smallest === at) return;
+      this.#swap(at, smallest);
+      at = smallest;
     }
   }
 

@@ -2,25 +2,25 @@
 
 import {
   DEFAULT_READ_POLICY,
-  newReplica,
+  newReplicaState,
   newRouterCausality,
   newSessionCausality,
-  noteCommit,
-  noteFloor,
-  noteReplicaRead,
+  recordCommit,
+  recordPrimaryPosition,
+  recordReplicaRead,
   observeReplay,
-  probeSent,
+  recordProbeSent,
   type ReplicaState,
   type RoutableServer,
   type RouterView,
-  recordFinish,
-  recordStart,
-  routerView,
+  recordRequestFinish,
+  recordRequestStart,
+  buildRouterView,
   type SessionCausality,
 } from '@understudy/core/routing';
 import { median } from '../lib/stats.ts';
-import { Agenda } from './agenda.ts';
-import { type Chosen, type Policy, POLICIES, type PolicyName } from './policies.ts';
+import { EventQueue } from './agenda.ts';
+import { type PolicyDecision, type Policy, POLICIES, type PolicyName } from './policies.ts';
 import { exponential, seededRandom, zipf } from './random.ts';
 
 export interface FleetPlan {
@@ -93,7 +93,7 @@ interface Read {
   readonly arrivedMs: number;
   sentMs: number;
   /** The server's replay position when the read took its snapshot. */
-  sees: bigint;
+  snapshotLsn: bigint;
 }
 
 /** A client connection, which runs one statement at a time. */
@@ -103,7 +103,7 @@ interface Session {
   seen: bigint;
 }
 
-type Happening =
+type SimulationEvent =
   | { readonly kind: 'read'; readonly read: Read }
   | { readonly kind: 'done'; readonly server: Server; readonly read: Read }
   | { readonly kind: 'probe-answer'; readonly number: number; readonly lsn: bigint }
@@ -115,9 +115,9 @@ const ROUND_TRIP_MS = 0.5;
 /** Interval at which the replicas' positions are probed. */
 const POLL_MS = 2;
 /** A read that waits for freshness is routed again after this long. */
-const AGAIN_MS = 0.5;
+const RETRY_MS = 0.5;
 /** Only every nth decision is timed, because reading the clock costs as much as a decision. */
-const TIMED = 16;
+const TIMING_INTERVAL = 16;
 
 /** Simulates a fleet, its clients and one router until all reads complete. A run is determined by its seed. */
 export class Fleet {
@@ -129,14 +129,14 @@ export class Fleet {
   /** Each client's idle connections. */
   readonly #idle = new Map<number, Session[]>();
   readonly #view: RouterView;
-  readonly #agenda = new Agenda<Happening>();
+  readonly #events = new EventQueue<SimulationEvent>();
   /** The primary's position. `#written` holds its history, which the replicas replay. */
   #lsn = 1n;
   readonly #written: { readonly atMs: number; readonly lsn: bigint }[] = [];
   #nowMs = 0;
   #probing = false;
   readonly #latencies: Float64Array;
-  #answered = 0;
+  #completed = 0;
   #stale = 0;
   #onPrimary = 0;
   readonly #served: Uint32Array;
@@ -148,9 +148,9 @@ export class Fleet {
     this.#random = seededRandom(plan.seed);
     const servers = Array.from({ length: plan.replicas }, (_, i) => routable(i + 2));
     const topology = { term: 1, primary: { kind: 'open', server: routable(1) }, replicas: servers, history: [] } as const;
-    const states = servers.map(server => newReplica(server, 0, 'warm'));
+    const states = servers.map(server => newReplicaState(server, 0, 'warm'));
     const causality = newRouterCausality();
-    this.#view = routerView({ topology, replicas: states, primary: null, causality, policy: DEFAULT_READ_POLICY });
+    this.#view = buildRouterView({ topology, replicas: states, primary: null, causality, policy: DEFAULT_READ_POLICY });
     this.#servers = states.map((state, i) => ({
       index: i,
       state,
@@ -161,7 +161,7 @@ export class Fleet {
       stoppedUntilMs: 0,
     }));
     for (const server of this.#servers) this.#byState.set(server.state, server);
-    noteFloor(causality, probeSent(causality.probes), { timeline: 1, lsn: this.#lsn }, topology);
+    recordPrimaryPosition(causality, recordProbeSent(causality.probes), { timeline: 1, lsn: this.#lsn }, topology);
     this.#policy = POLICIES[plan.policy](this.#view, this.#random);
     this.#latencies = new Float64Array(plan.reads);
     this.#served = new Uint32Array(plan.replicas);
@@ -170,24 +170,24 @@ export class Fleet {
   run(): FleetOutcome {
     const { reads, clients, readsPerWrite } = this.#plan;
     const drawClient = zipf(clients, 1);
-    const betweenMs = this.#betweenArrivalsMs();
+    const interarrivalMs = this.#meanInterarrivalMs();
     let arrivalMs = 0;
     let arrived = 0;
     this.#poll();
-    this.#agenda.add(this.#plan.burstEveryMs, { kind: 'burst' });
-    while (this.#answered < reads) {
-      if (arrived < reads && arrivalMs <= this.#agenda.nextMs) {
+    this.#events.add(this.#plan.burstEveryMs, { kind: 'burst' });
+    while (this.#completed < reads) {
+      if (arrived < reads && arrivalMs <= this.#events.nextMs) {
         this.#nowMs = arrivalMs;
         const client = drawClient(this.#random);
         const session = this.#session(client);
         if (this.#random() * readsPerWrite < 1) this.#write(session);
-        this.#choose({ client, session, arrivedMs: arrivalMs, sentMs: 0, sees: 0n });
+        this.#choose({ client, session, arrivedMs: arrivalMs, sentMs: 0, snapshotLsn: 0n });
         arrived += 1;
-        arrivalMs += exponential(betweenMs, this.#random);
+        arrivalMs += exponential(interarrivalMs, this.#random);
         continue;
       }
-      this.#nowMs = this.#agenda.nextMs;
-      this.#happen(this.#agenda.take() as Happening);
+      this.#nowMs = this.#events.nextMs;
+      this.#handleEvent(this.#events.take() as SimulationEvent);
     }
     return {
       latenciesMs: this.#latencies.sort(),
@@ -200,7 +200,7 @@ export class Fleet {
     };
   }
 
-  #betweenArrivalsMs(): number {
+  #meanInterarrivalMs(): number {
     const { load, slots } = this.#plan;
     const perMs = this.#servers.reduce((sum, server) => sum + slots / server.meanMs, 0);
     return 1 / (perMs * load);
@@ -216,94 +216,94 @@ export class Fleet {
     else idle.push(session);
   }
 
-  #happen(happening: Happening): void {
-    switch (happening.kind) {
+  #handleEvent(event: SimulationEvent): void {
+    switch (event.kind) {
       case 'read':
-        return this.#choose(happening.read);
+        return this.#choose(event.read);
       case 'done':
-        return this.#done(happening.server, happening.read);
+        return this.#finishRead(event.server, event.read);
       case 'probe-answer':
         this.#probing = false;
-        return noteFloor(this.#view.causality, happening.number, { timeline: 1, lsn: happening.lsn }, this.#view.topology);
+        return recordPrimaryPosition(this.#view.causality, event.number, { timeline: 1, lsn: event.lsn }, this.#view.topology);
       case 'poll':
         return this.#poll();
       case 'burst':
         return this.#burst();
       default:
-        return happening satisfies never;
+        return event satisfies never;
     }
   }
 
   #write(session: Session): void {
     this.#lsn += 100n;
     this.#written.push({ atMs: this.#nowMs, lsn: this.#lsn });
-    noteCommit(this.#view.causality, session.causality);
+    recordCommit(this.#view.causality, session.causality);
     session.seen = this.#lsn;
   }
 
   #choose(read: Read): void {
     const { causality, seen } = read.session;
     const waitedMs = this.#nowMs - read.arrivedMs;
-    const timed = this.#decisions % TIMED === 0;
+    const timed = this.#decisions % TIMING_INTERVAL === 0;
     const before = timed ? process.hrtime.bigint() : 0n;
-    const chosen = this.#policy.choose(causality, seen, waitedMs, this.#nowMs);
+    const decision = this.#policy.choose(causality, seen, waitedMs, this.#nowMs);
     if (timed) this.#timesNs.push(Number(process.hrtime.bigint() - before));
     this.#decisions += 1;
-    this.#follow(chosen, read);
+    this.#applyDecision(decision, read);
   }
 
-  #follow(chosen: Chosen, read: Read): void {
-    switch (chosen.kind) {
+  #applyDecision(decision: PolicyDecision, read: Read): void {
+    switch (decision.kind) {
       case 'replica':
-        return this.#send(this.#byState.get(chosen.replica) as Server, read);
+        return this.#send(this.#byState.get(decision.replica) as Server, read);
       case 'primary':
         this.#onPrimary += 1;
         this.#release(read);
         return this.#record(this.#nowMs - read.arrivedMs + this.#plan.serviceMs);
       case 'wait':
-        if (chosen.for === 'probe') this.#probe();
-        return this.#agenda.add(this.#nowMs + AGAIN_MS, { kind: 'read', read });
+        if (decision.for === 'probe') this.#probe();
+        return this.#events.add(this.#nowMs + RETRY_MS, { kind: 'read', read });
       default:
-        return chosen satisfies never;
+        return decision satisfies never;
     }
   }
 
   #probe(): void {
     if (this.#probing) return;
     this.#probing = true;
-    const number = probeSent(this.#view.causality.probes);
-    this.#agenda.add(this.#nowMs + ROUND_TRIP_MS, { kind: 'probe-answer', number, lsn: this.#lsn });
+    const number = recordProbeSent(this.#view.causality.probes);
+    this.#events.add(this.#nowMs + ROUND_TRIP_MS, { kind: 'probe-answer', number, lsn: this.#lsn });
   }
 
   #send(server: Server, read: Read): void {
-    recordStart(server.state);
+    recordRequestStart(server.state);
     read.sentMs = this.#nowMs;
     this.#served[server.index] = (this.#served[server.index] as number) + 1;
-    if (server.busy < this.#plan.slots) this.#work(server, read);
+    if (server.busy < this.#plan.slots) this.#startRead(server, read);
     else server.queue.push(read);
   }
 
-  #work(server: Server, read: Read): void {
+  #startRead(server: Server, read: Read): void {
     server.busy += 1;
-    read.sees = server.replayed;
-    if (read.sees < read.session.seen) this.#stale += 1;
-    this.#agenda.add(this.#nowMs + exponential(server.meanMs, this.#random), { kind: 'done', server, read });
+    read.snapshotLsn = server.replayed;
+    if (read.snapshotLsn < read.session.seen) this.#stale += 1;
+    this.#events.add(this.#nowMs + exponential(server.meanMs, this.#random), { kind: 'done', server, read });
   }
 
-  #done(server: Server, read: Read): void {
+  #finishRead(server: Server, read: Read): void {
     server.busy -= 1;
     const next = server.queue.shift();
-    if (next !== undefined) this.#work(server, next);
-    recordFinish(server.state, this.#nowMs - read.sentMs, this.#nowMs);
-    noteReplicaRead(server.state, read.session.causality);
-    if (read.sees > read.session.seen) read.session.seen = read.sees;
+    if (next !== undefined) this.#startRead(server, next);
+    recordRequestFinish(server.state, this.#nowMs - read.sentMs, this.#nowMs);
+    recordReplicaRead(server.state, read.session.causality);
+    if (read.snapshotLsn > read.session.seen) read.session.seen = read.snapshotLsn;
     this.#release(read);
     this.#record(this.#nowMs - read.arrivedMs);
   }
 
   #record(latencyMs: number): void {
-    this.#latencies[this.#answered] = latencyMs;
-    this.#answered += 1;
+    this.#latencies[this.#completed] = latencyMs;
+    this.#completed += 1;
   }
 
   /** Advances each replica's replay and reports its position to the router. */
@@ -312,12 +312,12 @@ export class Fleet {
     const replayable = this.#writtenBefore(this.#nowMs - lagMs);
     for (const server of this.#servers) {
       if (server.stoppedUntilMs <= this.#nowMs) server.replayed = replayable;
-      const probe = probeSent(server.state.probes);
+      const probe = recordProbeSent(server.state.probes);
       const position = { timeline: 1, lsn: server.replayed };
       const seen = { position, primaryLsn: this.#lsn, lagMs, replayPaused: false, probe };
       observeReplay(server.state, seen, this.#nowMs, this.#view.policy.balance);
     }
-    this.#agenda.add(this.#nowMs + POLL_MS, { kind: 'poll' });
+    this.#events.add(this.#nowMs + POLL_MS, { kind: 'poll' });
   }
 
   #writtenBefore(atMs: number): bigint {
@@ -336,7 +336,7 @@ export class Fleet {
       const server = this.#servers[(from + i) % this.#servers.length] as Server;
       server.stoppedUntilMs = this.#nowMs + this.#plan.burstMs;
     }
-    this.#agenda.add(this.#nowMs + this.#plan.burstEveryMs, { kind: 'burst' });
+    this.#events.add(this.#nowMs + this.#plan.burstEveryMs, { kind: 'burst' });
   }
 }
 

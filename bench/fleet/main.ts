@@ -3,7 +3,7 @@
 //     npm run bench:fleet -- [--replicas 1000] [--reads 400000] [--load 0.7] [--seed 1] [--out DIR]
 
 import { parseArgs } from 'node:util';
-import { markdownTable, publish } from '../lib/publish.ts';
+import { markdownTable, publishResults } from '../lib/publish.ts';
 import { quantile } from '../lib/stats.ts';
 import { DEFAULT_PLAN, Fleet, type FleetOutcome, type FleetPlan } from './fleet.ts';
 import { POLICY_NAMES } from './policies.ts';
@@ -36,7 +36,7 @@ function imbalance({ served, slow }: FleetOutcome): number {
 
 const ms = (value: number): string => value.toFixed(value < 10 ? 2 : 1);
 
-const HEAD = ['policy', 'p50 ms', 'p99 ms', 'p99.9 ms', 'max ms', 'busiest', 'stale', 'primary', 'ns/choice'];
+const HEADER = ['policy', 'p50 ms', 'p99 ms', 'p99.9 ms', 'max ms', 'busiest', 'stale', 'primary', 'ns/choice'];
 const rows = POLICY_NAMES.map(policy => {
   const outcome = new Fleet({ ...plan, policy }).run();
   const latencies = [0.5, 0.99, 0.999, 1].map(share => ms(quantile([...outcome.latenciesMs], share)));
@@ -44,7 +44,7 @@ const rows = POLICY_NAMES.map(policy => {
   process.stderr.write(`${policy}\n`);
   return [policy, ...latencies, ...counts, outcome.decisionNs.toFixed(0)];
 });
-const what = `${plan.replicas} replicas, ${plan.clients} clients, ${plan.reads} reads at ${plan.load * 100} % of what the replicas can bear, seed ${plan.seed}.`;
-const words = `${what}\n\n${markdownTable([HEAD, ...rows])}`;
-process.stdout.write(words);
-publish(values.out, 'fleet', { plan, rows: rows.map(row => Object.fromEntries(row.map((cell, i) => [HEAD[i], cell]))) }, words);
+const summary = `${plan.replicas} replicas, ${plan.clients} clients, ${plan.reads} reads at ${plan.load * 100} % of what the replicas can bear, seed ${plan.seed}.`;
+const markdown = `${summary}\n\n${markdownTable([HEADER, ...rows])}`;
+process.stdout.write(markdown);
+publishResults(values.out, 'fleet', { plan, rows: rows.map(row => Object.fromEntries(row.map((cell, i) => [HEADER[i], cell]))) }, markdown);

@@ -1,15 +1,15 @@
 // The load-balancing policies that the fleet simulation compares.
 
-import { choose, type ReplicaState, type RouterView, type SessionCausality } from '@understudy/core/routing';
+import { chooseServer, type ReplicaState, type RouterView, type SessionCausality } from '@understudy/core/routing';
 
-export type Chosen =
+export type PolicyDecision =
   | { readonly kind: 'replica'; readonly replica: ReplicaState }
   | { readonly kind: 'primary' }
   | { readonly kind: 'wait'; readonly for: 'probe' | 'replay' };
 
 /** Chooses a server for a read whose session has already seen the position `seen`. */
 export interface Policy {
-  choose(session: SessionCausality, seen: bigint, waitedMs: number, nowMs: number): Chosen;
+  choose(session: SessionCausality, seen: bigint, waitedMs: number, nowMs: number): PolicyDecision;
 }
 
 export const POLICY_NAMES = ['understudy', 'random', 'round-robin', 'least-connections'] as const;
@@ -18,8 +18,8 @@ export type PolicyName = (typeof POLICY_NAMES)[number];
 /** The baseline policies are given the session's required position for free, whereas Understudy has to probe for it, so that only the balancing is compared. They wait indefinitely for a fresh replica. */
 export const POLICIES: Readonly<Record<PolicyName, (view: RouterView, random: () => number) => Policy>> = {
   understudy: (view, random) => ({
-    choose(session, _seen, waitedMs, nowMs): Chosen {
-      const choice = choose(view, { demand: 'replica', wish: 'auto', level: { kind: 'session' }, waitedMs }, session, nowMs, random);
+    choose(session, _seen, waitedMs, nowMs): PolicyDecision {
+      const choice = chooseServer(view, { demand: 'replica', preference: 'auto', level: { kind: 'session' }, waitedMs }, session, nowMs, random);
       switch (choice.kind) {
         case 'replica':
           return choice;
@@ -43,7 +43,7 @@ export const POLICIES: Readonly<Record<PolicyName, (view: RouterView, random: ()
     return firstFresh(view, () => turn++ % view.candidates.length);
   },
   'least-connections': view => ({
-    choose(_session, seen): Chosen {
+    choose(_session, seen): PolicyDecision {
       let best: ReplicaState | null = null;
       for (const replica of view.candidates) {
         if (replica.position.lsn >= seen && (best === null || replica.inFlight < best.inFlight)) best = replica;
@@ -56,7 +56,7 @@ export const POLICIES: Readonly<Record<PolicyName, (view: RouterView, random: ()
 /** Returns a policy that uses the first fresh replica among those that `propose` suggests. */
 function firstFresh({ candidates }: RouterView, propose: () => number): Policy {
   return {
-    choose(_session, seen): Chosen {
+    choose(_session, seen): PolicyDecision {
       for (let i = 0; i < candidates.length; i++) {
         const replica = candidates[propose()] as ReplicaState;
         if (replica.position.lsn >= seen) return { kind: 'replica', replica };

@@ -10,12 +10,12 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { BIN } from '../../test/support/cluster.ts';
+import { UNDERSTUDY_BIN } from '../../test/support/cluster.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import { run } from '../../test/support/program.ts';
 import { until } from '../../test/support/wait.ts';
-import { cpuMicroseconds, processTable } from '../lib/process-times.ts';
-import { markdownTable, publish } from '../lib/publish.ts';
+import { cpuMicroseconds, readProcessTable } from '../lib/process-times.ts';
+import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
 
 const { values } = parseArgs({
@@ -28,9 +28,9 @@ const { values } = parseArgs({
   },
 });
 
-type Shares = Readonly<Record<'agents' | 'servers' | 'router' | 'supervisor' | 'all', number>>;
+type CpuShares = Readonly<Record<'agents' | 'servers' | 'router' | 'supervisor' | 'all', number>>;
 
-async function measure(bin: string): Promise<Shares> {
+async function measure(bin: string): Promise<CpuShares> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-idle-'));
   // PostgreSQL's system account must be able to traverse the directory.
   chmodSync(directory, 0o755);
@@ -43,12 +43,12 @@ async function measure(bin: string): Promise<Shares> {
   await command('up', '--detach', '--json', '--port', String(await freePort()), '--http-port', String(http));
   try {
     const status = await until('a healthy cluster', async () => {
-      const answer = await fetch(`http://127.0.0.1:${http}/status`).catch(() => null);
-      const told = answer === null ? null : ((await answer.json()) as StatusDocument);
-      return told?.verdict === 'healthy' ? told : null;
+      const response = await fetch(`http://127.0.0.1:${http}/status`).catch(() => null);
+      const document = response === null ? null : ((await response.json()) as StatusDocument);
+      return document?.verdict === 'healthy' ? document : null;
     });
     await sleep(Number(values.settle) * 1000);
-    return await watch(status, supervisorPid(data));
+    return await sampleCpu(status, supervisorPid(data));
   } finally {
     await command('down');
     rmSync(directory, { recursive: true, force: true });
@@ -58,39 +58,39 @@ async function measure(bin: string): Promise<Shares> {
 const supervisorPid = (data: string): number =>
   (JSON.parse(readFileSync(join(data, 'run', 'supervisor.json'), 'utf8')) as { pid: number }).pid;
 
-async function watch({ members, router }: StatusDocument, supervisor: number): Promise<Shares> {
+async function sampleCpu({ members, router }: StatusDocument, supervisor: number): Promise<CpuShares> {
   const servers = members.flatMap(({ postmasterPid }) => postmasterPid ?? []);
-  const spent = (): readonly number[] => {
-    const table = processTable();
+  const readCpuTimes = (): readonly number[] => {
+    const table = readProcessTable();
     return [
       cpuMicroseconds(table, [supervisor]),
       cpuMicroseconds(table, servers),
       cpuMicroseconds(table, [router.pid ?? 0]),
-      own(table, supervisor),
+      ownCpuMicroseconds(table, supervisor),
     ];
   };
-  const [before, beganAtMs] = [spent(), performance.now()];
+  const [before, beganAtMs] = [readCpuTimes(), performance.now()];
   await sleep(Number(values.seconds) * 1000);
-  const after = spent();
+  const after = readCpuTimes();
   const microseconds = (performance.now() - beganAtMs) * 1000;
-  const [all, ofServers, ofRouter, ofSupervisor] = after.map((value, i) => ((value - before[i]!) / microseconds) * 100) as [
+  const [all, serverShare, routerShare, supervisorShare] = after.map((value, i) => ((value - before[i]!) / microseconds) * 100) as [
     number,
     number,
     number,
     number,
   ];
-  return { agents: all - ofServers - ofRouter - ofSupervisor, servers: ofServers, router: ofRouter, supervisor: ofSupervisor, all };
+  return { agents: all - serverShare - routerShare - supervisorShare, servers: serverShare, router: routerShare, supervisor: supervisorShare, all };
 }
 
 /** Returns a process's CPU time without that of its descendants. */
-function own(table: ReturnType<typeof processTable>, pid: number): number {
+function ownCpuMicroseconds(table: ReturnType<typeof readProcessTable>, pid: number): number {
   const children = [...table].flatMap(([child, { parent }]) => (parent === pid ? [child] : []));
   return cpuMicroseconds(table, [pid]) - cpuMicroseconds(table, children);
 }
 
-const builds: Record<string, string> = { 'this build': BIN };
+const builds: Record<string, string> = { 'this build': UNDERSTUDY_BIN };
 if (values.against !== undefined) builds[values.against] = join(values.against, 'packages/server/bin/understudy.mjs');
-const seen: Record<string, Shares[]> = {};
+const seen: Record<string, CpuShares[]> = {};
 for (let round = 0; round < Number(values.rounds); round++) {
   for (const [name, bin] of Object.entries(builds)) {
     const shares = await measure(bin);
@@ -102,4 +102,4 @@ const PARTS = ['agents', 'servers', 'router', 'supervisor', 'all'] as const;
 const rows = Object.entries(seen).map(([name, rounds]) => [name, ...PARTS.map(part => median(rounds.map(each => each[part])).toFixed(1))]);
 const table = markdownTable([['% of a core', ...PARTS], ...rows]);
 process.stdout.write(table);
-publish(values.out, 'idle', { seen }, table);
+publishResults(values.out, 'idle', { seen }, table);

@@ -1,7 +1,7 @@
 // Draws the report's line charts as SVG.
 
 import { PEERS, type PeerName } from '../peers/peer.ts';
-import { valueOf } from './cell.ts';
+import { medianValue } from './cell.ts';
 import type { Report } from './report.ts';
 
 const COLOURS: Readonly<Record<PeerName, string>> = {
@@ -35,7 +35,7 @@ const LEFT = 50;
 const TOP = 40;
 
 /** Returns an SVG with line chart panels side by side and one shared legend. */
-export function lineChart(heading: string, below: string, panels: readonly Panel[]): string {
+export function lineChart(heading: string, caption: string, panels: readonly Panel[]): string {
   const width = panels.length * (WIDTH + LEFT + 10) + 10;
   const height = TOP + HEIGHT + 80;
   const names = [...new Map(panels.flatMap(panel => panel.series.map(s => [s.name, s.colour] as const)))];
@@ -49,7 +49,7 @@ export function lineChart(heading: string, below: string, panels: readonly Panel
     `<rect width="${width}" height="${height}" fill="#ffffff"/>`,
     `<text x="10" y="18" font-size="13" font-weight="600">${escapeXml(heading)}</text>`,
     ...drawn,
-    `<text x="${LEFT}" y="${height - 36}" fill="#6b7280">${escapeXml(below)}</text>`,
+    `<text x="${LEFT}" y="${height - 36}" fill="#6b7280">${escapeXml(caption)}</text>`,
     ...legend,
     '</svg>',
     '',
@@ -61,12 +61,12 @@ function drawPanel({ title, xs, series }: Panel): string {
   const x = (i: number): number => (xs.length === 1 ? WIDTH / 2 : (i * WIDTH) / (xs.length - 1));
   const y = (value: number): number => HEIGHT - (value / top) * HEIGHT;
   const parts = [`<text x="0" y="-8" font-weight="600">${escapeXml(title)}</text>`];
-  const ticks = ticksUpTo(top);
+  const ticks = tickCount(top);
   for (let i = 0; i <= ticks; i++) {
     const share = i / ticks;
     const at = y(top * share);
     parts.push(`<line x1="0" x2="${WIDTH}" y1="${at}" y2="${at}" stroke="#e5e7eb"/>`);
-    parts.push(`<text x="-6" y="${at + 4}" text-anchor="end" fill="#6b7280">${short(top * share)}</text>`);
+    parts.push(`<text x="-6" y="${at + 4}" text-anchor="end" fill="#6b7280">${formatTick(top * share)}</text>`);
   }
   for (const [i, label] of xs.entries())
     parts.push(`<text x="${x(i)}" y="${HEIGHT + 16}" text-anchor="middle" fill="#6b7280">${escapeXml(label)}</text>`);
@@ -85,12 +85,12 @@ export function niceCeiling(value: number): number {
 }
 
 /** Returns a number of ticks that gives round labels. */
-function ticksUpTo(top: number): number {
+function tickCount(top: number): number {
   const leading = Number((top / 10 ** Math.floor(Math.log10(top))).toFixed(1));
   return leading === 3 ? 3 : leading === 2 || leading === 4 ? 4 : 5;
 }
 
-const short = (value: number): string => (value >= 1000 ? `${Number((value / 1000).toFixed(1))}k` : String(Number(value.toFixed(1))));
+const formatTick = (value: number): string => (value >= 1000 ? `${Number((value / 1000).toFixed(1))}k` : String(Number(value.toFixed(1))));
 
 const escapeXml = (text: string): string => text.replace(/&/g, '&amp;').replace(/</g, '&lt;').replace(/>/g, '&gt;');
 
@@ -105,11 +105,11 @@ export function pointsChart(report: Report): string {
       colour: COLOURS[name],
       values: clients.map(count => {
         const cell = report.cells[`points-${mode}-${count}`];
-        return cell === undefined ? null : valueOf(cell, name);
+        return cell === undefined ? null : medianValue(cell, name);
       }),
     })).filter(series => series.values.some(value => value !== null)),
   }));
   const { machine, postgres } = report;
-  const below = `clients; ${machine.cores} cores, all of it on one machine, PostgreSQL ${postgres}`;
-  return lineChart('Point reads a second (pgbench -S), medians of interleaved rounds', below, panels);
+  const caption = `clients; ${machine.cores} cores, all of it on one machine, PostgreSQL ${postgres}`;
+  return lineChart('Point reads a second (pgbench -S), medians of interleaved rounds', caption, panels);
 }

@@ -5,19 +5,19 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { BIN } from '../../test/support/cluster.ts';
+import { UNDERSTUDY_BIN } from '../../test/support/cluster.ts';
 import { run } from '../../test/support/program.ts';
 import { until } from '../../test/support/wait.ts';
 import type { Endpoint } from '../peers/peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
-import { pgbench } from './pgbench.ts';
+import { runPgbench } from './pgbench.ts';
 
 /** pgbench scale factor, 100,000 accounts each. The data fits in memory, so that the benchmark measures routers and not disks. */
 const SCALE = 10;
 const WARM_UP_SECONDS = 2;
-const START_LIMIT_MS = 120_000;
+const START_TIMEOUT_MS = 120_000;
 /** The servers are saturated or CPU-capped on purpose, and their slowness must not trigger a failover. These settings do not affect routing. */
-const PATIENCE = {
+const RELAXED_FAILOVER_TIMEOUTS = {
   UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS: '60000',
   UNDERSTUDY_FAILOVER_LEASE_MS: '60000',
   UNDERSTUDY_FAILOVER_STREAM_VETO_MS: '60000',
@@ -25,11 +25,11 @@ const PATIENCE = {
 };
 
 /** The cluster's only non-default PostgreSQL setting: enough connections for the largest scenario, while several peers keep theirs open. */
-export const BENCH_SETTINGS: ClusterPlan['postgres'] = { max_connections: 2500 };
+export const BENCH_SETTINGS: BenchClusterOptions['postgres'] = { max_connections: 2500 };
 
-export interface ClusterPlan {
+export interface BenchClusterOptions {
   /** A directory that is kept for the next run. Null uses a temporary one. */
-  readonly kept: string | null;
+  readonly keptDirectory: string | null;
   readonly replicas: number;
   /** PostgreSQL settings that differ from Understudy's defaults. */
   readonly postgres: Readonly<Record<string, string | number>>;
@@ -47,26 +47,26 @@ interface Ports {
 export class BenchCluster {
   readonly directory: string;
   readonly #ports: Ports;
-  readonly #plan: ClusterPlan;
+  readonly #options: BenchClusterOptions;
   #status: StatusDocument | null = null;
   #password = '';
 
-  private constructor(directory: string, ports: Ports, plan: ClusterPlan) {
+  private constructor(directory: string, ports: Ports, options: BenchClusterOptions) {
     this.directory = directory;
     this.#ports = ports;
-    this.#plan = plan;
+    this.#options = options;
   }
 
-  static async start(plan: ClusterPlan): Promise<BenchCluster> {
-    const directory = plan.kept ?? mkdtempSync(join(tmpdir(), 'understudy-bench-'));
+  static async start(options: BenchClusterOptions): Promise<BenchCluster> {
+    const directory = options.keptDirectory ?? mkdtempSync(join(tmpdir(), 'understudy-bench-'));
     mkdirSync(directory, { recursive: true });
     // The system accounts of PostgreSQL and PgBouncer must be able to traverse the directory.
     chmodSync(directory, 0o755);
-    const cluster = new BenchCluster(directory, await portsOf(directory), plan);
+    const cluster = new BenchCluster(directory, await loadOrAllocatePorts(directory), options);
     try {
       cluster.#configure();
       await cluster.#up();
-      await cluster.#fill();
+      await cluster.#loadPgbenchData();
     } catch (error) {
       await cluster.stop();
       throw error;
@@ -88,11 +88,11 @@ export class BenchCluster {
 
   /** Process ID of the proxy. */
   get routerPid(): number {
-    return this.#known.router.pid ?? 0;
+    return this.#currentStatus.router.pid ?? 0;
   }
 
   get postmasterPids(): readonly number[] {
-    return this.#known.members.flatMap(member => member.postmasterPid ?? []);
+    return this.#currentStatus.members.flatMap(member => member.postmasterPid ?? []);
   }
 
   get replicaPids(): readonly number[] {
@@ -101,33 +101,33 @@ export class BenchCluster {
 
   /** Adds or removes replicas while the cluster runs, until it has this many. */
   async resizeTo(replicas: number): Promise<void> {
-    for (let there = this.replicas.length; there !== replicas; there = this.replicas.length) {
-      if (there < replicas) await this.#command('replica', 'add', '--json');
+    for (let count = this.replicas.length; count !== replicas; count = this.replicas.length) {
+      if (count < replicas) await this.#command('replica', 'add', '--json');
       else await this.#command('replica', 'remove', this.#members('replica').at(-1)?.id ?? '', '--yes', '--json');
-      const target = there < replicas ? there + 1 : there - 1;
-      this.#status = await until(`a healthy cluster of ${target} replicas`, () => this.#healthy(target), START_LIMIT_MS);
+      const target = count < replicas ? count + 1 : count - 1;
+      this.#status = await until(`a healthy cluster of ${target} replicas`, () => this.#fetchStatusIfHealthy(target), START_TIMEOUT_MS);
     }
-    await this.#caughtUp();
+    await this.#waitForReplicas();
   }
 
   /** Warms up the JIT compiler, as it would be in a router under production load. */
   async warmUp(): Promise<void> {
     for (const mode of ['simple', 'extended', 'prepared'] as const)
-      await pgbench({ to: this.router, mode, clients: 8, seconds: WARM_UP_SECONDS, work: ['-S'] }, () => undefined);
+      await runPgbench({ to: this.router, mode, clients: 8, seconds: WARM_UP_SECONDS, work: ['-S'] }, () => undefined);
   }
 
   async stop(): Promise<void> {
     await this.#command('down');
-    if (this.#plan.kept === null) rmSync(this.directory, { recursive: true, force: true });
+    if (this.#options.keptDirectory === null) rmSync(this.directory, { recursive: true, force: true });
   }
 
-  get #known(): StatusDocument {
+  get #currentStatus(): StatusDocument {
     if (this.#status === null) throw new Error('the cluster has not been started');
     return this.#status;
   }
 
   #members(role: 'primary' | 'replica'): StatusDocument['members'] {
-    return this.#known.members.filter(member => member.role === role);
+    return this.#currentStatus.members.filter(member => member.role === role);
   }
 
   #endpoint(port: number): Endpoint {
@@ -136,26 +136,26 @@ export class BenchCluster {
 
   /** Writes the configuration file into the directory in which `up` runs. */
   #configure(): void {
-    const settings = Object.entries(this.#plan.postgres).map(([name, value]) => `  ${name}: ${value}\n`);
+    const settings = Object.entries(this.#options.postgres).map(([name, value]) => `  ${name}: ${value}\n`);
     if (settings.length > 0) writeFileSync(join(this.directory, 'understudy.yaml'), `postgres:\n${settings.join('')}`);
   }
 
   async #up(): Promise<void> {
     const { router, http } = this.#ports;
-    const replicas = String(this.#plan.replicas);
+    const replicas = String(this.#options.replicas);
     await this.#command('up', '--detach', '--json', '--port', String(router), '--http-port', String(http), '--replicas', replicas);
     this.#password = new URL((await this.#command('url')).trim()).password;
-    this.#status = await until('a healthy cluster', () => this.#healthy(this.#plan.replicas), START_LIMIT_MS);
+    this.#status = await until('a healthy cluster', () => this.#fetchStatusIfHealthy(this.#options.replicas), START_TIMEOUT_MS);
   }
 
-  async #healthy(replicas: number): Promise<StatusDocument | null> {
-    const answer = await fetch(`http://127.0.0.1:${this.#ports.http}/status`).catch(() => null);
-    const status = answer === null ? null : ((await answer.json()) as StatusDocument);
+  async #fetchStatusIfHealthy(replicas: number): Promise<StatusDocument | null> {
+    const response = await fetch(`http://127.0.0.1:${this.#ports.http}/status`).catch(() => null);
+    const status = response === null ? null : ((await response.json()) as StatusDocument);
     const running = status?.members.filter(member => member.role === 'replica' && member.state === 'running').length;
     return status?.verdict === 'healthy' && running === replicas ? status : null;
   }
 
-  async #fill(): Promise<void> {
+  async #loadPgbenchData(): Promise<void> {
     const [filled] = await this.query(this.primary, "SELECT to_regclass('pgbench_accounts') IS NOT NULL AS there");
     if (filled?.['there'] !== true) {
       const { host, port, user, password, database } = this.primary;
@@ -165,10 +165,10 @@ export class BenchCluster {
       // Otherwise a checkpoint would run during the first minutes of the measurement.
       await this.query(this.primary, 'CHECKPOINT');
     }
-    await this.#caughtUp();
+    await this.#waitForReplicas();
   }
 
-  async #caughtUp(): Promise<void> {
+  async #waitForReplicas(): Promise<void> {
     const [at] = await this.query(this.primary, 'SELECT pg_current_wal_insert_lsn() AS lsn');
     for (const replica of this.replicas) {
       const caughtUp = `SELECT pg_last_wal_replay_lsn() >= '${String(at?.['lsn'])}' AS yes`;
@@ -188,8 +188,8 @@ export class BenchCluster {
   }
 
   async #command(...args: string[]): Promise<string> {
-    const env = { ...PATIENCE, UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1' };
-    const [runtime, bin] = this.#plan.program ?? [process.execPath, BIN];
+    const env = { ...RELAXED_FAILOVER_TIMEOUTS, UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1' };
+    const [runtime, bin] = this.#options.program ?? [process.execPath, UNDERSTUDY_BIN];
     const outcome = await run(runtime, [bin, ...args, '--data', join(this.directory, 'data')], { cwd: this.directory, env });
     if (outcome.code !== 0) throw new Error(`understudy ${args[0]}: ${outcome.stderr}`);
     return outcome.stdout;
@@ -197,7 +197,7 @@ export class BenchCluster {
 }
 
 /** Returns the cluster's ports, which stay the same across starts in one directory. */
-async function portsOf(directory: string): Promise<Ports> {
+async function loadOrAllocatePorts(directory: string): Promise<Ports> {
   const file = join(directory, 'ports.json');
   if (existsSync(file)) return JSON.parse(readFileSync(file, 'utf8')) as Ports;
   const ports: Ports = { router: await freePort(), http: await freePort(), members: await freePort() };

@@ -12,7 +12,7 @@ export interface Machine {
   readonly distribution: string;
 }
 
-export function thisMachine(): Machine {
+export function describeMachine(): Machine {
   return {
     cpu: cpus()[0]?.model ?? 'unknown',
     cores: cpus().length,

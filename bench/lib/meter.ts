@@ -1,14 +1,14 @@
 // Measures the CPU time of the router, the servers and the load generator separately.
 
-import { cpuMicroseconds, processTable } from './process-times.ts';
+import { cpuMicroseconds, readProcessTable } from './process-times.ts';
 
 /** The process IDs whose CPU time is measured separately. */
-export interface Meters {
+export interface MeteredProcesses {
   readonly router: readonly number[];
   readonly servers: readonly number[];
 }
 
-export interface CpuUse {
+export interface CpuUsage {
   /** CPU time in microseconds. */
   readonly router: number;
   readonly servers: number;
@@ -17,26 +17,26 @@ export interface CpuUse {
 
 /** Measures the CPU time used since its construction. */
 export class CpuMeter {
-  readonly #meters: Meters;
+  readonly #processes: MeteredProcesses;
   readonly #load: readonly number[];
-  readonly #from: CpuUse;
+  readonly #baseline: CpuUsage;
 
-  constructor(meters: Meters, load: readonly number[]) {
-    this.#meters = meters;
+  constructor(processes: MeteredProcesses, load: readonly number[]) {
+    this.#processes = processes;
     this.#load = load;
-    this.#from = this.#read();
+    this.#baseline = this.#read();
   }
 
-  used(): CpuUse {
+  used(): CpuUsage {
     const now = this.#read();
-    return { router: now.router - this.#from.router, servers: now.servers - this.#from.servers, load: now.load - this.#from.load };
+    return { router: now.router - this.#baseline.router, servers: now.servers - this.#baseline.servers, load: now.load - this.#baseline.load };
   }
 
-  #read(): CpuUse {
-    const table = processTable();
+  #read(): CpuUsage {
+    const table = readProcessTable();
     return {
-      router: cpuMicroseconds(table, this.#meters.router),
-      servers: cpuMicroseconds(table, this.#meters.servers),
+      router: cpuMicroseconds(table, this.#processes.router),
+      servers: cpuMicroseconds(table, this.#processes.servers),
       load: cpuMicroseconds(table, this.#load),
     };
   }

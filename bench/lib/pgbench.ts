@@ -32,12 +32,12 @@ export interface PgbenchOutcome {
 }
 
 /** Fraction of transactions whose latency is logged. */
-const SAMPLED = 0.2;
+const LATENCY_SAMPLE_RATE = 0.2;
 /** A run that exceeds its planned duration by this much is killed. */
-const PATIENCE_MS = 60_000;
+const OVERRUN_TIMEOUT_MS = 60_000;
 
 /** Runs pgbench to completion, and calls `onSecond` for each progress report. Rejects with pgbench's error message if it fails. */
-export async function pgbench(run: PgbenchRun, onSecond: (progress: Progress, pid: number) => void): Promise<PgbenchOutcome> {
+export async function runPgbench(run: PgbenchRun, onSecond: (progress: Progress, pid: number) => void): Promise<PgbenchOutcome> {
   const logs = mkdtempSync(join(tmpdir(), 'understudy-bench-log-'));
   try {
     const { stdout, stderr, code } = await spawnPgbench(run, logs, onSecond);
@@ -59,7 +59,7 @@ export function threadsFor(clients: number): number {
   return Math.min(clients, 2);
 }
 
-function argumentsOf({ to, mode, clients, seconds, work }: PgbenchRun, logs: string): string[] {
+function buildArguments({ to, mode, clients, seconds, work }: PgbenchRun, logs: string): string[] {
   const where = ['-h', to.host, '-p', String(to.port), '-U', to.user];
   const load = [
     '-n',
@@ -74,7 +74,7 @@ function argumentsOf({ to, mode, clients, seconds, work }: PgbenchRun, logs: str
     '-P',
     '1',
   ];
-  return [...where, ...load, '-l', '--log-prefix', join(logs, 'log'), `--sampling-rate=${SAMPLED}`, ...work, to.database];
+  return [...where, ...load, '-l', '--log-prefix', join(logs, 'log'), `--sampling-rate=${LATENCY_SAMPLE_RATE}`, ...work, to.database];
 }
 
 function spawnPgbench(
@@ -83,10 +83,10 @@ function spawnPgbench(
   onSecond: (progress: Progress, pid: number) => void,
 ): Promise<{ stdout: string; stderr: string; code: number | null }> {
   return new Promise((resolve, reject) => {
-    const child = spawn('pgbench', argumentsOf(run, logs), {
+    const child = spawn('pgbench', buildArguments(run, logs), {
       env: { ...process.env, PGPASSWORD: run.to.password, PGCONNECT_TIMEOUT: '30' },
     });
-    const limit = setTimeout(() => child.kill('SIGKILL'), run.seconds * 1000 + PATIENCE_MS);
+    const timer = setTimeout(() => child.kill('SIGKILL'), run.seconds * 1000 + OVERRUN_TIMEOUT_MS);
     let stdout = '';
     let stderr = '';
     child.stdout.on('data', data => (stdout += data));
@@ -100,7 +100,7 @@ function spawnPgbench(
     });
     child.once('error', reject);
     child.once('close', code => {
-      clearTimeout(limit);
+      clearTimeout(timer);
       resolve({ stdout, stderr, code });
     });
   });
@@ -133,6 +133,6 @@ export function parseLatencies(log: string): number[] {
 /** Returns the line of pgbench's stderr that states the cause of a failure. */
 function firstError(stderr: string): string {
   const lines = stderr.trim().split('\n');
-  const complaint = lines.find(line => /error|fatal|panic/i.test(line)) ?? lines.at(-1) ?? '';
-  return complaint.replace(/^pgbench: /, '').slice(0, 300) || 'pgbench failed';
+  const errorLine = lines.find(line => /error|fatal|panic/i.test(line)) ?? lines.at(-1) ?? '';
+  return errorLine.replace(/^pgbench: /, '').slice(0, 300) || 'pgbench failed';
 }

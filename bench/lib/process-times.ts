@@ -3,7 +3,7 @@
 import { readdirSync, readFileSync } from 'node:fs';
 
 /** The unit of times in /proc is USER_HZ, which Linux fixes at 100 for user space. */
-const MICROSECONDS_A_TICK = 10_000;
+const MICROSECONDS_PER_TICK = 10_000;
 
 interface ProcessTimes {
   readonly parent: number;
@@ -26,29 +26,29 @@ export type ProcessTable = ReadonlyMap<number, ProcessTimes>;
 const MAX_READS = 20;
 
 /** Returns a snapshot of all processes. An exiting process's time passes to its parent, and would be missed if the parent was read earlier. The table is therefore read again until no process exited meanwhile. */
-export function processTable(): ProcessTable {
-  let table = readTable();
+export function readProcessTable(): ProcessTable {
+  let table = readSnapshot();
   for (let reads = 1; reads < MAX_READS; reads++) {
-    const there = new Set(pidsNow());
-    if ([...table.keys()].every(pid => there.has(pid)) && !table.hasGaps) break;
-    table = readTable();
+    const alive = new Set(listPids());
+    if ([...table.keys()].every(pid => alive.has(pid)) && !table.hasGaps) break;
+    table = readSnapshot();
   }
   return table;
 }
 
-function pidsNow(): number[] {
+function listPids(): number[] {
   return readdirSync('/proc').map(Number).filter(Number.isInteger);
 }
 
 /** One pass over /proc. `hasGaps` means that a listed process exited before it was read. */
-class Reading extends Map<number, ProcessTimes> {
+class ProcessSnapshot extends Map<number, ProcessTimes> {
   hasGaps = false;
 }
 
-function readTable(): Reading {
-  const table = new Reading();
-  for (const pid of pidsNow()) {
-    const times = parseStat(readOrNothing(`/proc/${pid}/stat`));
+function readSnapshot(): ProcessSnapshot {
+  const table = new ProcessSnapshot();
+  for (const pid of listPids()) {
+    const times = parseStat(readOrEmpty(`/proc/${pid}/stat`));
     if (times === null) table.hasGaps = true;
     else table.set(pid, times);
   }
@@ -56,7 +56,7 @@ function readTable(): Reading {
 }
 
 /** Returns these processes and all their descendants. */
-export function familyOf(table: ProcessTable, roots: readonly number[]): Set<number> {
+export function withDescendants(table: ProcessTable, roots: readonly number[]): Set<number> {
   const family = new Set(roots.filter(pid => table.has(pid)));
   const children = new Map<number, number[]>();
   for (const [pid, { parent }] of table) children.set(parent, [...(children.get(parent) ?? []), pid]);
@@ -67,21 +67,21 @@ export function familyOf(table: ProcessTable, roots: readonly number[]): Set<num
 /** Returns the CPU time of these processes and their descendants, including exited ones, in microseconds. */
 export function cpuMicroseconds(table: ProcessTable, roots: readonly number[]): number {
   let ticks = 0;
-  for (const pid of familyOf(table, roots)) ticks += table.get(pid)?.ticks ?? 0;
-  return ticks * MICROSECONDS_A_TICK;
+  for (const pid of withDescendants(table, roots)) ticks += table.get(pid)?.ticks ?? 0;
+  return ticks * MICROSECONDS_PER_TICK;
 }
 
 /** Returns the proportional set size (PSS) of these processes and their descendants, in bytes. */
 export function memoryBytes(roots: readonly number[]): number {
   let kilobytes = 0;
-  for (const pid of familyOf(processTable(), roots)) {
-    const line = /^Pss:\s+(\d+) kB/m.exec(readOrNothing(`/proc/${pid}/smaps_rollup`));
+  for (const pid of withDescendants(readProcessTable(), roots)) {
+    const line = /^Pss:\s+(\d+) kB/m.exec(readOrEmpty(`/proc/${pid}/smaps_rollup`));
     kilobytes += Number(line?.[1] ?? 0);
   }
   return kilobytes * 1024;
 }
 
-function readOrNothing(path: string): string {
+function readOrEmpty(path: string): string {
   try {
     return readFileSync(path, 'latin1');
   } catch {

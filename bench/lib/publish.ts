@@ -2,7 +2,7 @@
 
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { thisMachine } from './machine.ts';
+import { describeMachine } from './machine.ts';
 
 /** All benchmarks, in the order in which the report lists them. */
 const SECTIONS = {
@@ -22,10 +22,10 @@ export type Section = keyof typeof SECTIONS;
 const REPORT = 'report.md';
 
 /** Writes one benchmark's JSON and Markdown, and rebuilds the report from all results in the directory. */
-export function publish(directory: string, section: Section, numbers: object, markdown: string): void {
+export function publishResults(directory: string, section: Section, numbers: object, markdown: string): void {
   mkdirSync(directory, { recursive: true });
   const takenAt = new Date().toISOString();
-  writeFileSync(join(directory, `${section}.json`), `${JSON.stringify({ takenAt, machine: thisMachine(), ...numbers }, null, 1)}\n`);
+  writeFileSync(join(directory, `${section}.json`), `${JSON.stringify({ takenAt, machine: describeMachine(), ...numbers }, null, 1)}\n`);
   writeFileSync(join(directory, `${section}.md`), `${markdown.trimEnd()}\n`);
   const parts = Object.entries(SECTIONS).flatMap(([name, title]) => {
     const file = join(directory, `${name}.md`);

@@ -3,7 +3,7 @@
 import { connect, createServer, type Socket } from 'node:net';
 import type { AddressInfo } from 'node:net';
 
-interface Parcel {
+interface DelayedChunk {
   readonly dueMs: number;
   readonly to: Socket;
   readonly bytes: Buffer | null;
@@ -14,12 +14,12 @@ const STEP_MS = 0.1;
 const sleeper = new Int32Array(new SharedArrayBuffer(4));
 
 const [target, delay] = process.argv.slice(2).map(Number) as [number, number];
-const parcels: Parcel[] = [];
+const queue: DelayedChunk[] = [];
 let first = 0;
 let delivering = false;
 
 function send(to: Socket, bytes: Buffer | null): void {
-  parcels.push({ dueMs: performance.now() + delay / 2, to, bytes });
+  queue.push({ dueMs: performance.now() + delay / 2, to, bytes });
   if (delivering) return;
   delivering = true;
   setImmediate(deliver);
@@ -28,33 +28,33 @@ function send(to: Socket, bytes: Buffer | null): void {
 /** Delivers the chunks that are due, in order of arrival. */
 function deliver(): void {
   const now = performance.now();
-  let next = parcels[first];
+  let next = queue[first];
   while (next !== undefined && next.dueMs <= now) {
     if (next.bytes === null) next.to.end();
     else next.to.write(next.bytes);
     first += 1;
-    next = parcels[first];
+    next = queue[first];
   }
   if (next === undefined) {
-    parcels.length = 0;
+    queue.length = 0;
     first = 0;
     delivering = false;
     return;
   }
   if (first > 1024) {
-    parcels.splice(0, first);
+    queue.splice(0, first);
     first = 0;
   }
-  const left = next.dueMs - performance.now();
-  if (left > 2) {
-    setTimeout(deliver, Math.floor(left) - 1);
+  const remainingMs = next.dueMs - performance.now();
+  if (remainingMs > 2) {
+    setTimeout(deliver, Math.floor(remainingMs) - 1);
     return;
   }
-  if (left > 0) Atomics.wait(sleeper, 0, 0, Math.min(left, STEP_MS));
+  if (remainingMs > 0) Atomics.wait(sleeper, 0, 0, Math.min(remainingMs, STEP_MS));
   setImmediate(deliver);
 }
 
-function join(from: Socket, to: Socket): void {
+function forward(from: Socket, to: Socket): void {
   from.on('data', bytes => send(to, bytes as Buffer));
   from.on('end', () => send(to, null));
   from.on('error', () => to.destroy());
@@ -63,7 +63,7 @@ function join(from: Socket, to: Socket): void {
 
 const server = createServer({ noDelay: true }, client => {
   const upstream = connect({ host: '127.0.0.1', port: target, noDelay: true });
-  join(client, upstream);
-  join(upstream, client);
+  forward(client, upstream);
+  forward(upstream, client);
 });
 server.listen(0, '127.0.0.1', () => process.stdout.write(`${(server.address() as AddressInfo).port}\n`));

@@ -12,8 +12,8 @@ export interface RunningServer {
   stop(): Promise<void>;
 }
 
-const START_LIMIT_MS = 20_000;
-const STOP_LIMIT_MS = 5_000;
+const START_TIMEOUT_MS = 20_000;
+const STOP_TIMEOUT_MS = 5_000;
 
 /** Starts a program and waits until it accepts connections on the port. If it does not, rejects with the end of its log. */
 export async function startServer(command: string, args: readonly string[], port: number, log: string): Promise<RunningServer> {
@@ -24,7 +24,7 @@ export async function startServer(command: string, args: readonly string[], port
     await until(
       `${command} on port ${port}`,
       async () => (hasEnded(child) ? Promise.reject(new Error('it ended')) : await accepts(port)),
-      START_LIMIT_MS,
+      START_TIMEOUT_MS,
     );
   } catch (error) {
     await stop(child, 'SIGKILL');
@@ -39,7 +39,7 @@ async function stop(child: ChildProcess, signal: NodeJS.Signals): Promise<void> 
   if (hasEnded(child)) return;
   const ended = once(child, 'exit');
   child.kill(signal);
-  const force = setTimeout(() => child.kill('SIGKILL'), STOP_LIMIT_MS);
+  const force = setTimeout(() => child.kill('SIGKILL'), STOP_TIMEOUT_MS);
   await ended;
   clearTimeout(force);
 }
@@ -56,8 +56,8 @@ function accepts(port: number): Promise<true | null> {
 }
 
 /** Returns the version that a program prints, or null if it is not installed. */
-export function versionOf(command: string, argument = '--version'): string | null {
-  const asked = spawnSync(command, [argument], { encoding: 'utf8' });
-  if (asked.error) return null;
-  return /\d+(\.\d+)+/.exec(`${asked.stdout}${asked.stderr}`)?.[0] ?? 'unknown version';
+export function detectVersion(command: string, argument = '--version'): string | null {
+  const result = spawnSync(command, [argument], { encoding: 'utf8' });
+  if (result.error) return null;
+  return /\d+(\.\d+)+/.exec(`${result.stdout}${result.stderr}`)?.[0] ?? 'unknown version';
 }

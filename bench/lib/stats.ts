@@ -32,7 +32,7 @@ export function ratioOfRounds(ours: readonly (number | null)[], theirs: readonly
 }
 
 /** Returns the order of the peers in a round. Each round starts with a different peer. */
-export function rotated<T>(items: readonly T[], round: number): readonly T[] {
+export function rotate<T>(items: readonly T[], round: number): readonly T[] {
   const from = items.length === 0 ? 0 : round % items.length;
   return [...items.slice(from), ...items.slice(0, from)];
 }

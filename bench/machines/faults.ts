@@ -3,7 +3,7 @@
 import type { Network } from '../../test/machines/network.ts';
 
 /** The faults of the primary's machine, with their descriptions for the results table. */
-export const FAULT_TEXTS = {
+export const MACHINE_FAULT_DESCRIPTIONS = {
   lost: "the primary's machine is gone: no process, no packet",
   'lost-with-store': "the primary's machine is gone, and the leader of etcd with it",
   'cut-off': "the primary's machine is cut off from all others",
@@ -12,14 +12,14 @@ export const FAULT_TEXTS = {
   'cannot-hear': "what is sent to the primary's machine is lost",
 } as const;
 
-export type MachineFault = keyof typeof FAULT_TEXTS;
+export type MachineFault = keyof typeof MACHINE_FAULT_DESCRIPTIONS;
 
 export function isMachineFault(name: string): name is MachineFault {
-  return Object.hasOwn(FAULT_TEXTS, name);
+  return Object.hasOwn(MACHINE_FAULT_DESCRIPTIONS, name);
 }
 
 /** The addresses of the machines that a fault can affect. */
-export interface Scene {
+export interface FaultTargets {
   readonly primary: string;
   /** The members other than the primary. */
   readonly replicas: readonly string[];
@@ -27,19 +27,19 @@ export interface Scene {
 }
 
 /** Returns the hosts whose processes the fault kills, which must be restarted afterwards. */
-export function lostBy(fault: MachineFault, { primary, etcdLeader }: Scene): readonly string[] {
+export function getKilledHosts(fault: MachineFault, { primary, etcdLeader }: FaultTargets): readonly string[] {
   if (fault === 'lost') return [primary];
   return fault === 'lost-with-store' ? [primary, etcdLeader] : [];
 }
 
 /** Injects a fault. Packets are dropped silently, including those of open connections. */
-export function inflict(network: Network, fault: MachineFault, scene: Scene): void {
-  const { primary, replicas } = scene;
+export function injectMachineFault(network: Network, fault: MachineFault, targets: FaultTargets): void {
+  const { primary, replicas } = targets;
   switch (fault) {
     case 'lost':
     case 'lost-with-store':
-      for (const host of lostBy(fault, scene)) network.cut(host, 'all');
-      for (const host of lostBy(fault, scene)) network.signalAll(host, 'SIGKILL');
+      for (const host of getKilledHosts(fault, targets)) network.cut(host, 'all');
+      for (const host of getKilledHosts(fault, targets)) network.signalAll(host, 'SIGKILL');
       return;
     case 'cut-off':
       return network.cut(primary, 'all');

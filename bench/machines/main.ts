@@ -5,10 +5,10 @@
 
 import { existsSync } from 'node:fs';
 import { parseArgs } from 'node:util';
-import type { Measurement } from '../failover/measure.ts';
-import { PATRONI_DEFAULTS, PATRONI_MACHINES_FLOOR } from '../failover/patroni-config.ts';
-import { has, measured, measuredBuilds, note, report } from '../failover/run.ts';
-import { FAULT_TEXTS, isMachineFault, type MachineFault } from './faults.ts';
+import type { FailoverMeasurement } from '../failover/measure.ts';
+import { PATRONI_DEFAULTS, PATRONI_FASTEST_MULTI_MACHINE } from '../failover/patroni-config.ts';
+import { isInstalled, measureContender, measureBuilds, logProgress, reportResults } from '../failover/run.ts';
+import { MACHINE_FAULT_DESCRIPTIONS, isMachineFault, type MachineFault } from './faults.ts';
 import { PatroniMachines } from './patroni.ts';
 import { UnderstudyMachines } from './understudy.ts';
 
@@ -24,21 +24,21 @@ const { values } = parseArgs({
 });
 
 const faults: readonly MachineFault[] = values.faults.split(',').map(name => {
-  if (!isMachineFault(name)) throw new Error(`unknown fault ${name}; there are ${Object.keys(FAULT_TEXTS).join(', ')}`);
+  if (!isMachineFault(name)) throw new Error(`unknown fault ${name}; there are ${Object.keys(MACHINE_FAULT_DESCRIPTIONS).join(', ')}`);
   return name;
 });
-const hasPatroni = has('patroni') && existsSync('/usr/lib/postgresql/15/bin/postgres');
-const wants = (name: string): boolean => values.only === undefined || values.only.split(',').includes(name);
+const hasPatroni = isInstalled('patroni') && existsSync('/usr/lib/postgresql/15/bin/postgres');
+const isSelected = (name: string): boolean => values.only === undefined || values.only.split(',').includes(name);
 
-const measurements: Measurement[] = [];
-if (wants('understudy')) measurements.push(...(await measuredBuilds(UnderstudyMachines, values.against, faults, Number(values.rounds))));
-if (!hasPatroni) note('without Patroni beside it: that needs the Debian packages patroni and postgresql-15');
+const measurements: FailoverMeasurement[] = [];
+if (isSelected('understudy')) measurements.push(...(await measureBuilds(UnderstudyMachines, values.against, faults, Number(values.rounds))));
+if (!hasPatroni) logProgress('without Patroni beside it: that needs the Debian packages patroni and postgresql-15');
 else {
   const rounds = Number(values['patroni-rounds']);
-  if (wants('patroni-defaults'))
-    measurements.push(await measured(new PatroniMachines('Patroni, defaults', PATRONI_DEFAULTS), faults, rounds));
-  if (wants('patroni-floor'))
-    measurements.push(await measured(new PatroniMachines('Patroni, as fast as it still elects', PATRONI_MACHINES_FLOOR), faults, rounds));
+  if (isSelected('patroni-defaults'))
+    measurements.push(await measureContender(new PatroniMachines('Patroni, defaults', PATRONI_DEFAULTS), faults, rounds));
+  if (isSelected('patroni-floor'))
+    measurements.push(await measureContender(new PatroniMachines('Patroni, as fast as it still elects', PATRONI_FASTEST_MULTI_MACHINE), faults, rounds));
 }
-report(values.out, 'machines', measurements, FAULT_TEXTS);
+reportResults(values.out, 'machines', measurements, MACHINE_FAULT_DESCRIPTIONS);
 process.exit(0);

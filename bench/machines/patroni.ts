@@ -3,19 +3,19 @@
 import { mkdirSync, openSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type pg from 'pg';
-import { chooseAccount, giveTo } from '../../packages/server/src/postgres/account.ts';
+import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/account.ts';
 import { Network } from '../../test/machines/network.ts';
 import { etcdLeader } from '../../test/machines/etcd-leader.ts';
 import { until } from '../../test/support/wait.ts';
-import type { Contender, Inflicted, Phases } from '../failover/contender.ts';
-import { close, connectToWritable, isComplete } from '../failover/patroni-client.ts';
-import { patroniConfig, type PatroniNode, type PatroniTimes } from '../failover/patroni-config.ts';
-import { inflict, lostBy, type MachineFault, type Scene } from './faults.ts';
+import type { Contender, InjectedFault, FailoverPhases } from '../failover/contender.ts';
+import { closeQuietly, connectToWritable, checkFullyReplicated } from '../failover/patroni-client.ts';
+import { patroniConfig, type PatroniNode, type PatroniTimeouts } from '../failover/patroni-config.ts';
+import { injectMachineFault, getKilledHosts, type MachineFault, type FaultTargets } from './faults.ts';
 
 /** Three etcd nodes and three Patroni members in synchronous mode, each on its own machine. Clients find the primary themselves. */
 export class PatroniMachines implements Contender<MachineFault> {
   readonly name: string;
-  readonly #times: PatroniTimes;
+  readonly #times: PatroniTimeouts;
   readonly #network = new Network();
   readonly #etcd = [11, 12, 13].map(n => this.#network.address(n));
   readonly #nodes: readonly PatroniNode[] = [21, 22, 23].map(n => ({
@@ -28,7 +28,7 @@ export class PatroniMachines implements Contender<MachineFault> {
   /** The command prefix that runs a program as a non-root account. */
   #asAccount: readonly string[] = [];
 
-  constructor(name: string, times: PatroniTimes) {
+  constructor(name: string, times: PatroniTimeouts) {
     this.name = name;
     this.#times = times;
   }
@@ -42,30 +42,30 @@ export class PatroniMachines implements Contender<MachineFault> {
     }
     for (const node of this.#nodes) {
       mkdirSync(node.directory);
-      await giveTo(account, node.directory);
+      await chownToAccount(account, node.directory);
       const config = patroniConfig(
         node,
         this.#etcd.map(host => `${host}:2379`),
         this.#times,
       );
-      writeFileSync(fileOf(node), JSON.stringify(config));
+      writeFileSync(configPath(node), JSON.stringify(config));
       this.#network.add(node.host);
       this.#startMember(node);
     }
-    await until('a primary', async () => await this.connect().then(close, () => null), 120_000);
+    await until('a primary', async () => await this.connect().then(closeQuietly, () => null), 120_000);
   }
 
   async whenReady(): Promise<void> {
-    await until('two replicas, one of them synchronous', () => isComplete(this.#nodes).catch(() => null), 300_000);
+    await until('two replicas, one of them synchronous', () => checkFullyReplicated(this.#nodes).catch(() => null), 300_000);
     await until('a synchronous replica in the store', () => this.#hasSuccessor().catch(() => null), 300_000);
   }
 
   /** PostgreSQL uses a synchronous standby before Patroni records it in etcd as promotable. A primary lost in between would not be replaced. */
   async #hasSuccessor(): Promise<true | null> {
-    const asked = this.#nodes.map(({ host, restPort }) =>
+    const requests = this.#nodes.map(({ host, restPort }) =>
       fetch(`http://${host}:${restPort}/cluster`, { signal: AbortSignal.timeout(2000) }),
     );
-    const { members } = (await (await Promise.any(asked)).json()) as { members: readonly { role: string }[] };
+    const { members } = (await (await Promise.any(requests)).json()) as { members: readonly { role: string }[] };
     return members.some(({ role }) => role === 'sync_standby') ? true : null;
   }
 
@@ -77,27 +77,27 @@ export class PatroniMachines implements Contender<MachineFault> {
     return await this.connect();
   }
 
-  async inflict(fault: MachineFault): Promise<Inflicted> {
-    const { place, client } = await connectToWritable(this.#nodes);
-    close(client);
-    const replicas = this.#nodes.filter(node => node !== place).map(({ host }) => host);
-    const scene: Scene = { primary: place.host, replicas, etcdLeader: await etcdLeader(this.#etcd, null) };
+  async injectFault(fault: MachineFault): Promise<InjectedFault> {
+    const { server, client } = await connectToWritable(this.#nodes);
+    closeQuietly(client);
+    const replicas = this.#nodes.filter(node => node !== server).map(({ host }) => host);
+    const targets: FaultTargets = { primary: server.host, replicas, etcdLeader: await etcdLeader(this.#etcd, null) };
     const atMs = Date.now();
-    inflict(this.#network, fault, scene);
+    injectMachineFault(this.#network, fault, targets);
     return {
       atMs,
       undo: async () => {
-        this.#network.heal(place.host);
-        for (const host of lostBy(fault, scene)) {
+        this.#network.heal(server.host);
+        for (const host of getKilledHosts(fault, targets)) {
           this.#network.heal(host);
-          if (host === place.host) this.#startMember(place);
+          if (host === server.host) this.#startMember(server);
           else this.#startEtcd(host);
         }
       },
     };
   }
 
-  phases(): Promise<Phases> {
+  phases(): Promise<FailoverPhases> {
     return Promise.resolve({});
   }
 
@@ -106,12 +106,12 @@ export class PatroniMachines implements Contender<MachineFault> {
   }
 
   #startEtcd(host: string): void {
-    const name = nameOf(this.#etcd, host);
+    const name = etcdNodeName(this.#etcd, host);
     this.#spawn(host, ['etcd', ...etcdArguments(name, host, this.#etcd, join(this.#network.directory, name))]);
   }
 
   #startMember(node: PatroniNode): void {
-    this.#spawn(node.host, [...this.#asAccount, 'patroni', fileOf(node)]);
+    this.#spawn(node.host, [...this.#asAccount, 'patroni', configPath(node)]);
   }
 
   #spawn(host: string, command: readonly string[]): void {
@@ -120,15 +120,15 @@ export class PatroniMachines implements Contender<MachineFault> {
   }
 }
 
-function fileOf({ directory }: PatroniNode): string {
+function configPath({ directory }: PatroniNode): string {
   return join(directory, 'patroni.json');
 }
 
-const nameOf = (etcd: readonly string[], host: string): string => `e${etcd.indexOf(host) + 1}`;
+const etcdNodeName = (etcd: readonly string[], host: string): string => `e${etcd.indexOf(host) + 1}`;
 
 function etcdArguments(name: string, host: string, all: readonly string[], directory: string): readonly string[] {
   const [client, peer] = [`http://${host}:2379`, `http://${host}:2380`];
-  const cluster = all.map(each => `${nameOf(all, each)}=http://${each}:2380`).join(',');
+  const cluster = all.map(each => `${etcdNodeName(all, each)}=http://${each}:2380`).join(',');
   return [
     '--name',
     name,

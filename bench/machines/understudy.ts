@@ -3,9 +3,9 @@
 import pg from 'pg';
 import { Machines } from '../../test/machines/machines.ts';
 import { primaryOf } from '../../test/support/cluster.ts';
-import type { Contender, Inflicted, Phases } from '../failover/contender.ts';
-import { phasesOf } from '../failover/phases.ts';
-import { inflict, lostBy, type MachineFault, type Scene } from './faults.ts';
+import type { Contender, InjectedFault, FailoverPhases } from '../failover/contender.ts';
+import { computeFailoverPhases } from '../failover/phases.ts';
+import { injectMachineFault, getKilledHosts, type MachineFault, type FaultTargets } from './faults.ts';
 
 /** Three etcd nodes, three members and two proxies, each on its own machine, with default settings. */
 export class UnderstudyMachines implements Contender<MachineFault> {
@@ -32,13 +32,13 @@ export class UnderstudyMachines implements Contender<MachineFault> {
   }
 
   async connect(): Promise<pg.Client> {
-    return await connected({ connectionString: this.#machines.url() });
+    return await openClient({ connectionString: this.#machines.url() });
   }
 
   async connectToPrimary(): Promise<pg.Client> {
     const { id, port } = primaryOf(await this.#machines.whenHealthy());
     const { password, authority } = this.#machines;
-    return await connected({
+    return await openClient({
       host: this.#machines.addressOf(id),
       port,
       user: 'postgres',
@@ -48,26 +48,26 @@ export class UnderstudyMachines implements Contender<MachineFault> {
     });
   }
 
-  async inflict(fault: MachineFault): Promise<Inflicted> {
+  async injectFault(fault: MachineFault): Promise<InjectedFault> {
     const machines = this.#machines;
     const { network, members } = machines;
     const primary = machines.addressOf(primaryOf(await machines.whenHealthy()).id);
     const replicas = members.filter(each => each !== primary);
-    const scene: Scene = { primary, replicas, etcdLeader: await machines.etcdLeader() };
+    const targets: FaultTargets = { primary, replicas, etcdLeader: await machines.etcdLeader() };
     const atMs = Date.now();
-    inflict(network, fault, scene);
+    injectMachineFault(network, fault, targets);
     return {
       atMs,
       undo: async () => {
         network.heal(primary);
-        for (const address of lostBy(fault, scene)) machines.bringBack(address);
+        for (const address of getKilledHosts(fault, targets)) machines.revive(address);
       },
     };
   }
 
   /** Reads the term history from any member that responds. */
-  async phases(faultAtMs: number, writableAtMs: number): Promise<Phases> {
-    return phasesOf((await this.#machines.history()).at(-1), faultAtMs, writableAtMs);
+  async phases(faultAtMs: number, writableAtMs: number): Promise<FailoverPhases> {
+    return computeFailoverPhases((await this.#machines.history()).at(-1), faultAtMs, writableAtMs);
   }
 
   async stop(): Promise<void> {
@@ -75,7 +75,7 @@ export class UnderstudyMachines implements Contender<MachineFault> {
   }
 }
 
-async function connected(config: pg.ClientConfig): Promise<pg.Client> {
+async function openClient(config: pg.ClientConfig): Promise<pg.Client> {
   const client = new pg.Client(config);
   client.on('error', () => undefined);
   await client.connect();

@@ -4,20 +4,20 @@
 
 import { createRequire } from 'node:module';
 import {
-  choose,
+  chooseServer,
   DEFAULT_READ_POLICY,
-  newReplica,
+  newReplicaState,
   newRouterCausality,
   newSessionCausality,
-  noteFloor,
+  recordPrimaryPosition,
   observeReplay,
-  probeSent,
+  recordProbeSent,
   type RoutableServer,
   type RouterView,
-  recordFinish,
-  recordStart,
-  routerView,
-  STRONG,
+  recordRequestFinish,
+  recordRequestStart,
+  buildRouterView,
+  STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
 import { Fingerprinter, type ParseTree, SqlClassifier, type SqlParser } from '@understudy/core/sql';
 
@@ -86,24 +86,24 @@ async function benchClassifier(): Promise<void> {
 
 const server = (i: number): RoutableServer => ({ id: `n${i}`, host: '127.0.0.1', port: 5432 + i, timeline: 1, weight: 100, zone: null });
 
-function viewOf(count: number, freshShare: number): RouterView {
+function createView(count: number, freshShare: number): RouterView {
   const servers = Array.from({ length: count }, (_, i) => server(i + 2));
   const topology = { term: 1, primary: { kind: 'open', server: server(1) }, replicas: servers, history: [] } as const;
   const causality = newRouterCausality();
-  noteFloor(causality, probeSent(causality.probes), { timeline: 1, lsn: 1000n }, topology);
+  recordPrimaryPosition(causality, recordProbeSent(causality.probes), { timeline: 1, lsn: 1000n }, topology);
   const replicas = servers.map((one, i) => {
-    const replica = newReplica(one, 0, 'warm');
+    const replica = newReplicaState(one, 0, 'warm');
     const lsn = i < count * freshShare ? 1000n : 999n;
-    const seen = { position: { timeline: 1, lsn }, primaryLsn: 1000n, lagMs: 0, replayPaused: false, probe: probeSent(replica.probes) };
+    const seen = { position: { timeline: 1, lsn }, primaryLsn: 1000n, lagMs: 0, replayPaused: false, probe: recordProbeSent(replica.probes) };
     observeReplay(replica, seen, 0, DEFAULT_READ_POLICY.balance);
-    recordFinish(replica, 1 + (i % 7) / 10, 0);
+    recordRequestFinish(replica, 1 + (i % 7) / 10, 0);
     return replica;
   });
-  return routerView({ topology, replicas, primary: null, causality, policy: DEFAULT_READ_POLICY });
+  return buildRouterView({ topology, replicas, primary: null, causality, policy: DEFAULT_READ_POLICY });
 }
 
 function benchChoose(): void {
-  const request = { demand: 'replica', wish: 'auto', level: STRONG, waitedMs: 0 } as const;
+  const request = { demand: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 } as const;
   const session = newSessionCausality();
   for (const [count, freshShare] of [
     [2, 1],
@@ -112,14 +112,14 @@ function benchChoose(): void {
     [100, 0.5],
     [100, 0.02],
   ] as const) {
-    const view = viewOf(count, freshShare);
+    const view = createView(count, freshShare);
     const share = freshShare === 1 ? '' : `, ${freshShare * 100} % of them fresh`;
     measure(`choose and record, strong: ${count} replicas${share}`, 200_000, times => {
       for (let i = 0; i < times; i++) {
-        const choice = choose(view, request, session, 1, Math.random);
+        const choice = chooseServer(view, request, session, 1, Math.random);
         if (choice.kind !== 'replica') throw new Error(choice.kind);
-        recordStart(choice.replica);
-        recordFinish(choice.replica, 1, 1);
+        recordRequestStart(choice.replica);
+        recordRequestFinish(choice.replica, 1, 1);
       }
     });
   }

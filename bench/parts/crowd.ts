@@ -1,14 +1,14 @@
 // A scenario in which many clients start at once against empty pools.
 
 import pg from 'pg';
-import { expectDone, run } from '../../test/support/program.ts';
-import type { Cell } from '../lib/cell.ts';
+import { expectSuccess, run } from '../../test/support/program.ts';
+import type { Scenario } from '../lib/cell.ts';
 import { parseSummary } from '../lib/pgbench.ts';
 import type { Endpoint } from '../peers/peer.ts';
-import { addressOf } from './pgbench-cell.ts';
+import { requireEndpoint } from './pgbench-cell.ts';
 
 const CLIENTS = 512;
-const READS = 100;
+const READS_PER_CLIENT = 100;
 
 async function endPooledConnections(server: Endpoint): Promise<void> {
   const client = new pg.Client(server);
@@ -20,15 +20,15 @@ async function endPooledConnections(server: Endpoint): Promise<void> {
 }
 
 /** Returns the duration of the reads, without the clients' logins. */
-async function readingMs({ host, port, user, password, database }: Endpoint): Promise<number> {
-  const args = `-n -S -M extended -j 2 -c ${CLIENTS} -t ${READS} -h ${host} -p ${port} -U ${user} ${database}`.split(' ');
+async function timeReadsMs({ host, port, user, password, database }: Endpoint): Promise<number> {
+  const args = `-n -S -M extended -j 2 -c ${CLIENTS} -t ${READS_PER_CLIENT} -h ${host} -p ${port} -U ${user} ${database}`.split(' ');
   const outcome = await run('pgbench', args, { env: { PGPASSWORD: password } });
-  expectDone(outcome);
-  return ((CLIENTS * READS) / parseSummary(outcome.stdout).tps) * 1000;
+  expectSuccess(outcome);
+  return ((CLIENTS * READS_PER_CLIENT) / parseSummary(outcome.stdout).tps) * 1000;
 }
 
 /** Measures how much longer the same reads take with empty pools than right afterwards. */
-export const crowd: readonly Cell[] = [
+export const COLD_START_SCENARIOS: readonly Scenario[] = [
   {
     id: 'crowd',
     title: `${CLIENTS} clients that begin at once: time lost until they have their full speed`,
@@ -37,9 +37,9 @@ export const crowd: readonly Cell[] = [
     clients: CLIENTS,
     measure: async (peer, { setting }) => {
       await Promise.all([setting.primary, ...setting.replicas].map(endPooledConnections));
-      const to = addressOf(peer, 'read', 'extended');
-      const coldMs = await readingMs(to);
-      return { value: coldMs - (await readingMs(to)) };
+      const to = requireEndpoint(peer, 'read', 'extended');
+      const coldMs = await timeReadsMs(to);
+      return { value: coldMs - (await timeReadsMs(to)) };
     },
   },
 ];

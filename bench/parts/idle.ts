@@ -2,18 +2,18 @@
 
 import { connect, type Socket } from 'node:net';
 import { FrameScanner, startupMessage } from '@understudy/wire';
-import { ServerLogin } from '@understudy/router/servers/server-login';
-import type { Cell, Measurement, World } from '../lib/cell.ts';
+import { BackendLogin } from '@understudy/router/servers/server-login';
+import type { Scenario, Measurement, BenchEnvironment } from '../lib/cell.ts';
 import { memoryBytes } from '../lib/process-times.ts';
 import type { Endpoint, Peer } from '../peers/peer.ts';
-import { addressOf } from './pgbench-cell.ts';
+import { requireEndpoint } from './pgbench-cell.ts';
 
 const CLIENTS = 10_000;
 /** For peers that need a process per client. This is enough to measure the memory of one. */
 const FEW_CLIENTS = 400;
-const AT_ONCE = 32;
+const CONCURRENT_LOGINS = 32;
 
-export const idle: readonly Cell[] = [
+export const IDLE_CLIENT_SCENARIOS: readonly Scenario[] = [
   {
     id: 'idle-10000',
     title: `memory for each of ${CLIENTS.toLocaleString('en')} idle clients (${FEW_CLIENTS} where each has a process)`,
@@ -25,10 +25,10 @@ export const idle: readonly Cell[] = [
   },
 ];
 
-async function measureIdle(peer: Peer, world: World): Promise<Measurement> {
+async function measureIdle(peer: Peer, environment: BenchEnvironment): Promise<Measurement> {
   const count = ['direct', 'pgpool', 'haproxy'].includes(peer.name) ? FEW_CLIENTS : CLIENTS;
-  const to = addressOf(peer, 'read', 'simple');
-  const before = { router: memoryBytes(peer.pids()), servers: memoryBytes(world.postmasters) };
+  const to = requireEndpoint(peer, 'read', 'simple');
+  const before = { router: memoryBytes(peer.pids()), servers: memoryBytes(environment.postmasters) };
   const startedAt = performance.now();
   const sockets: Socket[] = [];
   try {
@@ -36,7 +36,7 @@ async function measureIdle(peer: Peer, world: World): Promise<Measurement> {
     const seconds = (performance.now() - startedAt) / 1000;
     await new Promise(resolve => setTimeout(resolve, 3000));
     const router = (memoryBytes(peer.pids()) - before.router) / count / 1024;
-    const servers = (memoryBytes(world.postmasters) - before.servers) / count / 1024;
+    const servers = (memoryBytes(environment.postmasters) - before.servers) / count / 1024;
     return { value: router + servers, routerKiB: router, serverKiB: servers, clients: sockets.length, loginsPerSecond: count / seconds };
   } finally {
     for (const socket of sockets) socket.destroy();
@@ -51,15 +51,15 @@ async function openAll(to: Endpoint, count: number, sockets: Socket[]): Promise<
       sockets.push(await login(to));
     }
   };
-  await Promise.all(Array.from({ length: AT_ONCE }, worker));
+  await Promise.all(Array.from({ length: CONCURRENT_LOGINS }, worker));
 }
 
 function login({ host, port, user, password, database }: Endpoint): Promise<Socket> {
   return new Promise((resolve, reject) => {
     const socket = connect({ host, port });
-    const exchange = new ServerLogin({ kind: 'password', password });
+    const exchange = new BackendLogin({ kind: 'password', password });
     const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
-      const step = exchange.take(type, chunk.subarray(start, end));
+      const step = exchange.handleMessage(type, chunk.subarray(start, end));
       if (step.kind === 'send') socket.write(step.bytes);
       else if (step.kind === 'ready') resolve(socket);
     };

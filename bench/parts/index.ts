@@ -1,28 +1,28 @@
 // The list of all scenarios, and their selection by name.
 
-import type { Cell } from '../lib/cell.ts';
-import { copy } from './copy.ts';
-import { crowd } from './crowd.ts';
-import { delay } from './delay.ts';
-import { idle } from './idle.ts';
-import { mix, writes } from './mixed.ts';
-import { points } from './points.ts';
-import { results } from './results.ts';
-import { storm } from './storm.ts';
+import type { Scenario } from '../lib/cell.ts';
+import { COPY_SCENARIOS } from './copy.ts';
+import { COLD_START_SCENARIOS } from './crowd.ts';
+import { LATENCY_SCENARIOS } from './delay.ts';
+import { IDLE_CLIENT_SCENARIOS } from './idle.ts';
+import { MIXED_SCENARIOS, WRITE_SCENARIOS } from './mixed.ts';
+import { POINT_READ_SCENARIOS } from './points.ts';
+import { RESULT_SIZE_SCENARIOS } from './results.ts';
+import { LOGIN_STORM_SCENARIOS } from './storm.ts';
 
-export const CELLS: readonly Cell[] = [...points, ...writes, ...mix, ...results, ...copy, ...storm, ...crowd, ...delay, ...idle];
+export const SCENARIOS: readonly Scenario[] = [...POINT_READ_SCENARIOS, ...WRITE_SCENARIOS, ...MIXED_SCENARIOS, ...RESULT_SIZE_SCENARIOS, ...COPY_SCENARIOS, ...LOGIN_STORM_SCENARIOS, ...COLD_START_SCENARIOS, ...LATENCY_SCENARIOS, ...IDLE_CLIENT_SCENARIOS];
 
 /** Returns the scenarios whose ID starts with one of the prefixes, or all if there are none. Throws if a prefix matches nothing. */
-export function cellsFor(words: readonly string[]): readonly Cell[] {
-  for (const word of words) {
-    if (!CELLS.some(cell => cell.id.startsWith(word))) {
-      throw new Error(`no part is called ${word}; there are ${CELLS.map(cell => cell.id).join(', ')}`);
+export function selectScenarios(prefixes: readonly string[]): readonly Scenario[] {
+  for (const prefix of prefixes) {
+    if (!SCENARIOS.some(scenario => scenario.id.startsWith(prefix))) {
+      throw new Error(`no part is called ${prefix}; there are ${SCENARIOS.map(scenario => scenario.id).join(', ')}`);
     }
   }
-  return words.length === 0 ? CELLS : CELLS.filter(cell => words.some(word => isOrBegins(cell.id, word)));
+  return prefixes.length === 0 ? SCENARIOS : SCENARIOS.filter(scenario => prefixes.some(prefix => matchesPrefix(scenario.id, prefix)));
 }
 
 /** Matches whole segments only, so that `points-extended-1` does not select `points-extended-128`. */
-function isOrBegins(id: string, word: string): boolean {
-  return id === word || id.startsWith(`${word}-`);
+function matchesPrefix(id: string, prefix: string): boolean {
+  return id === prefix || id.startsWith(`${prefix}-`);
 }

@@ -1,42 +1,42 @@
 // Helpers for scenarios whose load generator is pgbench.
 
 import { CpuMeter } from '../lib/meter.ts';
-import type { Cell, Measurement, World } from '../lib/cell.ts';
-import { pgbench, type QueryMode, threadsFor } from '../lib/pgbench.ts';
-import type { Endpoint, Peer, Work } from '../peers/peer.ts';
+import type { Scenario, Measurement, BenchEnvironment } from '../lib/cell.ts';
+import { runPgbench, type QueryMode, threadsFor } from '../lib/pgbench.ts';
+import type { Endpoint, Peer, WorkloadKind } from '../peers/peer.ts';
 
-export interface PgbenchWork {
+export interface PgbenchWorkload {
   readonly mode: QueryMode;
   readonly clients: number;
-  readonly work: Work;
+  readonly work: WorkloadKind;
   readonly args: readonly string[];
   /** Result bytes per transaction, for scenarios measured in MB/s. */
   readonly resultBytes?: number;
 }
 
 /** Creates a scenario that runs pgbench with this workload. */
-export function pgbenchCell(cell: Omit<Cell, 'measure' | 'better' | 'clients' | 'unit'> & { unit?: string }, work: PgbenchWork): Cell {
-  return { unit: 'tps', ...cell, better: 'more', clients: work.clients, measure: (peer, world) => measurePgbench(work, peer, world) };
+export function createPgbenchScenario(scenario: Omit<Scenario, 'measure' | 'better' | 'clients' | 'unit'> & { unit?: string }, work: PgbenchWorkload): Scenario {
+  return { unit: 'tps', ...scenario, better: 'more', clients: work.clients, measure: (peer, environment) => measurePgbench(work, peer, environment) };
 }
 
 /** Returns the peer's endpoint for this workload. Throws with the reason if it has none. */
-export function addressOf(peer: Peer, work: Work, mode: QueryMode): Endpoint {
+export function requireEndpoint(peer: Peer, work: WorkloadKind, mode: QueryMode): Endpoint {
   const endpoint = peer.endpoint(work, mode);
   if ('cannot' in endpoint) throw new Error(endpoint.cannot);
   return endpoint;
 }
 
 /** Measures throughput, latency, and each side's CPU time per transaction. CPU is measured between pgbench's first and last progress report. */
-export async function measurePgbench(load: PgbenchWork, peer: Peer, world: World, to?: Endpoint): Promise<Measurement> {
+export async function measurePgbench(load: PgbenchWorkload, peer: Peer, environment: BenchEnvironment, to?: Endpoint): Promise<Measurement> {
   const { mode, clients, work, args, resultBytes } = load;
   let meter: CpuMeter | null = null;
   let from = 0;
   let done = 0;
   let at = 0;
   let used = { router: 0, servers: 0, load: 0 };
-  const meters = { router: peer.pids(), servers: world.postmasters };
-  const target = to ?? addressOf(peer, work, mode);
-  const outcome = await pgbench({ to: target, mode, clients, seconds: world.seconds, work: args }, (progress, pid) => {
+  const meters = { router: peer.pids(), servers: environment.postmasters };
+  const target = to ?? requireEndpoint(peer, work, mode);
+  const outcome = await runPgbench({ to: target, mode, clients, seconds: environment.seconds, work: args }, (progress, pid) => {
     if (meter === null) {
       meter = new CpuMeter(meters, [pid]);
       from = progress.atSeconds;

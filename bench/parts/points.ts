@@ -1,6 +1,6 @@
 // Point read scenarios for each protocol mode and number of clients.
 
-import type { Cell } from '../lib/cell.ts';
+import type { Scenario } from '../lib/cell.ts';
 import type { QueryMode } from '../lib/pgbench.ts';
 import { measurePgbench } from './pgbench-cell.ts';
 
@@ -8,17 +8,17 @@ const MODES: readonly QueryMode[] = ['extended', 'simple', 'prepared'];
 const CLIENTS = [1, 8, 32, 128, 512];
 
 /** Single-row reads by key (`pgbench -S`). The in-process client runs the same statement from the same number of callers. */
-export const points: readonly Cell[] = MODES.flatMap(mode => CLIENTS.map(clients => pointReads(mode, clients)));
+export const POINT_READ_SCENARIOS: readonly Scenario[] = MODES.flatMap(mode => CLIENTS.map(clients => pointReads(mode, clients)));
 
-function pointReads(mode: QueryMode, clients: number): Cell {
+function pointReads(mode: QueryMode, clients: number): Scenario {
   return {
     id: `points-${mode}-${clients}`,
     title: `point reads, ${mode}, ${clients} ${clients === 1 ? 'client' : 'clients'}`,
     unit: 'tps',
     better: 'more',
     clients,
-    ...(mode === 'extended' ? {} : { without: { client: 'it sends its statements in the extended protocol' } }),
-    measure: (peer, world) =>
-      peer.pointReads?.(clients, world.seconds) ?? measurePgbench({ mode, clients, work: 'read', args: ['-S'] }, peer, world),
+    ...(mode === 'extended' ? {} : { excludedPeers: { client: 'it sends its statements in the extended protocol' } }),
+    measure: (peer, environment) =>
+      peer.pointReads?.(clients, environment.seconds) ?? measurePgbench({ mode, clients, work: 'read', args: ['-S'] }, peer, environment),
   };
 }

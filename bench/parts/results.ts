@@ -2,7 +2,7 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Cell } from '../lib/cell.ts';
+import type { Scenario } from '../lib/cell.ts';
 import { measurePgbench } from './pgbench-cell.ts';
 
 interface Size {
@@ -19,16 +19,16 @@ const SIZES: readonly Size[] = [
   { id: 'results-100m', title: 'results of 100 MB, 2 clients', rows: 100_000, rowBytes: 1000, clients: 2 },
 ];
 
-export const results: readonly Cell[] = SIZES.map(({ id, title, rows, rowBytes, clients }) => ({
+export const RESULT_SIZE_SCENARIOS: readonly Scenario[] = SIZES.map(({ id, title, rows, rowBytes, clients }) => ({
   id,
   title,
   unit: 'MB/s',
   better: 'more',
   clients,
-  measure: (peer, world) => {
-    const script = join(world.setting.directory, `${id}.sql`);
+  measure: (peer, environment) => {
+    const script = join(environment.setting.directory, `${id}.sql`);
     writeFileSync(script, `SELECT repeat('x', ${rowBytes}) FROM generate_series(1, ${rows});\n`);
     const load = { mode: 'simple', clients, work: 'read', args: ['-f', script], resultBytes: rows * rowBytes } as const;
-    return measurePgbench(load, peer, world);
+    return measurePgbench(load, peer, environment);
   },
 }));

@@ -2,22 +2,22 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Cell } from '../lib/cell.ts';
+import type { Scenario } from '../lib/cell.ts';
 import { measurePgbench } from './pgbench-cell.ts';
 
 const CLIENTS = 16;
 
-export const storm: readonly Cell[] = [
+export const LOGIN_STORM_SCENARIOS: readonly Scenario[] = [
   {
     id: 'storm',
     title: `connections with SCRAM and one statement each, ${CLIENTS} at a time`,
     unit: 'logins/s',
     better: 'more',
     clients: CLIENTS,
-    measure: (peer, world) => {
-      const script = join(world.setting.directory, 'one.sql');
+    measure: (peer, environment) => {
+      const script = join(environment.setting.directory, 'one.sql');
       writeFileSync(script, 'SELECT 1;\n');
-      return measurePgbench({ mode: 'simple', clients: CLIENTS, work: 'read', args: ['-C', '-f', script] }, peer, world);
+      return measurePgbench({ mode: 'simple', clients: CLIENTS, work: 'read', args: ['-C', '-f', script] }, peer, environment);
     },
   },
 ];

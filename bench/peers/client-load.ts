@@ -9,7 +9,7 @@ const ACCOUNTS = 1_000_000;
 const READ = 'SELECT abalance FROM pgbench_accounts WHERE aid = $1';
 const WARM_UP_MS = 500;
 /** Every fifth latency is kept, as for pgbench. */
-const SAMPLED = 5;
+const SAMPLE_EVERY = 5;
 
 interface Load {
   done: number;
@@ -22,7 +22,7 @@ async function caller(pool: Pool, untilMs: number, load: Load): Promise<void> {
     const { rowCount } = await pool.query(READ, [1 + Math.floor(Math.random() * ACCOUNTS)]);
     if (rowCount !== 1) throw new Error(`${rowCount} rows where one is`);
     load.done += 1;
-    if (load.done % SAMPLED === 0) load.latenciesMs.push(performance.now() - sentAtMs);
+    if (load.done % SAMPLE_EVERY === 0) load.latenciesMs.push(performance.now() - sentAtMs);
   }
 }
 

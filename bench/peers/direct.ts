@@ -1,8 +1,8 @@
 // The baseline peer: each client connects directly to the primary.
 
-import type { Peer, PeerSetting } from './peer.ts';
+import type { Peer, PeerConfig } from './peer.ts';
 
-export function startDirect(setting: PeerSetting): Promise<Peer> {
+export function startDirect(setting: PeerConfig): Promise<Peer> {
   return Promise.resolve({
     name: 'direct',
     version: '',

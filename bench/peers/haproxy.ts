@@ -2,13 +2,13 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, versionOf } from '../lib/servers.ts';
-import type { Endpoint, MissingPeer, Peer, PeerSetting } from './peer.ts';
+import { startServer, detectVersion } from '../lib/servers.ts';
+import type { Endpoint, MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
 /** Starts HAProxy in TCP mode, as it is usually set up with Patroni: one port for the primary, and one that balances connections over the replicas. */
-export async function startHaproxy(setting: PeerSetting): Promise<Peer | MissingPeer> {
-  const version = versionOf('haproxy', '-v');
+export async function startHaproxy(setting: PeerConfig): Promise<Peer | MissingPeer> {
+  const version = detectVersion('haproxy', '-v');
   if (version === null) return { name: 'haproxy', missing: 'apt-get install haproxy' };
   const [writes, reads] = [await freePort(), await freePort()];
   const config = join(setting.directory, 'haproxy.cfg');
@@ -23,7 +23,7 @@ export async function startHaproxy(setting: PeerSetting): Promise<Peer | Missing
   };
 }
 
-function configuration({ primary, replicas, maxClients }: PeerSetting, writes: number, reads: number): string {
+function configuration({ primary, replicas, maxClients }: PeerConfig, writes: number, reads: number): string {
   const listen = (name: string, port: number, servers: readonly Endpoint[]): string[] => [
     `listen ${name}`,
     `  bind 127.0.0.1:${port}`,

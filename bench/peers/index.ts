@@ -11,7 +11,7 @@ import { startPgcat } from './pgcat.ts';
 import { startPgpool } from './pgpool.ts';
 import { startUnderstudy } from './understudy.ts';
 
-export const STARTERS: Readonly<Record<PeerName, StartPeer>> = {
+export const PEER_STARTERS: Readonly<Record<PeerName, StartPeer>> = {
   direct: startDirect,
   understudy: startUnderstudy,
   other: startOther,

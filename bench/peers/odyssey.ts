@@ -2,13 +2,13 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, versionOf } from '../lib/servers.ts';
-import type { MissingPeer, Peer, PeerSetting } from './peer.ts';
+import { startServer, detectVersion } from '../lib/servers.ts';
+import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
 /** Starts Odyssey with transaction pooling, reserved prepared statements and one worker thread per core. It does not split reads from writes. */
-export async function startOdyssey(setting: PeerSetting): Promise<Peer | MissingPeer> {
-  const version = versionOf('odyssey');
+export async function startOdyssey(setting: PeerConfig): Promise<Peer | MissingPeer> {
+  const version = detectVersion('odyssey');
   if (version === null) return { name: 'odyssey', missing: 'build it from github.com/yandex/odyssey; it must be on the PATH' };
   const port = await freePort();
   const { host, user, password, database, port: serverPort } = setting.primary;

@@ -12,14 +12,14 @@ export interface Endpoint {
 }
 
 /** The kind of workload. It selects the address for peers that cannot distinguish reads from writes. */
-export type Work = 'read' | 'write' | 'mixed';
+export type WorkloadKind = 'read' | 'write' | 'mixed';
 
 /** One way for an application to reach the cluster. */
 export interface Peer {
   readonly name: PeerName;
   readonly version: string;
   /** Returns the address for this workload, or the reason why the peer cannot run it. */
-  endpoint(work: Work, mode: QueryMode): Endpoint | { readonly cannot: string };
+  endpoint(work: WorkloadKind, mode: QueryMode): Endpoint | { readonly cannot: string };
   /** Set for a peer that has no address. It runs point reads in its own process, and takes part in no other scenario. */
   readonly pointReads?: (clients: number, seconds: number) => Promise<Measurement>;
   /** The processes whose CPU time and memory count as the router's. */
@@ -37,7 +37,7 @@ export interface MissingPeer {
 }
 
 /** The configuration common to all peers: the same servers, role and client capacity. */
-export interface PeerSetting {
+export interface PeerConfig {
   readonly directory: string;
   readonly primary: Endpoint;
   readonly replicas: readonly Endpoint[];
@@ -50,4 +50,4 @@ export interface PeerSetting {
   readonly maxClients: number;
 }
 
-export type StartPeer = (setting: PeerSetting) => Promise<Peer | MissingPeer>;
+export type StartPeer = (setting: PeerConfig) => Promise<Peer | MissingPeer>;

@@ -2,13 +2,13 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, versionOf } from '../lib/servers.ts';
-import type { Endpoint, MissingPeer, Peer, PeerSetting } from './peer.ts';
+import { startServer, detectVersion } from '../lib/servers.ts';
+import type { Endpoint, MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
 /** Starts PgCat with transaction pooling and its query parser enabled, so that reads go to the replicas. */
-export async function startPgcat(setting: PeerSetting): Promise<Peer | MissingPeer> {
-  const version = versionOf('pgcat');
+export async function startPgcat(setting: PeerConfig): Promise<Peer | MissingPeer> {
+  const version = detectVersion('pgcat');
   if (version === null) return { name: 'pgcat', missing: 'build it from github.com/postgresml/pgcat; it must be on the PATH' };
   const port = await freePort();
   const { user, password, database } = setting.primary;

@@ -2,16 +2,16 @@
 
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, versionOf } from '../lib/servers.ts';
-import type { MissingPeer, Peer, PeerSetting } from './peer.ts';
+import { startServer, detectVersion } from '../lib/servers.ts';
+import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
 
 /** Pgpool needs one process per client. At most this many are started. */
 const MAX_PROCESSES = 600;
 
 /** Starts Pgpool in streaming replication mode. Reads are balanced over the replicas per statement, and writes go to the primary. */
-export async function startPgpool(setting: PeerSetting): Promise<Peer | MissingPeer> {
-  const version = versionOf('pgpool');
+export async function startPgpool(setting: PeerConfig): Promise<Peer | MissingPeer> {
+  const version = detectVersion('pgpool');
   if (version === null) return { name: 'pgpool', missing: 'apt-get install pgpool2' };
   const directory = join(setting.directory, 'pgpool');
   mkdirSync(directory, { recursive: true });
@@ -39,7 +39,7 @@ export async function startPgpool(setting: PeerSetting): Promise<Peer | MissingP
   };
 }
 
-function configuration({ primary, replicas, maxClients }: PeerSetting, port: number, controlPort: number, directory: string): string {
+function configuration({ primary, replicas, maxClients }: PeerConfig, port: number, controlPort: number, directory: string): string {
   const backends = [primary, ...replicas].flatMap((server, i) => [
     `backend_hostname${i} = '${server.host}'`,
     `backend_port${i} = ${server.port}`,

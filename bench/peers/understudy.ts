@@ -1,8 +1,8 @@
 // Understudy's proxy as a benchmark peer, as `understudy up` starts it.
 
-import type { Peer, PeerSetting } from './peer.ts';
+import type { Peer, PeerConfig } from './peer.ts';
 
-export function startUnderstudy(setting: PeerSetting): Promise<Peer> {
+export function startUnderstudy(setting: PeerConfig): Promise<Peer> {
   return Promise.resolve({
     name: 'understudy',
     version: 'this checkout',

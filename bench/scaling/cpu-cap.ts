@@ -2,10 +2,10 @@
 
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { familyOf, processTable } from '../lib/process-times.ts';
+import { withDescendants, readProcessTable } from '../lib/process-times.ts';
 
-const V1 = '/sys/fs/cgroup/cpu';
-const V2 = '/sys/fs/cgroup';
+const CGROUP_V1_ROOT = '/sys/fs/cgroup/cpu';
+const CGROUP_V2_ROOT = '/sys/fs/cgroup';
 /** Long enough that one period's quota exceeds the scheduler's 5 ms slices, and short compared with a client's normal wait. */
 const PERIOD_US = 50_000;
 
@@ -20,7 +20,7 @@ export class CpuCap {
   /** `share` is a fraction of one core. Throws an error that names the missing requirement if the cgroup cannot be created. */
   static create(name: string, share: number): CpuCap {
     const quotaUs = Math.round(PERIOD_US * share);
-    const root = rootOfControlGroups();
+    const root = findCgroupRoot();
     const path = join(root.path, `understudy-bench-${process.pid}-${name}`);
     try {
       mkdirSync(path);
@@ -39,8 +39,8 @@ export class CpuCap {
   }
 
   /** Adds a process and its descendants. Processes that they start later are included too. */
-  take(pid: number): void {
-    for (const each of familyOf(processTable(), [pid])) {
+  addProcess(pid: number): void {
+    for (const each of withDescendants(readProcessTable(), [pid])) {
       try {
         writeFileSync(join(this.#path, 'cgroup.procs'), String(each));
       } catch {
@@ -65,23 +65,23 @@ export class CpuCap {
 }
 
 /** One CPU cap per server, keyed by postmaster PID. */
-export class Caps {
+export class ServerCpuCaps {
   readonly #share: number;
   readonly #groups = new Map<number, CpuCap>();
-  #made = 0;
+  #createdCount = 0;
 
   constructor(share: number) {
     this.#share = share;
   }
 
   /** Caps new servers, and removes the caps of those that are gone. */
-  takeAll(pids: readonly number[]): void {
+  applyTo(pids: readonly number[]): void {
     for (const pid of this.#groups.keys()) if (!pids.includes(pid)) this.#drop(pid);
     for (const pid of pids) {
       if (this.#groups.has(pid)) continue;
-      const group = CpuCap.create(String((this.#made += 1)), this.#share);
+      const group = CpuCap.create(String((this.#createdCount += 1)), this.#share);
       this.#groups.set(pid, group);
-      group.take(pid);
+      group.addProcess(pid);
     }
   }
 
@@ -95,11 +95,11 @@ export class Caps {
   }
 }
 
-function rootOfControlGroups(): { readonly version: 1 | 2; readonly path: string } {
-  if (existsSync(join(V1, 'cpu.cfs_quota_us')) || existsSync(join(V1, 'cgroup.procs'))) return { version: 1, path: V1 };
-  const controllers = existsSync(join(V2, 'cgroup.controllers')) ? readFileSync(join(V2, 'cgroup.controllers'), 'utf8') : '';
+function findCgroupRoot(): { readonly version: 1 | 2; readonly path: string } {
+  if (existsSync(join(CGROUP_V1_ROOT, 'cpu.cfs_quota_us')) || existsSync(join(CGROUP_V1_ROOT, 'cgroup.procs'))) return { version: 1, path: CGROUP_V1_ROOT };
+  const controllers = existsSync(join(CGROUP_V2_ROOT, 'cgroup.controllers')) ? readFileSync(join(CGROUP_V2_ROOT, 'cgroup.controllers'), 'utf8') : '';
   if (!controllers.split(/\s/).includes('cpu'))
     throw new Error('servers cannot be capped in CPU here: there is no cgroup with the cpu controller.');
-  if (!readFileSync(join(V2, 'cgroup.subtree_control'), 'utf8').includes('cpu')) writeFileSync(join(V2, 'cgroup.subtree_control'), '+cpu');
-  return { version: 2, path: V2 };
+  if (!readFileSync(join(CGROUP_V2_ROOT, 'cgroup.subtree_control'), 'utf8').includes('cpu')) writeFileSync(join(CGROUP_V2_ROOT, 'cgroup.subtree_control'), '+cpu');
+  return { version: 2, path: CGROUP_V2_ROOT };
 }

@@ -8,11 +8,11 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { lineChart } from '../lib/chart.ts';
 import { BenchCluster } from '../lib/cluster.ts';
-import { loginSeconds, pgbench } from '../lib/pgbench.ts';
-import { cpuMicroseconds, processTable } from '../lib/process-times.ts';
-import { markdownTable, publish } from '../lib/publish.ts';
+import { loginSeconds, runPgbench } from '../lib/pgbench.ts';
+import { cpuMicroseconds, readProcessTable } from '../lib/process-times.ts';
+import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
-import { Caps } from './cpu-cap.ts';
+import { ServerCpuCaps } from './cpu-cap.ts';
 
 const { values } = parseArgs({
   options: {
@@ -27,7 +27,7 @@ const CAP = Number(values.cap);
 const SECONDS = Number(values.seconds);
 const REPLICAS: readonly number[] = [1, 2, 4];
 /** The same number per replica at every stage, because a server's efficiency depends on its number of clients. */
-const READERS_OF_EACH_REPLICA = 8;
+const READERS_PER_REPLICA = 8;
 const WRITERS = 8;
 /** Unmeasured load before each stage, because a newly cloned replica has empty caches. */
 const WARM_UP_SECONDS = 2;
@@ -48,12 +48,12 @@ interface Stage {
 
 async function stage(cluster: BenchCluster, replicas: number, script: string): Promise<Stage> {
   const load = async (clients: number, seconds: number, work: readonly string[]): Promise<number> =>
-    (await pgbench({ to: cluster.router, mode: 'extended', clients, seconds, work }, () => undefined)).tps;
-  const readers = READERS_OF_EACH_REPLICA * replicas;
+    (await runPgbench({ to: cluster.router, mode: 'extended', clients, seconds, work }, () => undefined)).tps;
+  const readers = READERS_PER_REPLICA * replicas;
   await load(readers, WARM_UP_SECONDS, ['-f', script]);
-  const before = cpuMicroseconds(processTable(), cluster.replicaPids);
+  const before = cpuMicroseconds(readProcessTable(), cluster.replicaPids);
   const readsPerSecond = await load(readers, SECONDS, ['-f', script]);
-  const usedUs = (cpuMicroseconds(processTable(), cluster.replicaPids) - before) / (SECONDS + loginSeconds(readers));
+  const usedUs = (cpuMicroseconds(readProcessTable(), cluster.replicaPids) - before) / (SECONDS + loginSeconds(readers));
   const writesPerSecond = await load(WRITERS, SECONDS, ['-b', 'simple-update']);
   return {
     replicas,
@@ -64,15 +64,15 @@ async function stage(cluster: BenchCluster, replicas: number, script: string): P
   };
 }
 
-async function measure(cluster: BenchCluster, caps: Caps, script: string): Promise<Stage[][]> {
+async function measure(cluster: BenchCluster, caps: ServerCpuCaps, script: string): Promise<Stage[][]> {
   const rounds: Stage[][] = [];
   for (let round = 1; round <= Number(values.rounds); round++) {
     const stages: Stage[] = [];
     for (const replicas of REPLICAS) {
       await cluster.resizeTo(replicas);
-      caps.takeAll(cluster.postmasterPids);
+      caps.applyTo(cluster.postmasterPids);
       stages.push(await stage(cluster, replicas, script));
-      process.stderr.write(`round ${round}, ${lineOf(stages.at(-1) as Stage)}\n`);
+      process.stderr.write(`round ${round}, ${formatStage(stages.at(-1) as Stage)}\n`);
     }
     rounds.push(stages);
   }
@@ -84,26 +84,26 @@ function summary(
   rounds: readonly (readonly Stage[])[],
 ): readonly (Stage & { readonly timesReads: number; readonly timesWrites: number })[] {
   return REPLICAS.map((replicas, i) => {
-    const over = (value: (stage: Stage, first: Stage) => number): number =>
+    const medianOf = (value: (stage: Stage, first: Stage) => number): number =>
       median(rounds.map(stages => value(stages[i] as Stage, stages[0] as Stage)));
     return {
       replicas,
-      readsPerSecond: over(stage => stage.readsPerSecond),
-      writesPerSecond: over(stage => stage.writesPerSecond),
-      replicaUsOfRead: over(stage => stage.replicaUsOfRead),
-      shareOfCap: over(stage => stage.shareOfCap),
-      timesReads: over((stage, first) => stage.readsPerSecond / first.readsPerSecond),
-      timesWrites: over((stage, first) => stage.writesPerSecond / first.writesPerSecond),
+      readsPerSecond: medianOf(stage => stage.readsPerSecond),
+      writesPerSecond: medianOf(stage => stage.writesPerSecond),
+      replicaUsOfRead: medianOf(stage => stage.replicaUsOfRead),
+      shareOfCap: medianOf(stage => stage.shareOfCap),
+      timesReads: medianOf((stage, first) => stage.readsPerSecond / first.readsPerSecond),
+      timesWrites: medianOf((stage, first) => stage.writesPerSecond / first.writesPerSecond),
     };
   });
 }
 
-function lineOf({ replicas, readsPerSecond, writesPerSecond, replicaUsOfRead, shareOfCap }: Stage): string {
+function formatStage({ replicas, readsPerSecond, writesPerSecond, replicaUsOfRead, shareOfCap }: Stage): string {
   const share = `${replicaUsOfRead.toFixed(0)} µs of a replica each, ${(100 * shareOfCap).toFixed(0)} % of what they are given`;
   return `${replicas} replicas: ${readsPerSecond.toFixed(0)} reads/s (${share}), ${writesPerSecond.toFixed(0)} writes/s`;
 }
 
-function tableOf(found: ReturnType<typeof summary>): string {
+function formatTable(found: ReturnType<typeof summary>): string {
   const head = [
     'replicas',
     'reads/s',
@@ -125,7 +125,7 @@ function tableOf(found: ReturnType<typeof summary>): string {
   return markdownTable([head, ...rows]);
 }
 
-function picture(found: ReturnType<typeof summary>): string {
+function drawChart(found: ReturnType<typeof summary>): string {
   const xs = found.map(({ replicas }) => String(replicas));
   const series = [
     { name: 'linear', colour: '#d1d5db', values: REPLICAS.map(replicas => replicas / (REPLICAS[0] as number)) },
@@ -140,15 +140,15 @@ async function main(): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-bench-scaling-'));
   const script = join(directory, 'read.sql');
   writeFileSync(script, READ);
-  const caps = new Caps(CAP);
-  const cluster = await BenchCluster.start({ kept: null, replicas: REPLICAS[0] as number, postgres: WITHOUT_AUTOVACUUM });
+  const caps = new ServerCpuCaps(CAP);
+  const cluster = await BenchCluster.start({ keptDirectory: null, replicas: REPLICAS[0] as number, postgres: WITHOUT_AUTOVACUUM });
   try {
     const rounds = await measure(cluster, caps, script);
     const stages = summary(rounds);
-    const words = tableOf(stages);
-    process.stdout.write(words);
-    publish(values.out, 'scaling', { cap: CAP, readersOfEachReplica: READERS_OF_EACH_REPLICA, writers: WRITERS, stages, rounds }, words);
-    writeFileSync(join(values.out, 'scaling.svg'), picture(stages));
+    const table = formatTable(stages);
+    process.stdout.write(table);
+    publishResults(values.out, 'scaling', { cap: CAP, readersOfEachReplica: READERS_PER_REPLICA, writers: WRITERS, stages, rounds }, table);
+    writeFileSync(join(values.out, 'scaling.svg'), drawChart(stages));
   } finally {
     caps.release();
     await cluster.stop();

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { quantile } from '../lib/stats.ts';
-import { Agenda } from '../fleet/agenda.ts';
+import { EventQueue } from '../fleet/agenda.ts';
 import { DEFAULT_PLAN, Fleet, type FleetOutcome } from '../fleet/fleet.ts';
 import type { PolicyName } from '../fleet/policies.ts';
 import { seededRandom, zipf } from '../fleet/random.ts';
@@ -24,8 +24,8 @@ describe('a simulated fleet', () => {
     expect(outcome.served.reduce((sum, count) => sum + count, 0) + outcome.onPrimary).toBe(20_000);
     expect(slowLoad(outcome)).toBeGreaterThan(0.2);
     expect(slowLoad(outcome)).toBeLessThan(1.5);
-    const fair = quantile([...run('random', seed).latenciesMs], 0.99);
-    expect(quantile([...outcome.latenciesMs], 0.99)).toBeLessThan(fair / 2);
+    const randomP99 = quantile([...run('random', seed).latenciesMs], 0.99);
+    expect(quantile([...outcome.latenciesMs], 0.99)).toBeLessThan(randomP99 / 2);
   });
 
   test('the same seed gives the same run', () => {
@@ -35,7 +35,7 @@ describe('a simulated fleet', () => {
 });
 
 test('the event queue returns the earliest event first', () => {
-  const agenda = new Agenda<number>();
+  const agenda = new EventQueue<number>();
   const random = seededRandom(5);
   const times = Array.from({ length: 200 }, () => Math.floor(random() * 50));
   for (const time of times) agenda.add(time, time);

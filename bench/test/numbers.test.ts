@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest';
 import { niceCeiling } from '../lib/chart.ts';
 import { parseLatencies, parseProgress, parseSummary } from '../lib/pgbench.ts';
-import { cpuMicroseconds, familyOf, parseStat } from '../lib/process-times.ts';
-import { median, quantile, ratioOfRounds, rotated } from '../lib/stats.ts';
-import { cellsFor } from '../parts/index.ts';
+import { cpuMicroseconds, withDescendants, parseStat } from '../lib/process-times.ts';
+import { median, quantile, ratioOfRounds, rotate } from '../lib/stats.ts';
+import { selectScenarios } from '../parts/index.ts';
 
 describe('statistics', () => {
   test('a quantile interpolates between neighbouring values', () => {
@@ -22,9 +22,9 @@ describe('statistics', () => {
   });
 
   test('each peer goes first in turn', () => {
-    expect([0, 1, 2, 3].map(round => rotated(['a', 'b', 'c'], round)[0])).toEqual(['a', 'b', 'c', 'a']);
-    expect(rotated(['a', 'b', 'c'], 1)).toEqual(['b', 'c', 'a']);
-    expect(rotated([], 1)).toEqual([]);
+    expect([0, 1, 2, 3].map(round => rotate(['a', 'b', 'c'], round)[0])).toEqual(['a', 'b', 'c', 'a']);
+    expect(rotate(['a', 'b', 'c'], 1)).toEqual(['b', 'c', 'a']);
+    expect(rotate([], 1)).toEqual([]);
   });
 });
 
@@ -63,16 +63,16 @@ describe('/proc', () => {
       [3, { parent: 2, ticks: 7 }],
       [4, { parent: 1, ticks: 1000 }],
     ]);
-    expect([...familyOf(table, [2, 99])]).toEqual([2, 3]);
+    expect([...withDescendants(table, [2, 99])]).toEqual([2, 3]);
     expect(cpuMicroseconds(table, [2])).toBe(120_000);
   });
 });
 
 test('benchmark parts are selected by prefix', () => {
-  expect(cellsFor(['points-extended-1']).map(cell => cell.id)).toEqual(['points-extended-1']);
-  expect(cellsFor(['points-extended']).length).toBe(5);
-  expect(cellsFor([]).length).toBeGreaterThan(20);
-  expect(() => cellsFor(['pionts'])).toThrow('points-extended-1');
+  expect(selectScenarios(['points-extended-1']).map(cell => cell.id)).toEqual(['points-extended-1']);
+  expect(selectScenarios(['points-extended']).length).toBe(5);
+  expect(selectScenarios([]).length).toBeGreaterThan(20);
+  expect(() => selectScenarios(['pionts'])).toThrow('points-extended-1');
 });
 
 test('an axis ends at a round number', () => {

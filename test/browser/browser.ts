@@ -19,12 +19,12 @@ const FLAGS = [
   '--disable-sync',
 ];
 
-export interface Look {
+export interface Appearance {
   readonly width: number;
   readonly scheme: 'light' | 'dark';
 }
 
-export const LOOKS: readonly Look[] = [1600, 360].flatMap(width => (['light', 'dark'] as const).map(scheme => ({ width, scheme })));
+export const APPEARANCES: readonly Appearance[] = [1600, 360].flatMap(width => (['light', 'dark'] as const).map(scheme => ({ width, scheme })));
 
 export function launch(): Promise<Browser> {
   const [executablePath] = findPrograms('chromium');
@@ -37,18 +37,18 @@ export function launch(): Promise<Browser> {
 export async function openPage(
   browser: Browser,
   url: string,
-  { width, scheme }: Look,
-): Promise<{ readonly page: Page; readonly complaints: string[]; readonly hosts: Set<string> }> {
-  const complaints: string[] = [];
+  { width, scheme }: Appearance,
+): Promise<{ readonly page: Page; readonly pageErrors: string[]; readonly hosts: Set<string> }> {
+  const pageErrors: string[] = [];
   const hosts = new Set<string>();
   // axe-core is injected into the page, which the page's Content Security Policy would forbid.
   const page = await browser.newPage({ viewport: { width, height: 1000 }, colorScheme: scheme, bypassCSP: true });
   page.setDefaultTimeout(120_000);
-  page.on('pageerror', error => complaints.push(error.message));
+  page.on('pageerror', error => pageErrors.push(error.message));
   page.on('request', request => hosts.add(new URL(request.url()).host));
   await page.goto(url);
   await page.locator('.member').first().waitFor({ state: 'attached' });
-  return { page, complaints, hosts };
+  return { page, pageErrors, hosts };
 }
 
 export async function screenshot(page: Page, name: string): Promise<void> {
@@ -61,7 +61,7 @@ interface AxeResult {
 }
 
 /** Returns the serious and critical accessibility violations that axe-core finds. */
-export async function seriousFindings(page: Page): Promise<readonly string[]> {
+export async function findAccessibilityViolations(page: Page): Promise<readonly string[]> {
   await page.evaluate(axe.source);
   const { violations } = (await page.evaluate('axe.run(document, { resultTypes: ["violations"] })')) as AxeResult;
   return violations

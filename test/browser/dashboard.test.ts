@@ -2,21 +2,21 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Browser, Page } from 'playwright-core';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster, primaryOf } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { isSettled } from '../support/settled.ts';
-import { LOOKS, launch, openPage, screenshot, seriousFindings } from './browser.ts';
+import { APPEARANCES, launch, openPage, screenshot, findAccessibilityViolations } from './browser.ts';
 import { has } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
-let cluster: Cluster;
+let cluster: TestCluster;
 let browser: Browser;
 let url: string;
 
 describe.runIf(has('chromium'))('the dashboard in a browser', () => {
 beforeAll(async () => {
-  cluster = await Cluster.start('--replicas', '2');
+  cluster = await TestCluster.start('--replicas', '2');
   const { token } = JSON.parse(readFileSync(join(cluster.data, 'run', 'supervisor.json'), 'utf8')) as { token: string };
   url = `http://127.0.0.1:${cluster.httpPort}/#token=${token}`;
   browser = await launch();
@@ -27,24 +27,24 @@ afterAll(async () => {
   await cluster?.destroy();
 });
 
-const WIDE = LOOKS[0]!;
+const WIDE = APPEARANCES[0]!;
 
-const whenSettled = () => cluster.whenStatus('a settled cluster', isSettled);
+const whenSettled = () => cluster.waitForStatus('a settled cluster', isSettled);
 
 describe('the dashboard', () => {
-  it.each(LOOKS)('is accessible, removes the token from the URL, contacts no other host, and fits the viewport: %j', async look => {
-    const { page, complaints, hosts } = await openPage(browser, url, look);
+  it.each(APPEARANCES)('is accessible, removes the token from the URL, contacts no other host, and fits the viewport: %j', async appearance => {
+    const { page, pageErrors, hosts } = await openPage(browser, url, appearance);
     expect(page.url()).not.toContain('token');
     await page.getByRole('button', { name: 'Guided tour' }).click();
     await page.locator('.tour').waitFor();
     await page.getByRole('button', { name: 'Watch' }).click();
     await page.locator('.statement-list').waitFor();
-    expect(await seriousFindings(page)).toEqual([]);
-    expect(complaints).toEqual([]);
+    expect(await findAccessibilityViolations(page)).toEqual([]);
+    expect(pageErrors).toEqual([]);
     expect([...hosts]).toEqual([`127.0.0.1:${cluster.httpPort}`]);
     // Nothing overflows: the page never scrolls horizontally.
-    expect(await page.evaluate('document.documentElement.scrollWidth')).toBe(look.width);
-    await screenshot(page, `page-${look.width}-${look.scheme}`);
+    expect(await page.evaluate('document.documentElement.scrollWidth')).toBe(appearance.width);
+    await screenshot(page, `page-${appearance.width}-${appearance.scheme}`);
     await page.close();
   });
 
@@ -52,41 +52,41 @@ describe('the dashboard', () => {
     const { page } = await openPage(browser, url, WIDE);
     const before = primaryOf(await whenSettled());
     const replica = (await cluster.status()).members.find(member => member.role === 'replica')!;
-    const make = page.getByRole('article', { name: `Member ${replica.id}` }).getByRole('button', { name: 'Make primary' });
-    await make.focus();
+    const makePrimary = page.getByRole('article', { name: `Member ${replica.id}` }).getByRole('button', { name: 'Make primary' });
+    await makePrimary.focus();
     await page.keyboard.press('Enter');
     await page.getByRole('dialog').getByRole('listitem').first().waitFor();
     await page.keyboard.press('Escape');
     await page.getByRole('dialog').waitFor({ state: 'detached' });
     expect(primaryOf(await whenSettled()).id).toBe(before.id);
-    await make.focus();
+    await makePrimary.focus();
     await page.keyboard.press('Enter');
     await page.getByRole('dialog').getByRole('listitem').first().waitFor();
     await page.keyboard.press('Tab');
     await page.keyboard.press('Enter');
-    await leads(page, replica.id);
+    await waitForPrimary(page, replica.id);
     await page.close();
   });
 
   it('shows the new primary when the old one is killed', async () => {
     await whenSettled();
-    const { page, complaints } = await openPage(browser, url, WIDE);
+    const { page, pageErrors } = await openPage(browser, url, WIDE);
     const old = primaryOf(await cluster.status());
-    await leads(page, old.id);
+    await waitForPrimary(page, old.id);
     process.kill(old.postmasterPid!, 'SIGKILL');
-    const next = await cluster.whenStatus('another primary', ({ primary, verdict }) => verdict !== 'no-primary' && primary !== old.id);
+    const next = await cluster.waitForStatus('another primary', ({ primary, verdict }) => verdict !== 'no-primary' && primary !== old.id);
     const knownAt = performance.now();
-    await leads(page, next.primary!);
+    await waitForPrimary(page, next.primary!);
     process.stdout.write(`the page showed the new primary ${Math.round(performance.now() - knownAt)} ms after the API\n`);
     const failover = page.locator('.election').first();
     for (const phase of ['Detect', 'Recruit', 'Promote']) await failover.locator('.phases li', { hasText: phase }).first().waitFor();
     await screenshot(page, 'failover');
-    expect(complaints).toEqual([]);
+    expect(pageErrors).toEqual([]);
     await page.close();
   });
 });
 
-async function leads(page: Page, id: string): Promise<void> {
+async function waitForPrimary(page: Page, id: string): Promise<void> {
   await page.locator(`.role-primary[aria-label="Member ${id}"]`).waitFor();
 }
 
@@ -113,7 +113,7 @@ describe('the guided tour', () => {
     ['return', /replica on timeline/],
     ['kill-two', /acknowledged and lost\s*0/],
     ['names', /pg_is_in_recovery\(\) = true/],
-  ])('plays %s', async (id, found) => {
+  ])('plays %s', async (id, expected) => {
     await whenSettled();
     const chapter = (await tour()).chapters.find(each => each.id === id)!;
     await page.getByRole('navigation', { name: 'Chapters' }).getByRole('button', { name: chapter.title }).click();
@@ -122,7 +122,7 @@ describe('the guided tour', () => {
     // The page may learn that the chapter is done before its own request returns, and it accepts no input until then.
     await page.locator(`[data-play="${id}"]:enabled`).waitFor();
     expect(await page.locator('.chapter [role="alert"]').allInnerTexts()).toEqual([]);
-    expect(await page.locator('.findings[data-state="done"]').innerText()).toMatch(found);
+    expect(await page.locator('.findings[data-state="done"]').innerText()).toMatch(expected);
     await page.getByRole('group', { name: chapter.question }).getByRole('button', { name: chapter.choices[chapter.right]! }).click();
     await page.getByText('Right.', { exact: true }).waitFor();
     await screenshot(page, `tour-${id}`);

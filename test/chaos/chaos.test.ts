@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
-import { type Append, check, type History, longestGapMs } from './checker.ts';
-import { FAULTS, plan, SIMPLE_FAULTS } from './faults.ts';
+import { type Append, checkHistory, type History, longestGapMs } from './checker.ts';
+import { FAULTS, planFaults, SIMPLE_FAULTS } from './faults.ts';
 import { runChaos } from './run.ts';
 
 function append(item: string, change: Partial<Append> = {}): Append {
@@ -20,7 +20,7 @@ describe('the checker', () => {
       { key: 1, sentAtMs: 20, items: ['1:1'] },
     ];
     expect(
-      check(
+      checkHistory(
         history({
           reads,
           elections: [
@@ -49,12 +49,12 @@ describe('the checker', () => {
       { splitTerms: [2] },
     ],
   ] as const)('finds %s', (_, change, found) => {
-    expect(check(history(change as Partial<History>))).toEqual({ ...clean, ...found });
+    expect(checkHistory(history(change as Partial<History>))).toEqual({ ...clean, ...found });
   });
 
   it('accepts an append with an unknown outcome, whether or not it is present', () => {
     const appends = [append('1:1'), append('1:2', { outcome: 'unknown' }), append('1:3', { outcome: 'unknown' })];
-    expect(check(history({ appends, final: new Map([[1, ['1:1', '1:3']]]) }))).toEqual(clean);
+    expect(checkHistory(history({ appends, final: new Map([[1, ['1:1', '1:3']]]) }))).toEqual(clean);
   });
 
   it('measures the longest gap around a fault', () => {
@@ -65,17 +65,17 @@ describe('the checker', () => {
 
 describe('the fault plan', () => {
   const first = (seed: number, pairs = 3) => {
-    const blows = plan(seed, FAULTS, pairs);
-    return Array.from({ length: FAULTS.length + pairs }, () => blows.next().value);
+    const steps = planFaults(seed, FAULTS, pairs);
+    return Array.from({ length: FAULTS.length + pairs }, () => steps.next().value);
   };
 
   it('depends only on the seed, includes every fault, and includes pairs', () => {
     expect(first(7)).toEqual(first(7));
     expect(first(7)).not.toEqual(first(8));
-    const single = first(7).filter(blow => blow.length === 1);
+    const single = first(7).filter(step => step.length === 1);
     expect(single.flat().toSorted()).toEqual([...FAULTS].sort());
-    expect(first(7).filter(blow => blow.length === 2)).toHaveLength(3);
-    expect(first(7, 0).every(blow => blow.length === 1)).toBe(true);
+    expect(first(7).filter(step => step.length === 2)).toHaveLength(3);
+    expect(first(7, 0).every(step => step.length === 1)).toBe(true);
   });
 });
 
@@ -83,8 +83,8 @@ describe('a cluster under faults', () => {
   it('G2, G3, G4, G6: loses no acknowledged write, serves no stale read, and reports outcomes correctly', { timeout: 200_000 }, async () => {
     const report = await runChaos({ seed: 20, durationMs: Infinity, maxFaults: SIMPLE_FAULTS.length, replicas: 2, scope: 'simple' });
     if (!report.clean) {
-      const { appends: _, ...told } = report;
-      process.stderr.write(`chaos was not clean: ${JSON.stringify(told)}\n`);
+      const { appends: _, ...summary } = report;
+      process.stderr.write(`chaos was not clean: ${JSON.stringify(summary)}\n`);
     }
     expect(report.surprises).toEqual([]);
     expect(report.verdict).toEqual({ lost: [], doubled: [], undead: [], stale: [], contradicted: [], splitTerms: [] });

@@ -1,7 +1,7 @@
 // Checks the history of a list-append workload for lost, duplicated and stale data, and for split brain. The chaos and multi-machine tests both use it.
 
 /** The outcome of one append, as reported to its client. */
-export type Outcome = 'acknowledged' | 'rolled-back' | 'unknown' | 'pending';
+export type AppendOutcome = 'acknowledged' | 'rolled-back' | 'unknown' | 'pending';
 
 export interface Append {
   readonly key: number;
@@ -9,7 +9,7 @@ export interface Append {
   readonly item: string;
   readonly sentAtMs: number;
   readonly endedAtMs: number;
-  readonly outcome: Outcome;
+  readonly outcome: AppendOutcome;
 }
 
 /** One read of a key's whole list. */
@@ -28,7 +28,7 @@ export interface History {
   readonly elections: readonly { readonly term: number; readonly primary: string }[];
 }
 
-export interface Verdict {
+export interface Violations {
   /** Appends that were acknowledged but are missing. */
   readonly lost: readonly string[];
   /** Appends that are present more than once. */
@@ -44,31 +44,31 @@ export interface Verdict {
 }
 
 /** Compares what clients observed with the final state. Pure. */
-export function check(history: History): Verdict {
+export function checkHistory(history: History): Violations {
   const sets = new Map([...history.final].map(([key, items]) => [key, new Set(items)]));
-  const isThere = ({ key, item }: Append): boolean => sets.get(key)?.has(item) ?? false;
+  const isPresent = ({ key, item }: Append): boolean => sets.get(key)?.has(item) ?? false;
   return {
-    lost: history.appends.filter(a => a.outcome === 'acknowledged' && !isThere(a)).map(a => a.item),
-    doubled: [...history.final.values()].flatMap(twice),
-    undead: history.appends.filter(a => a.outcome === 'rolled-back' && isThere(a)).map(a => a.item),
+    lost: history.appends.filter(a => a.outcome === 'acknowledged' && !isPresent(a)).map(a => a.item),
+    doubled: [...history.final.values()].flatMap(findDuplicates),
+    undead: history.appends.filter(a => a.outcome === 'rolled-back' && isPresent(a)).map(a => a.item),
     stale: staleReads(history),
     contradicted: history.reads
-      .filter(read => read.items.some((item, i) => listOf(history, read.key)[i] !== item))
+      .filter(read => read.items.some((item, i) => finalList(history, read.key)[i] !== item))
       .map(read => `key ${read.key} at ${Math.round(read.sentAtMs)} ms`),
     splitTerms: splitTerms(history.elections),
   };
 }
 
-function twice(items: readonly string[]): readonly string[] {
+function findDuplicates(items: readonly string[]): readonly string[] {
   const seen = new Set<string>();
   return items.filter(item => seen.size === seen.add(item).size);
 }
 
-export function isClean(verdict: Verdict): boolean {
+export function isClean(verdict: Violations): boolean {
   return Object.values(verdict).every(found => found.length === 0);
 }
 
-function listOf(history: History, key: number): readonly string[] {
+function finalList(history: History, key: number): readonly string[] {
   return history.final.get(key) ?? [];
 }
 

@@ -3,13 +3,13 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Cluster } from '../support/cluster.ts';
+import type { TestCluster } from '../support/cluster.ts';
 
 /** Twice what the workload writes in an hour, because a new clone is made next to the old data. */
 const SIZE = '2g';
 
 /** Moves each member of a stopped cluster onto its own tmpfs. Returns a function that unmounts them, or null if mounting is not permitted. */
-export function mountDisks(cluster: Cluster): (() => void) | null {
+export function mountDisks(cluster: TestCluster): (() => void) | null {
   const members = join(cluster.data, 'members');
   const mounted: string[] = [];
   const unmount = (): void => {
@@ -33,14 +33,14 @@ export function mountDisks(cluster: Cluster): (() => void) | null {
 }
 
 /** True if this process is permitted to mount file systems. */
-export function mayMount(directory: string): boolean {
+export function canMount(directory: string): boolean {
   if (process.platform !== 'linux' || process.getuid?.() !== 0) return false;
   const path = join(directory, 'mount-probe');
   mkdirSync(path);
-  const may = run('mount', '-t', 'tmpfs', '-o', 'size=1m', 'understudy-chaos', path);
-  if (may) run('umount', path);
+  const isMounted = run('mount', '-t', 'tmpfs', '-o', 'size=1m', 'understudy-chaos', path);
+  if (isMounted) run('umount', path);
   rmSync(path, { recursive: true });
-  return may;
+  return isMounted;
 }
 
 function run(command: string, ...args: string[]): boolean {

@@ -3,7 +3,7 @@
 import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type Cluster, primaryOf } from '../support/cluster.ts';
+import { type TestCluster, primaryOf } from '../support/cluster.ts';
 import { postgresPids, signalAll } from '../support/freeze.ts';
 
 export const FAULTS = [
@@ -27,27 +27,27 @@ export type Fault = (typeof FAULTS)[number];
 const STOPPED_MS = 4000;
 
 /** The faults that are injected at the same moment: usually one, sometimes two. */
-export type Blow = readonly [Fault] | readonly [Fault, Fault];
+export type FaultStep = readonly [Fault] | readonly [Fault, Fault];
 
 /** The faults of the short run. */
 export const SIMPLE_FAULTS: readonly Fault[] = FAULTS.filter(fault => fault !== 'kill-clone' && fault !== 'fill-disk');
 
 /** Yields an endless plan that depends only on the seed. Each round has every fault once plus some pairs, shuffled. A full disk is never combined with another fault, because a member without space cannot recover until the space is back. */
-export function* plan(seed: number, kinds: readonly Fault[], pairs: number): Generator<Blow, never> {
+export function* planFaults(seed: number, kinds: readonly Fault[], pairs: number): Generator<FaultStep, never> {
   const random = mulberry32(seed);
-  const mayMeet = kinds.filter(fault => fault !== 'fill-disk');
-  const draw = (): Fault => mayMeet[Math.floor(random() * mayMeet.length)]!;
+  const combinable = kinds.filter(fault => fault !== 'fill-disk');
+  const draw = (): Fault => combinable[Math.floor(random() * combinable.length)]!;
   for (;;) {
-    const blows = [...kinds.map((fault): Blow => [fault]), ...Array.from({ length: pairs }, (): Blow => [draw(), draw()])];
-    yield* shuffled(blows, random);
+    const steps = [...kinds.map((fault): FaultStep => [fault]), ...Array.from({ length: pairs }, (): FaultStep => [draw(), draw()])];
+    yield* shuffled(steps, random);
   }
 }
 
-export function shuffled<T>(things: readonly T[], random: () => number): readonly T[] {
-  return things
-    .map(thing => ({ thing, at: random() }))
+export function shuffled<T>(items: readonly T[], random: () => number): readonly T[] {
+  return items
+    .map(item => ({ item, at: random() }))
     .sort((x, y) => x.at - y.at)
-    .map(({ thing }) => thing);
+    .map(({ item }) => item);
 }
 
 /** A small seeded random number generator (mulberry32), which makes runs reproducible. */
@@ -62,11 +62,11 @@ export function mulberry32(seed: number): () => number {
 }
 
 /** Injects the faults. Stopped processes are resumed before this resolves, whatever has happened to the cluster. */
-export async function inflict(blow: Blow, cluster: Cluster, status: StatusDocument): Promise<void> {
-  await Promise.all(blow.map(fault => inflictOne(fault, cluster, status, blow.length === 1)));
+export async function injectFaults(step: FaultStep, cluster: TestCluster, status: StatusDocument): Promise<void> {
+  await Promise.all(step.map(fault => injectFault(fault, cluster, status, step.length === 1)));
 }
 
-async function inflictOne(fault: Fault, cluster: Cluster, status: StatusDocument, isAlone: boolean): Promise<void> {
+async function injectFault(fault: Fault, cluster: TestCluster, status: StatusDocument, isAlone: boolean): Promise<void> {
   const primary = primaryOf(status);
   const replica = status.members.find(m => m.role === 'replica')!;
   switch (fault) {
@@ -75,13 +75,13 @@ async function inflictOne(fault: Fault, cluster: Cluster, status: StatusDocument
     case 'kill-all-of-primary':
       return signalAll(await postgresPids(cluster, primary.id), 'SIGKILL');
     case 'stop-all-of-primary':
-      return stopFor(await postgresPids(cluster, primary.id));
+      return stopTemporarily(await postgresPids(cluster, primary.id));
     case 'stop-postmaster':
-      return stopFor([primary.postmasterPid!]);
+      return stopTemporarily([primary.postmasterPid!]);
     case 'kill-agent':
       return signalAll([primary.agentPid!], 'SIGKILL');
     case 'stop-agent':
-      return stopFor([primary.agentPid!]);
+      return stopTemporarily([primary.agentPid!]);
     case 'kill-agent-and-postgres':
       return signalAll([primary.agentPid!, ...(await postgresPids(cluster, primary.id))], 'SIGKILL');
     case 'kill-replica':
@@ -91,7 +91,7 @@ async function inflictOne(fault: Fault, cluster: Cluster, status: StatusDocument
     case 'kill-clone':
       return killClone(cluster, replica);
     case 'fill-disk':
-      return fillFor(memberDirectory(cluster, primary.id));
+      return fillDiskTemporarily(memberDirectory(cluster, primary.id));
     case 'switchover': {
       const outcome = await cluster.command('switchover');
       // Combined with another fault, a switchover may be refused, or overtaken by a failover.
@@ -104,19 +104,19 @@ async function inflictOne(fault: Fault, cluster: Cluster, status: StatusDocument
 }
 
 /** Deletes a replica's data, and kills its agent in the middle of the resulting clone. */
-async function killClone(cluster: Cluster, { id, agentPid }: StatusDocument['members'][number]): Promise<void> {
+async function killClone(cluster: TestCluster, { id, agentPid }: StatusDocument['members'][number]): Promise<void> {
   signalAll([agentPid!], 'SIGSTOP');
   signalAll(await postgresPids(cluster, id), 'SIGKILL');
   rmSync(join(memberDirectory(cluster, id), 'data'), { recursive: true, force: true });
   signalAll([agentPid!], 'SIGKILL');
   const isCloning = (s: StatusDocument): boolean => s.members.find(m => m.id === id)?.state === 'cloning';
-  const found = await cluster.whenStatus('a copy is being made', isCloning, STOPPED_MS * 4).catch(() => null);
+  const found = await cluster.waitForStatus('a copy is being made', isCloning, STOPPED_MS * 4).catch(() => null);
   // Combined with another fault, there may be no member to clone from yet.
   signalAll(found?.members.find(m => m.id === id)?.agentPid ? [found.members.find(m => m.id === id)!.agentPid!] : [], 'SIGKILL');
 }
 
 /** Fills the disk completely for a while. */
-async function fillFor(directory: string): Promise<void> {
+async function fillDiskTemporarily(directory: string): Promise<void> {
   const filler = join(directory, 'filler');
   const file = openSync(filler, 'w');
   for (let chunk = Buffer.alloc(1 << 20); chunk.length > 0; ) {
@@ -131,11 +131,11 @@ async function fillFor(directory: string): Promise<void> {
   rmSync(filler, { force: true });
 }
 
-function memberDirectory(cluster: Cluster, member: string): string {
+function memberDirectory(cluster: TestCluster, member: string): string {
   return join(cluster.data, 'members', member);
 }
 
-async function stopFor(pids: readonly number[]): Promise<void> {
+async function stopTemporarily(pids: readonly number[]): Promise<void> {
   signalAll(pids, 'SIGSTOP');
   await new Promise(resolve => setTimeout(resolve, STOPPED_MS));
   signalAll(pids, 'SIGCONT');

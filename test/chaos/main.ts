@@ -7,13 +7,13 @@
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import { runOrdinary } from './ordinary.ts';
-import { ORDINARY_ACTS } from './ordinary-acts.ts';
+import { runDbaActions } from './ordinary.ts';
+import { DBA_ACTIONS } from './ordinary-acts.ts';
 import { runOrms } from './orms.ts';
-import { MODES, runPgbench } from './pgbench.ts';
-import { reportPage } from './report.ts';
+import { PGBENCH_MODES, runPgbench } from './pgbench.ts';
+import { renderReportPage } from './report.ts';
 import { runChaos } from './run.ts';
-import { STARVING_ACTS } from './starve.ts';
+import { OVERLOAD_ACTIONS } from './starve.ts';
 
 const { values } = parseArgs({
   options: {
@@ -39,24 +39,24 @@ const options = {
   onLine: (line: string) => process.stderr.write(`${line}\n`),
 };
 const acts = new Map([
-  ['ordinary', ORDINARY_ACTS],
-  ['starving', STARVING_ACTS],
+  ['ordinary', DBA_ACTIONS],
+  ['starving', OVERLOAD_ACTIONS],
 ]).get(values.acts);
 mkdirSync(values.report, { recursive: true });
 if (values.workload === 'pgbench') {
-  const report = await runPgbench({ ...options, modes: MODES.filter(mode => mode === (values.mode ?? mode)) });
-  tell(report, report.clean);
+  const report = await runPgbench({ ...options, modes: PGBENCH_MODES.filter(mode => mode === (values.mode ?? mode)) });
+  writeReport(report, report.clean);
 } else if (values.workload === 'orms') {
-  const report = await runOrms({ ...options, named: values.driver });
-  tell(report, report.clean);
+  const report = await runOrms({ ...options, driverFilter: values.driver });
+  writeReport(report, report.clean);
 } else {
-  const report = acts ? await runOrdinary({ ...options, acts }) : await runChaos({ ...options, scope: 'all' });
+  const report = acts ? await runDbaActions({ ...options, acts }) : await runChaos({ ...options, scope: 'all' });
   const { appends: _, marks: __, ...summary } = report;
-  writeFileSync(join(values.report, 'report.html'), reportPage(report));
-  tell(summary, report.clean);
+  writeFileSync(join(values.report, 'report.html'), renderReportPage(report));
+  writeReport(summary, report.clean);
 }
 
-function tell(summary: object, clean: boolean): void {
+function writeReport(summary: object, clean: boolean): void {
   const text = `${JSON.stringify(summary, null, 2)}\n`;
   writeFileSync(join(values.report, 'report.json'), text);
   process.stdout.write(text);

@@ -4,11 +4,11 @@ import { chmodSync, chownSync, existsSync, mkdirSync, readdirSync, rmSync, statS
 import { join } from 'node:path';
 import type pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type Cluster, primaryOf } from '../support/cluster.ts';
+import { type TestCluster, primaryOf } from '../support/cluster.ts';
 
 /** What an action can use: the cluster, and connections as the DBA's own superuser to the DBA's own database. */
-export interface Hands {
-  readonly cluster: Cluster;
+export interface ActionContext {
+  readonly cluster: TestCluster;
   readonly status: StatusDocument;
   /** Runs statements in order on one connection, ignoring PostgreSQL's errors. */
   readonly sql: (...statements: string[]) => Promise<void>;
@@ -17,9 +17,9 @@ export interface Hands {
   readonly random: () => number;
 }
 
-export interface Act {
+export interface DbaAction {
   readonly name: string;
-  readonly perform: (hands: Hands) => Promise<void>;
+  readonly perform: (context: ActionContext) => Promise<void>;
   /** Alarms that the action may legitimately cause. */
   readonly alarms?: readonly string[];
 }
@@ -55,7 +55,7 @@ const SETTINGS: readonly (readonly [string, string])[] = [
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
 /** The actions run one at a time, each after the cluster has settled. */
-export const ORDINARY_ACTS: readonly Act[] = [
+export const DBA_ACTIONS: readonly DbaAction[] = [
   { name: 'password of postgres', perform: ({ sql, random }) => sql(`ALTER ROLE postgres PASSWORD 'p${random()}'`) },
   {
     name: 'passwords of all roles',

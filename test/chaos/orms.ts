@@ -4,11 +4,11 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { here, installDrivers, onPg, throughRouter } from '../clients/drivers.ts';
-import { Cluster, primaryOf } from '../support/cluster.ts';
-import { outcomeOf } from '../support/program.ts';
+import { CLIENTS_DIRECTORY, installDrivers, IN_PROCESS_DRIVERS, ROUTER_DRIVERS } from '../clients/drivers.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { waitForExit } from '../support/program.ts';
 import type { Fault } from './faults.ts';
-import { LAST_BLOW_MS, planStrikes, strike } from './strikes.ts';
+import { LAST_FAULT_MARGIN_MS, planPrimaryFaults, injectPrimaryFaults } from './strikes.ts';
 
 export interface OrmsOptions {
   readonly seed: number;
@@ -17,12 +17,12 @@ export interface OrmsOptions {
   readonly replicas: number;
   readonly onLine: (line: string) => void;
   /** Only drivers whose names contain this text are run. */
-  readonly named: string;
+  readonly driverFilter: string;
 }
 
 export interface OrmRound {
   readonly driver: string;
-  readonly door: 'router' | 'in process';
+  readonly frontend: 'router' | 'in process';
   readonly blows: readonly Fault[];
   /** The number of multi-statement transactions. The same number of single inserts was run. */
   readonly transactions: number;
@@ -37,17 +37,17 @@ export interface OrmsReport {
 }
 
 /** Runs each ORM's transactions, through the proxy and in process, while the primary is killed, lost, hung and switched over. */
-export async function runOrms({ seed, durationMs, replicas, onLine, named }: OrmsOptions): Promise<OrmsReport> {
+export async function runOrms({ seed, durationMs, replicas, onLine, driverFilter }: OrmsOptions): Promise<OrmsReport> {
   installDrivers();
-  const cluster = await Cluster.start('--replicas', String(replicas));
+  const cluster = await TestCluster.start('--replicas', String(replicas));
   try {
-    const blows = planStrikes(seed);
+    const blows = planPrimaryFaults(seed);
     const all = [
-      ...throughRouter.map(driver => ({ driver, door: 'router' }) as const),
-      ...onPg.map(driver => ({ driver, door: 'in process' }) as const),
-    ].filter(({ driver }) => driver.includes(named));
+      ...ROUTER_DRIVERS.map(driver => ({ driver, frontend: 'router' }) as const),
+      ...IN_PROCESS_DRIVERS.map(driver => ({ driver, frontend: 'in process' }) as const),
+    ].filter(({ driver }) => driver.includes(driverFilter));
     const rounds: OrmRound[] = [];
-    for (const one of all) rounds.push(await runRound(cluster, one, durationMs / all.length, blows, onLine));
+    for (const variant of all) rounds.push(await runRound(cluster, variant, durationMs / all.length, blows, onLine));
     return { seed, rounds, clean: rounds.every(({ error }) => error === '') };
   } finally {
     await cluster.destroy();
@@ -55,27 +55,27 @@ export async function runOrms({ seed, durationMs, replicas, onLine, named }: Orm
 }
 
 async function runRound(
-  cluster: Cluster,
-  { driver, door }: Pick<OrmRound, 'driver' | 'door'>,
+  cluster: TestCluster,
+  { driver, frontend }: Pick<OrmRound, 'driver' | 'frontend'>,
   durationMs: number,
   blows: Iterator<Fault>,
   onLine: (line: string) => void,
 ): Promise<OrmRound> {
-  await emptied(cluster);
-  const status = await cluster.whenHealthy();
+  await resetSchema(cluster);
+  const status = await cluster.waitUntilHealthy();
   const url = new URL(cluster.url);
   // The URL names one server, as it would without Understudy. The environment lists the others.
-  if (door === 'in process') url.port = String(primaryOf(status).port);
-  const inProcess = { UNDERSTUDY_SERVERS: serversOf(status), UNDERSTUDY_API: `127.0.0.1:${cluster.httpPort}` };
-  const child = spawn(process.execPath, [join(here, 'drivers', driver), url.href], {
-    env: { ...process.env, CONTINUITY: '1', ...(door === 'router' ? {} : inProcess) },
+  if (frontend === 'in process') url.port = String(primaryOf(status).port);
+  const inProcess = { UNDERSTUDY_SERVERS: formatServerList(status), UNDERSTUDY_API: `127.0.0.1:${cluster.httpPort}` };
+  const child = spawn(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), url.href], {
+    env: { ...process.env, CONTINUITY: '1', ...(frontend === 'router' ? {} : inProcess) },
   });
-  const ended = outcomeOf(child, null, durationMs + 240_000);
+  const ended = waitForExit(child, null, durationMs + 240_000);
   // Wait for the migrations to finish, since they are not ordinary transactions.
   await Promise.race([once(child.stdout, 'data'), ended]);
-  const endAtMs = performance.now() + Math.max(durationMs, LAST_BLOW_MS);
-  const name = `${driver.replace('.mjs', '')}, ${door}`;
-  const inflicted = await strike(
+  const endAtMs = performance.now() + Math.max(durationMs, LAST_FAULT_MARGIN_MS);
+  const name = `${driver.replace('.mjs', '')}, ${frontend}`;
+  const injected = await injectPrimaryFaults(
     cluster,
     blows,
     () => child.exitCode !== null || performance.now() > endAtMs,
@@ -84,13 +84,13 @@ async function runRound(
   child.stdin.end();
   const { code, stdout, stderr } = await ended;
   const count = stdout.replace('begun', '').trim();
-  const error = code === 0 ? '' : wordsOf(stderr) || `it ended with ${code}`;
-  onLine(`${name}: ${error === '' ? `clean, ${count} transactions, ${inflicted.length} blows` : error}`);
-  return { driver, door, blows: inflicted, transactions: Number(count), error };
+  const error = code === 0 ? '' : stripStackTrace(stderr) || `it ended with ${code}`;
+  onLine(`${name}: ${error === '' ? `clean, ${count} transactions, ${injected.length} blows` : error}`);
+  return { driver, frontend, blows: injected, transactions: Number(count), error };
 }
 
 /** Returns the error output without stack frames and long source lines. */
-const wordsOf = (stderr: string): string =>
+const stripStackTrace = (stderr: string): string =>
   stderr
     .split('\n')
     .filter(line => line.length < 500 && !/^\s+at /.test(line))
@@ -98,13 +98,13 @@ const wordsOf = (stderr: string): string =>
     .slice(0, 2_000);
 
 /** Every driver creates its own tables with its own migrations. */
-async function emptied(cluster: Cluster): Promise<void> {
+async function resetSchema(cluster: TestCluster): Promise<void> {
   const client = cluster.client();
   await client.connect();
   await client.query('DROP SCHEMA public CASCADE; CREATE SCHEMA public');
   await client.end();
 }
 
-function serversOf({ members }: StatusDocument): string {
+function formatServerList({ members }: StatusDocument): string {
   return members.map(({ host, port }) => `${host}:${port}`).join(',');
 }

@@ -2,14 +2,14 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { Cluster } from '../support/cluster.ts';
-import { expectDone, type Outcome, run } from '../support/program.ts';
+import { TestCluster } from '../support/cluster.ts';
+import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import type { Fault } from './faults.ts';
-import { LAST_BLOW_MS, planStrikes, strike } from './strikes.ts';
+import { LAST_FAULT_MARGIN_MS, planPrimaryFaults, injectPrimaryFaults } from './strikes.ts';
 
-export const MODES = ['simple', 'extended', 'prepared'] as const;
-export type Mode = (typeof MODES)[number];
+export const PGBENCH_MODES = ['simple', 'extended', 'prepared'] as const;
+export type PgbenchMode = (typeof PGBENCH_MODES)[number];
 
 const CLIENTS = 16;
 const SCALE = 5;
@@ -39,12 +39,12 @@ export interface PgbenchOptions {
   /** The total for all query modes, which run in turn. */
   readonly durationMs: number;
   readonly replicas: number;
-  readonly modes: readonly Mode[];
+  readonly modes: readonly PgbenchMode[];
   readonly onLine: (line: string) => void;
 }
 
 export interface PgbenchRound {
-  readonly mode: Mode;
+  readonly mode: PgbenchMode;
   readonly blows: readonly Fault[];
   /** The number of transactions that pgbench saw commit. */
   readonly acknowledged: number;
@@ -66,16 +66,16 @@ export interface PgbenchReport {
 
 /** Runs pgbench with 16 clients while the primary is killed, lost, hung and switched over. It must notice nothing but pauses. */
 export async function runPgbench({ seed, durationMs, replicas, modes, onLine }: PgbenchOptions): Promise<PgbenchReport> {
-  const cluster = await Cluster.start('--replicas', String(replicas));
+  const cluster = await TestCluster.start('--replicas', String(replicas));
   try {
-    expectDone(await run('pgbench', ['-i', '-s', String(SCALE), '-q', cluster.url], { limitMs: 300_000 }));
-    await ask(cluster, 'ALTER TABLE pgbench_history ADD round int, ADD client int, ADD n int');
+    expectSuccess(await run('pgbench', ['-i', '-s', String(SCALE), '-q', cluster.url], { timeoutMs: 300_000 }));
+    await queryPrimary(cluster, 'ALTER TABLE pgbench_history ADD round int, ADD client int, ADD n int');
     writeFileSync(join(cluster.parent, 'transaction.sql'), TRANSACTION);
     writeFileSync(join(cluster.parent, 'statement.sql'), STATEMENT);
-    const blows = planStrikes(seed);
+    const blows = planPrimaryFaults(seed);
     const rounds: PgbenchRound[] = [];
     for (const mode of modes) rounds.push(await runRound(cluster, mode, rounds.length, durationMs / modes.length, blows, onLine));
-    return { seed, rounds, retries: await retriesOf(cluster), clean: rounds.every(isClean) };
+    return { seed, rounds, retries: await readRetryCounts(cluster), clean: rounds.every(isClean) };
   } finally {
     await cluster.destroy();
   }
@@ -86,8 +86,8 @@ function isClean({ errors, lost, doubled, isBalanced }: PgbenchRound): boolean {
 }
 
 async function runRound(
-  cluster: Cluster,
-  mode: Mode,
+  cluster: TestCluster,
+  mode: PgbenchMode,
   round: number,
   durationMs: number,
   blows: Iterator<Fault>,
@@ -97,43 +97,43 @@ async function runRound(
   let isOver = false;
   const bench = pgbench(cluster, mode, round, durationMs).finally(() => (isOver = true));
   await until('transactions', async () => (isOver || (await count(cluster, round)) > CLIENTS ? true : null));
-  const inflicted = await strike(
+  const injected = await injectPrimaryFaults(
     cluster,
     blows,
-    () => isOver || performance.now() - begin > durationMs - LAST_BLOW_MS,
+    () => isOver || performance.now() - begin > durationMs - LAST_FAULT_MARGIN_MS,
     line => onLine(`${mode}: ${line}`),
   );
   const outcome = await bench;
-  await cluster.whenHealthy();
-  const found = { mode, blows: inflicted, ...(await compare(cluster, round, outcome)) };
+  await cluster.waitUntilHealthy();
+  const found = { mode, blows: injected, ...(await compare(cluster, round, outcome)) };
   for (const error of found.errors) onLine(`  ${error}`);
-  onLine(`${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${inflicted.length} blows`);
+  onLine(`${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${injected.length} blows`);
   return found;
 }
 
-function pgbench(cluster: Cluster, mode: Mode, round: number, durationMs: number): Promise<Outcome> {
+function pgbench(cluster: TestCluster, mode: PgbenchMode, round: number, durationMs: number): Promise<ProcessResult> {
   const variables = ['n=0', `round=${round}`, `scale=${SCALE}`].flatMap(each => ['-D', each]);
   const scripts = ['transaction.sql@3', 'statement.sql@1'].flatMap(each => ['-f', join(cluster.parent, each)]);
   const seconds = Math.round(durationMs / 1000);
   const args = ['-n', '-c', String(CLIENTS), '-j', '2', '-M', mode, '-T', String(seconds), ...variables, ...scripts, cluster.url];
-  return run('pgbench', args, { limitMs: durationMs + 120_000 });
+  return run('pgbench', args, { timeoutMs: durationMs + 120_000 });
 }
 
 /** Each client numbers its transactions consecutively, so every number up to its last must be present exactly once. */
-async function compare(cluster: Cluster, round: number, { code, stdout, stderr }: Outcome): Promise<Omit<PgbenchRound, 'mode' | 'blows'>> {
+async function compare(cluster: TestCluster, round: number, { code, stdout, stderr }: ProcessResult): Promise<Omit<PgbenchRound, 'mode' | 'blows'>> {
   const acknowledged = Number(/actually processed: (\d+)/.exec(stdout)?.[1] ?? 0);
   const errors = stderr.split('\n').filter(line => /error|detail|abort|fatal|lost/i.test(line));
-  const doubled = await ask(
+  const doubled = await queryPrimary(
     cluster,
     `SELECT client || '-' || n AS name FROM pgbench_history WHERE round = ${round} GROUP BY client, n HAVING count(*) > 1`,
   );
-  const lost = await ask(
+  const lost = await queryPrimary(
     cluster,
     `SELECT client || '-' || n AS name FROM (SELECT client, max(n) AS last FROM pgbench_history WHERE round = ${round} GROUP BY client) AS c,
        generate_series(1, last) AS n WHERE NOT EXISTS (SELECT FROM pgbench_history AS h WHERE h.round = ${round} AND h.client = c.client AND h.n = n.n)`,
   );
-  const there = await count(cluster, round);
-  const [sums] = await ask(
+  const stored = await count(cluster, round);
+  const [sums] = await queryPrimary(
     cluster,
     `SELECT (SELECT sum(abalance) FROM pgbench_accounts) AS a, (SELECT sum(tbalance) FROM pgbench_tellers) AS t,
        (SELECT sum(bbalance) FROM pgbench_branches) AS b, (SELECT sum(delta) FROM pgbench_history) AS h`,
@@ -145,7 +145,7 @@ async function compare(cluster: Cluster, round: number, { code, stdout, stderr }
       ...errors,
       ...(code === 0 ? [] : [`pgbench ended with ${code}`]),
       // The counts must match only if every client finished, because only then was each one's last transaction acknowledged.
-      ...(code === 0 && there !== acknowledged ? [`${acknowledged} were acknowledged, and ${there} are there`] : []),
+      ...(code === 0 && stored !== acknowledged ? [`${acknowledged} were acknowledged, and ${stored} are there`] : []),
     ],
     lost: names(lost),
     doubled: names(doubled),
@@ -153,11 +153,11 @@ async function compare(cluster: Cluster, round: number, { code, stdout, stderr }
   };
 }
 
-async function count(cluster: Cluster, round: number): Promise<number> {
-  return Number((await ask(cluster, `SELECT count(*) AS n FROM pgbench_history WHERE round = ${round}`))[0]?.['n']);
+async function count(cluster: TestCluster, round: number): Promise<number> {
+  return Number((await queryPrimary(cluster, `SELECT count(*) AS n FROM pgbench_history WHERE round = ${round}`))[0]?.['n']);
 }
 
-async function ask(cluster: Cluster, text: string): Promise<Record<string, unknown>[]> {
+async function queryPrimary(cluster: TestCluster, text: string): Promise<Record<string, unknown>[]> {
   const client = cluster.client();
   await client.connect();
   try {
@@ -168,7 +168,7 @@ async function ask(cluster: Cluster, text: string): Promise<Record<string, unkno
 }
 
 /** Reads `understudy_router_retries_total` by cause. */
-async function retriesOf(cluster: Cluster): Promise<Record<string, number>> {
+async function readRetryCounts(cluster: TestCluster): Promise<Record<string, number>> {
   const text = await (await fetch(`http://127.0.0.1:${cluster.httpPort}/metrics`)).text();
   return Object.fromEntries([...text.matchAll(/retries_total\{[^}]*cause="([^"]+)"[^}]*\} (\d+)/g)].map(([, why, n]) => [why, Number(n)]));
 }

@@ -1,12 +1,12 @@
 // Renders the HTML report of a chaos run.
 
-import type { ChaosReport, Mark } from './run.ts';
+import type { ChaosReport, TimelineEvent } from './run.ts';
 
 const WIDTH = 1200;
 const HEIGHT = 160;
 
 /** The cluster events that are shown in the chart, with their colors. */
-const SHOWN: Readonly<Record<string, string>> = {
+const EVENT_COLORS: Readonly<Record<string, string>> = {
   'term-raised': '#d80',
   'primary-elected': '#a0a',
   'primary-established': '#090',
@@ -17,31 +17,31 @@ const SHOWN: Readonly<Record<string, string>> = {
 };
 
 /** Returns a self-contained page with the acknowledged writes over time, each fault with its outage, the cluster's events and the verdict. */
-export function reportPage(report: ChaosReport): string {
+export function renderReportPage(report: ChaosReport): string {
   const begin = report.appends[0]?.sentAtMs ?? 0;
   const end = Math.max(begin + 1, report.appends.at(-1)?.endedAtMs ?? 1);
   const x = (atMs: number): number => Math.round(((atMs - begin) / (end - begin)) * WIDTH);
   const seconds = (atMs: number): string => ((atMs - begin) / 1000).toFixed(1);
   const perPixel = new Array<number>(WIDTH + 1).fill(0);
   for (const append of report.appends) if (append.outcome === 'acknowledged') perPixel[x(append.endedAtMs)]! += 1;
-  const most = Math.max(1, ...perPixel);
+  const max = Math.max(1, ...perPixel);
   const bars = perPixel.map((n, i) =>
-    n === 0 ? '' : `<rect x="${i}" y="${HEIGHT - (n / most) * HEIGHT}" width="1" height="${(n / most) * HEIGHT}"/>`,
+    n === 0 ? '' : `<rect x="${i}" y="${HEIGHT - (n / max) * HEIGHT}" width="1" height="${(n / max) * HEIGHT}"/>`,
   );
   const faults = report.faults.map(
     f =>
       `<line x1="${x(f.atMs)}" x2="${x(f.atMs)}" y1="0" y2="${HEIGHT}" stroke="red"><title>${seconds(f.atMs)} s ${f.fault}: ${f.outageMs} ms</title></line>`,
   );
-  const marks = report.marks.filter(mark => mark.kind in SHOWN && mark.atMs >= begin);
+  const marks = report.marks.filter(mark => mark.kind in EVENT_COLORS && mark.atMs >= begin);
   const dots = marks.map(
     mark =>
-      `<circle cx="${x(mark.atMs)}" cy="${HEIGHT + 10}" r="4" fill="${SHOWN[mark.kind]}"><title>${seconds(mark.atMs)} s ${escape(mark)}</title></circle>`,
+      `<circle cx="${x(mark.atMs)}" cy="${HEIGHT + 10}" r="4" fill="${EVENT_COLORS[mark.kind]}"><title>${seconds(mark.atMs)} s ${escape(mark)}</title></circle>`,
   );
   const rows = report.faults.map(
     f =>
       `<tr><td>${seconds(f.atMs)} s</td><td>${f.fault}</td><td>${f.outageMs} ms</td><td>${Math.round(f.healthyAtMs - f.atMs)} ms</td><td>${marks
         .filter(mark => mark.atMs >= f.atMs && mark.atMs <= f.healthyAtMs)
-        .map(mark => `<span style="color:${SHOWN[mark.kind]}" title="${escape(mark)}">${mark.kind}</span>`)
+        .map(mark => `<span style="color:${EVENT_COLORS[mark.kind]}" title="${escape(mark)}">${mark.kind}</span>`)
         .join(' ')}</td></tr>`,
   );
   return `<!doctype html><meta charset="utf-8"><title>Chaos, seed ${report.seed}</title>
@@ -55,6 +55,6 @@ Red lines are faults, dots what the cluster did: point at them.</p>
 `;
 }
 
-function escape({ kind, text }: Mark): string {
+function escape({ kind, text }: TimelineEvent): string {
   return `${kind}: ${text}`.replaceAll('&', '&amp;').replaceAll('"', '&quot;').replaceAll('<', '&lt;');
 }

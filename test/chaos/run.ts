@@ -3,15 +3,15 @@
 import pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { Cluster, primaryOf } from '../support/cluster.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
-import { type Append, check, type History, isClean, longestGapMs, type Verdict } from './checker.ts';
-import { mayMount, mountDisks } from './disks.ts';
-import { FAULTS, inflict, plan, SIMPLE_FAULTS } from './faults.ts';
+import { type Append, checkHistory, type History, isClean, longestGapMs, type Violations } from './checker.ts';
+import { canMount, mountDisks } from './disks.ts';
+import { FAULTS, injectFaults, planFaults, SIMPLE_FAULTS } from './faults.ts';
 import { Workload } from './workload.ts';
 
-const NOTICE_LIMIT_MS = 5000;
+const NOTICE_TIMEOUT_MS = 5000;
 /** This many writes must be acknowledged between faults, however slow the machine is. */
 const WRITES_BETWEEN = 100;
 
@@ -27,7 +27,7 @@ export interface ChaosOptions {
   readonly onLine?: (line: string) => void;
 }
 
-export interface InflictedFault {
+export interface InjectedFault {
   /** One fault, or two joined by a plus sign. */
   readonly fault: string;
   readonly atMs: number;
@@ -37,7 +37,7 @@ export interface InflictedFault {
 }
 
 /** A cluster event, with its time on the run's clock. */
-export interface Mark {
+export interface TimelineEvent {
   readonly atMs: number;
   readonly kind: string;
   readonly text: string;
@@ -45,29 +45,29 @@ export interface Mark {
 
 export interface ChaosReport {
   readonly seed: number;
-  readonly faults: readonly InflictedFault[];
+  readonly faults: readonly InjectedFault[];
   readonly acknowledged: number;
   readonly unknown: number;
   readonly rolledBack: number;
   readonly reads: number;
-  readonly verdict: Verdict;
+  readonly verdict: Violations;
   readonly surprises: readonly string[];
   readonly clean: boolean;
-  readonly marks: readonly Mark[];
+  readonly marks: readonly TimelineEvent[];
   readonly appends: readonly Append[];
 }
 
 /** Injects one fault after another while writers and readers run, and then compares what they observed with the final state. */
 export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
-  const cluster = await Cluster.start('--replicas', String(options.replicas));
+  const cluster = await TestCluster.start('--replicas', String(options.replicas));
   let unmount: (() => void) | null = null;
   try {
-    if (options.scope === 'all' && mayMount(cluster.parent)) {
+    if (options.scope === 'all' && canMount(cluster.parent)) {
       await cluster.command('down');
       unmount = mountDisks(cluster);
       await cluster.up();
     }
-    return await befall(cluster, options, unmount !== null);
+    return await runOnCluster(cluster, options, unmount !== null);
   } finally {
     if (unmount === null) await cluster.destroy();
     else {
@@ -78,20 +78,20 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   }
 }
 
-async function befall(cluster: Cluster, options: ChaosOptions, canFillDisks: boolean): Promise<ChaosReport> {
+async function runOnCluster(cluster: TestCluster, options: ChaosOptions, canFillDisks: boolean): Promise<ChaosReport> {
   const { seed, scope } = options;
   const workload = new Workload(cluster.url, () => directUrl(cluster));
   await workload.prepare();
   workload.start({ writers: 4, readers: 3, direct: scope === 'all' ? 1 : 0 });
-  const faults = await inflictAll(cluster, workload, planOf(scope, seed, canFillDisks), options).finally(() => workload.stop());
-  const events = await allEvents(cluster);
+  const faults = await injectAll(cluster, workload, planForScope(scope, seed, canFillDisks), options).finally(() => workload.stop());
+  const events = await fetchAllEvents(cluster);
   const history: History = {
     appends: workload.appends,
     reads: workload.reads,
-    final: await finalLists(cluster.url),
+    final: await readFinalLists(cluster.url),
     elections: elections(events),
   };
-  const verdict = check(history);
+  const verdict = checkHistory(history);
   const count = (outcome: Append['outcome']): number => workload.appends.filter(a => a.outcome === outcome).length;
   return {
     seed,
@@ -108,57 +108,57 @@ async function befall(cluster: Cluster, options: ChaosOptions, canFillDisks: boo
   };
 }
 
-function planOf(scope: ChaosOptions['scope'], seed: number, canFillDisks: boolean): ReturnType<typeof plan> {
-  if (scope === 'simple') return plan(seed, SIMPLE_FAULTS, 0);
-  return plan(
+function planForScope(scope: ChaosOptions['scope'], seed: number, canFillDisks: boolean): ReturnType<typeof planFaults> {
+  if (scope === 'simple') return planFaults(seed, SIMPLE_FAULTS, 0);
+  return planFaults(
     seed,
     FAULTS.filter(fault => canFillDisks || fault !== 'fill-disk'),
     3,
   );
 }
 
-async function directUrl(cluster: Cluster): Promise<string> {
+async function directUrl(cluster: TestCluster): Promise<string> {
   const url = new URL(cluster.url);
   url.port = String(primaryOf(await cluster.status()).port);
   return url.href;
 }
 
-async function inflictAll(
-  cluster: Cluster,
+async function injectAll(
+  cluster: TestCluster,
   workload: Workload,
-  blows: ReturnType<typeof plan>,
+  steps: ReturnType<typeof planFaults>,
   { durationMs, maxFaults, onLine = () => undefined }: ChaosOptions,
-): Promise<Omit<InflictedFault, 'outageMs'>[]> {
-  const faults: Omit<InflictedFault, 'outageMs'>[] = [];
+): Promise<Omit<InjectedFault, 'outageMs'>[]> {
+  const faults: Omit<InjectedFault, 'outageMs'>[] = [];
   const end = performance.now() + durationMs;
-  for (const blow of blows) {
-    const fault = blow.join(' + ');
-    await whenWritten(workload);
-    const status = await cluster.whenStatus('a settled cluster', isSettled);
+  for (const step of steps) {
+    const fault = step.join(' + ');
+    await waitForWrites(workload);
+    const status = await cluster.waitForStatus('a settled cluster', isSettled);
     if (performance.now() > end || faults.length === maxFaults) return faults;
     const atMs = performance.now();
-    await inflict(blow, cluster, status);
-    const noticeMs = atMs + NOTICE_LIMIT_MS - performance.now();
-    await cluster.whenStatus('a sign of the fault', s => signsOf(s) !== signsOf(status), noticeMs).catch(() => undefined);
-    await cluster.whenHealthy(120_000);
+    await injectFaults(step, cluster, status);
+    const noticeMs = atMs + NOTICE_TIMEOUT_MS - performance.now();
+    await cluster.waitForStatus('a sign of the fault', s => statusFingerprint(s) !== statusFingerprint(status), noticeMs).catch(() => undefined);
+    await cluster.waitUntilHealthy(120_000);
     faults.push({ fault, atMs, healthyAtMs: performance.now() });
     onLine(`${fault}: healthy again after ${Math.round(performance.now() - atMs)} ms, term ${(await cluster.status()).term}`);
   }
   return faults;
 }
 
-async function whenWritten({ appends }: Workload): Promise<void> {
+async function waitForWrites({ appends }: Workload): Promise<void> {
   const seen = appends.length;
   const acknowledged = (): number => appends.slice(seen).filter(({ outcome }) => outcome === 'acknowledged').length;
   await until(`${WRITES_BETWEEN} writes more`, () => (acknowledged() >= WRITES_BETWEEN ? true : null));
 }
 
 /** Summarizes the parts of the status that a fault changes. A stopped agent may change none of them. */
-function signsOf({ verdict, term, members }: StatusDocument): string {
+function statusFingerprint({ verdict, term, members }: StatusDocument): string {
   return JSON.stringify([verdict, term, members.map(m => [m.state, m.postmasterPid, m.agentPid])]);
 }
 
-export async function finalLists(connectionString: string): Promise<ReadonlyMap<number, readonly string[]>> {
+export async function readFinalLists(connectionString: string): Promise<ReadonlyMap<number, readonly string[]>> {
   const client = new pg.Client({ connectionString });
   await client.connect();
   const { rows } = await client.query<{ key: number; items: string[] }>('/* understudy:primary */ select key, items from lists');
@@ -166,7 +166,7 @@ export async function finalLists(connectionString: string): Promise<ReadonlyMap<
   return new Map(rows.map(row => [row.key, row.items]));
 }
 
-export async function allEvents(cluster: Cluster): Promise<readonly ClusterEvent[]> {
+export async function fetchAllEvents(cluster: TestCluster): Promise<readonly ClusterEvent[]> {
   const response = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=2000`);
   return ((await response.json()) as { events: ClusterEvent[] }).events;
 }

@@ -1,7 +1,7 @@
 // The list-append workload, whose recorded history the checker verifies.
 
 import pg from 'pg';
-import type { Append, ListRead, Outcome } from './checker.ts';
+import type { Append, ListRead, AppendOutcome } from './checker.ts';
 
 /** The number of lists that are appended to at the same time. */
 const KEYS = 8;
@@ -9,7 +9,7 @@ const KEYS = 8;
 const ERA_APPENDS = 1000;
 const ERAS = 1000;
 
-export interface Strength {
+export interface WorkloadSize {
   readonly writers: number;
   readonly readers: number;
   /** Writers that bypass the router. They connect to the primary directly, and look for a new one only after an error. */
@@ -41,7 +41,7 @@ export class Workload {
     await client.end();
   }
 
-  start({ writers, readers, direct }: Strength): void {
+  start({ writers, readers, direct }: WorkloadSize): void {
     for (let id = 1; id <= writers; id++) this.#running.push(this.#write(id));
     for (let id = 1; id <= readers; id++) this.#running.push(this.#read(id));
     for (let id = writers + 1; id <= writers + direct; id++) this.#running.push(this.#writeDirectly(id));
@@ -73,7 +73,7 @@ export class Workload {
       const [key, item, sentAtMs] = [this.#keyFor(writer, n), `${writer}:${n}`, performance.now()];
       const outcome = await client.query('update lists set items = items || $1::text where key = $2', [item, key]).then(
         () => 'acknowledged' as const,
-        (error: Error & { code?: string }) => this.#outcomeOf(error),
+        (error: Error & { code?: string }) => this.#classifyError(error),
       );
       this.appends.push({ key, item, sentAtMs, endedAtMs: performance.now(), outcome });
     }
@@ -105,7 +105,7 @@ export class Workload {
     return firstKey + ((writer + n) % KEYS);
   }
 
-  #outcomeOf(error: Error & { code?: string }): Outcome {
+  #classifyError(error: Error & { code?: string }): AppendOutcome {
     // A full disk is one of the faults, and the statement that hit it had no effect.
     if (error.code === '57P01' || error.code === '53100') return 'rolled-back';
     if (error.code !== '08007') this.surprises.push(`${error.code ?? 'no code'} ${error.message}`);

@@ -4,14 +4,14 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest';
-import { Cluster, primaryOf } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
-import { outcomeOf, run } from '../support/program.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
+import { waitForExit, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
-import { here, installDrivers, onPg, throughRouter } from './drivers.ts';
+import { CLIENTS_DIRECTORY, installDrivers, IN_PROCESS_DRIVERS, ROUTER_DRIVERS } from './drivers.ts';
 import { DEBIAN_BIN, findPython, has, JDBC_JAR } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 /** pg_dump and related programs support only servers of their own version or older, so Debian's programs are tested against Debian's server. */
 const withServerPrograms = has('postgresql-15', 'pg_dump', 'pg_restore');
@@ -22,7 +22,7 @@ const psycopg2Python = findPython('psycopg2');
 const asyncpgPython = findPython('asyncpg', 'psycopg', 'pyodbc', 'sqlalchemy');
 
 describe.runIf(has('psql'))('real clients through the router', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
   let directory: string;
 
   beforeAll(async () => {
@@ -30,7 +30,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
     // If this variable is set, each driver process reads all certificates at startup.
     vi.stubEnv('NODE_EXTRA_CA_CERTS', '');
     directory = mkdtempSync(join(tmpdir(), 'understudy-clients-'));
-    cluster = await Cluster.start('--replicas', '1', ...(withServerPrograms ? ['--bin-dir', DEBIAN_BIN] : []));
+    cluster = await TestCluster.start('--replicas', '1', ...(withServerPrograms ? ['--bin-dir', DEBIAN_BIN] : []));
   });
   afterAll(async () => {
     await cluster?.destroy();
@@ -50,8 +50,8 @@ describe.runIf(has('psql'))('real clients through the router', () => {
   const psql = (...args: string[]): Promise<string> =>
     program('psql', '-XAt', '-v', 'ON_ERROR_STOP=1', ...args.flatMap(sql => ['-c', sql]));
 
-  it.each(throughRouter)('%s: migrations, pools, transactions, reads after writes, errors, large results', async driver => {
-    const outcome = await run(process.execPath, [join(here, 'drivers', driver), cluster.url]);
+  it.each(ROUTER_DRIVERS)('%s: migrations, pools, transactions, reads after writes, errors, large results', async driver => {
+    const outcome = await run(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), cluster.url]);
     expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
     expect(await psql(`SELECT count(*) FROM "books_${basename(driver, '.mjs')}"`)).toBe('50\n');
   });
@@ -59,21 +59,21 @@ describe.runIf(has('psql'))('real clients through the router', () => {
   describe('with the in-process client, connected directly to the servers', () => {
     /** Starts a driver program with the URL of the primary, as for any plain server. The in-process client gets the list of servers from the environment. */
     const start = async (driver: string, env: NodeJS.ProcessEnv): Promise<ReturnType<typeof spawn>> => {
-      const status = await cluster.whenHealthy();
+      const status = await cluster.waitUntilHealthy();
       const servers = status.members.map(({ host, port }) => `${host}:${port}`).join(',');
       const { host, port } = primaryOf(status);
       const url = new URL(cluster.url);
       url.host = `${host}:${port}`;
-      const program = [join(here, 'drivers', driver), url.toString()];
+      const program = [join(CLIENTS_DIRECTORY, 'drivers', driver), url.toString()];
       return spawn(process.execPath, program, { env: { ...process.env, UNDERSTUDY_SERVERS: servers, ...env } });
     };
 
-    it.each(onPg)('%s: passes the same scenario, and plain reads go to replicas', async driver => {
+    it.each(IN_PROCESS_DRIVERS)('%s: passes the same scenario, and plain reads go to replicas', async driver => {
       await psql(
         `DROP TABLE IF EXISTS "books_${basename(driver, '.mjs')}"`,
         'DROP TABLE IF EXISTS knex_migrations, knex_migrations_lock, migrations, kysely_migration, kysely_migration_lock',
       );
-      const outcome = await outcomeOf(await start(driver, {}), undefined, 120_000);
+      const outcome = await waitForExit(await start(driver, {}), undefined, 120_000);
       expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
     });
 
@@ -82,36 +82,36 @@ describe.runIf(has('psql'))('real clients through the router', () => {
         `DROP TABLE IF EXISTS "books_${basename(driver, '.mjs')}"`,
         'DROP TABLE IF EXISTS kysely_migration, kysely_migration_lock',
       );
-      const before = await cluster.whenHealthy();
+      const before = await cluster.waitUntilHealthy();
       const child = await start(driver, { FAILOVER: '1' });
-      const ended = outcomeOf(child, null, 120_000);
+      const ended = waitForExit(child, null, 120_000);
       await once(child.stdout as NodeJS.ReadableStream, 'data');
       const { postmasterPid } = primaryOf(before);
       process.kill(postmasterPid as number, 'SIGKILL');
       child.stdin?.end('dead\n');
       const outcome = await ended;
       expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'half way\nok\n', '']);
-      await cluster.whenStatus('the old primary back', ({ verdict, term }) => verdict === 'healthy' && term > before.term);
+      await cluster.waitForStatus('the old primary back', ({ verdict, term }) => verdict === 'healthy' && term > before.term);
     });
   });
 
   it.runIf(psycopg2Python !== null)('psycopg2: named cursors, COPY, large objects, read-only transactions, LISTEN', async () => {
-    const outcome = await run(psycopg2Python!, [join(here, 'psycopg2_client.py'), cluster.url]);
+    const outcome = await run(psycopg2Python!, [join(CLIENTS_DIRECTORY, 'psycopg2_client.py'), cluster.url]);
     expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
   });
 
   it.runIf(withJava)('JDBC: server-prepared statements, batches, fetch size, savepoints, metadata, COPY, time-outs', async () => {
     const { hostname, port, username, password } = new URL(cluster.url);
-    const args = [...JAVA, join(here, 'Jdbc.java'), `jdbc:postgresql://${hostname}:${port}/postgres`, username, password];
+    const args = [...JAVA, join(CLIENTS_DIRECTORY, 'Jdbc.java'), `jdbc:postgresql://${hostname}:${port}/postgres`, username, password];
     const outcome = await run('java', args);
     expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
   });
 
   describe('drivers that cache statement descriptions get the same results as on a plain server while tables change', () => {
-    const program = (name: string): string => join(here, 'migrations', name);
+    const program = (name: string): string => join(CLIENTS_DIRECTORY, 'migrations', name);
     /** Runs the program against the router and against the primary, and returns both outputs. */
-    const told = async (command: string, argsFor: (url: URL) => readonly string[]): Promise<readonly string[]> => {
-      const { host, port } = primaryOf(await cluster.whenHealthy());
+    const collectOutputs = async (command: string, argsFor: (url: URL) => readonly string[]): Promise<readonly string[]> => {
+      const { host, port } = primaryOf(await cluster.waitUntilHealthy());
       const [router, primary] = [new URL(cluster.url), new URL(cluster.url)];
       primary.host = `${host}:${port}`;
       const outputs: string[] = [];
@@ -125,17 +125,17 @@ describe.runIf(has('psql'))('real clients through the router', () => {
     };
 
     it('pg, postgres.js', async () => {
-      const [router, primary] = await told(process.execPath, url => [program('remembering.mjs'), url.href]);
+      const [router, primary] = await collectOutputs(process.execPath, url => [program('remembering.mjs'), url.href]);
       expect(router).toBe(primary);
     });
 
     it.runIf(asyncpgPython !== null)('asyncpg, SQLAlchemy, psycopg, ODBC', async () => {
-      const [router, primary] = await told(asyncpgPython!, url => [program('remembering.py'), url.href]);
+      const [router, primary] = await collectOutputs(asyncpgPython!, url => [program('remembering.py'), url.href]);
       expect(router).toBe(primary);
     });
 
     it.runIf(withJava)('JDBC', async () => {
-      const [router, primary] = await told('java', ({ host, username, password }) => {
+      const [router, primary] = await collectOutputs('java', ({ host, username, password }) => {
         const address = `jdbc:postgresql://${host}/postgres`;
         return [...JAVA, program('Remembering.java'), address, username, password, program('steps.txt')];
       });
@@ -177,8 +177,8 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--create-slot', '--plugin', 'test_decoding');
       await psql('INSERT INTO followed SELECT generate_series(1, 3)');
       const end = (await psql('/* understudy:primary */ SELECT pg_current_wal_flush_lsn()')).trim();
-      const told = await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--start', '-f', '-', '--endpos', end, '--no-loop');
-      expect(told.match(/table public\.followed: INSERT: i\[integer\]:\d/g)).toHaveLength(3);
+      const collectOutputs = await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--start', '-f', '-', '--endpos', end, '--no-loop');
+      expect(collectOutputs.match(/table public\.followed: INSERT: i\[integer\]:\d/g)).toHaveLength(3);
       // The walsender may outlive the program, and an active slot cannot be dropped.
       const isActive = "/* understudy:primary */ SELECT active FROM pg_replication_slots WHERE slot_name = 'followers'";
       await until('the slot is free', async () => ((await psql(isActive)) === 'f\n' ? true : null));

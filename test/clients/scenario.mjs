@@ -25,7 +25,7 @@ export async function scenario(open) {
     await db.migrate();
     if (process.env.CONTINUITY) {
       process.stdout.write('begun\n');
-      process.stdout.write(`${await goOn(db)}\n`);
+      process.stdout.write(`${await runContinuously(db)}\n`);
       return;
     }
     const titles = Array.from({ length: 40 }, (_, i) => `book ${i}`);
@@ -45,7 +45,7 @@ export async function scenario(open) {
     }
     for (let i = 0; i < 10; i++) {
       const title = `later ${i}`;
-      await addSurely(db, title);
+      await addWithRetry(db, title);
       assert.equal((await db.titles()).at(-1), title, 'a read right after a write sees it');
     }
 
@@ -71,21 +71,21 @@ export async function scenario(open) {
 }
 
 /** Runs eight concurrent callers, each with its own book. A lost or repeated transaction shows in the next price, and a lost or repeated insert shows in the titles. */
-async function goOn(db) {
-  let isOver = false;
-  process.stdin.on('end', () => (isOver = true)).resume();
+async function runContinuously(db) {
+  let isStopped = false;
+  process.stdin.on('end', () => (isStopped = true)).resume();
   const counts = await Promise.all(
     Array.from({ length: 8 }, async (_, caller) => {
       const id = await db.add(`book ${caller}`);
       const titles = [];
-      while (!isOver) {
+      while (!isStopped) {
         titles.push(`book ${caller}, part ${titles.length + 1}`);
-        assert.equal(await raiseSerially(db, id), titles.length, 'each transaction has happened once');
+        assert.equal(await raiseWithRetry(db, id), titles.length, 'each transaction has happened once');
         await db.add(titles.at(-1));
       }
-      const there = new Set(await db.titles());
+      const stored = new Set(await db.titles());
       assert.deepEqual(
-        titles.filter(title => !there.has(title)),
+        titles.filter(title => !stored.has(title)),
         [],
         'every row that was acknowledged is there',
       );
@@ -96,7 +96,7 @@ async function goOn(db) {
 }
 
 /** Retries on serialization failures. Some drivers run the transaction at SERIALIZABLE, where PostgreSQL itself may abort one of two concurrent ones. */
-async function raiseSerially(db, id) {
+async function raiseWithRetry(db, id) {
   for (;;) {
     try {
       return await db.raise(id, 1);
@@ -106,15 +106,15 @@ async function raiseSerially(db, id) {
   }
 }
 
-let lookedUp = 0;
+let retryCount = 0;
 
 /** Inserts a row. A write in flight when the primary died may have committed (08007) or was rolled back (57P01), so the caller checks and retries, at most once. */
-async function addSurely(db, title) {
+async function addWithRetry(db, title) {
   try {
     await db.add(title);
   } catch (error) {
-    if (!process.env.FAILOVER || !['08007', '57P01'].includes(sqlStateOf(error)) || lookedUp > 0) throw error;
-    lookedUp += 1;
+    if (!process.env.FAILOVER || !['08007', '57P01'].includes(sqlStateOf(error)) || retryCount > 0) throw error;
+    retryCount += 1;
     if (!(await db.titles()).includes(title)) await db.add(title);
   }
 }

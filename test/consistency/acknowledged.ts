@@ -16,7 +16,7 @@ export class AcknowledgedCounter {
     return this.#newest;
   }
 
-  note(n: number, atMs: number): void {
+  record(n: number, atMs: number): void {
     if (n <= this.#newest) return;
     this.#newest = n;
     this.#recent.push({ n, atMs });

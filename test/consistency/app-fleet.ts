@@ -2,12 +2,12 @@
 
 import { type ChildProcess, fork } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
-import type { AppAnswer, AppRequest } from './app-messages.ts';
+import type { AppResponse, AppRequest } from './app-messages.ts';
 
 /** Several processes of one application, each with its own pool. They share only the tokens that callers pass between them. */
 export class AppFleet {
   readonly #processes: readonly ChildProcess[];
-  readonly #waiting = new Map<number, (answer: AppAnswer) => void>();
+  readonly #pending = new Map<number, (response: AppResponse) => void>();
   #lastId = 0;
 
   constructor(size: number, connectionString: string) {
@@ -15,9 +15,9 @@ export class AppFleet {
     const execArgv = ['--import', 'tsx', '--conditions=source'];
     this.#processes = Array.from({ length: size }, () => fork(program, [connectionString], { execArgv }));
     for (const child of this.#processes) {
-      child.on('message', (answer: AppAnswer) => {
-        this.#waiting.get(answer.id)?.(answer);
-        this.#waiting.delete(answer.id);
+      child.on('message', (response: AppResponse) => {
+        this.#pending.get(response.id)?.(response);
+        this.#pending.delete(response.id);
       });
       child.once('exit', code => this.#failAll(`a process of the application ended with ${code}`));
     }
@@ -28,10 +28,10 @@ export class AppFleet {
   }
 
   /** Sends a request to one process and resolves with its response. Never rejects. */
-  ask(index: number, request: Omit<AppRequest, 'id'>): Promise<AppAnswer> {
+  sendRequest(index: number, request: Omit<AppRequest, 'id'>): Promise<AppResponse> {
     const id = ++this.#lastId;
     return new Promise(resolve => {
-      this.#waiting.set(id, resolve);
+      this.#pending.set(id, resolve);
       this.#processes[index]?.send({ id, ...request } satisfies AppRequest);
     });
   }
@@ -48,7 +48,7 @@ export class AppFleet {
   }
 
   #failAll(message: string): void {
-    for (const [id, settle] of this.#waiting) settle({ id, rows: [], error: { code: '', message }, token: null });
-    this.#waiting.clear();
+    for (const [id, settle] of this.#pending) settle({ id, rows: [], error: { code: '', message }, token: null });
+    this.#pending.clear();
   }
 }

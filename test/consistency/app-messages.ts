@@ -8,7 +8,7 @@ export interface AppRequest {
   readonly token: string | null;
 }
 
-export interface AppAnswer {
+export interface AppResponse {
   readonly id: number;
   readonly rows: readonly Record<string, number>[];
   readonly error: { readonly code: string; readonly message: string } | null;

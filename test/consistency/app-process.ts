@@ -2,17 +2,17 @@
 
 import { Pool } from '@understudy/client';
 import { describeError } from './app-messages.ts';
-import type { AppAnswer, AppRequest } from './app-messages.ts';
+import type { AppResponse, AppRequest } from './app-messages.ts';
 
 const pool = new Pool({ connectionString: process.argv[2], consistency: 'session', max: 10 });
 pool.on('error', () => undefined);
 
 process.on('message', (request: AppRequest) => {
-  void answer(request).then(said => process.send?.(said));
+  void handleRequest(request).then(response => process.send?.(response));
 });
 process.on('disconnect', () => process.exit(0));
 
-async function answer({ id, sql, values, token }: AppRequest): Promise<AppAnswer> {
+async function handleRequest({ id, sql, values, token }: AppRequest): Promise<AppResponse> {
   const session = pool.session(token);
   try {
     const { rows } = await session.query(sql, [...values]);

@@ -1,11 +1,11 @@
 // Checks reads for consistency anomalies, and defines which anomalies each consistency level rules out.
 
 /** The consistency levels, plus `token`: a `session` read that was given the token of another session's write. */
-export const LEVELS = ['strong', 'session', 'token', 'bounded', 'eventual'] as const;
-export type Level = (typeof LEVELS)[number];
+export const CHECKED_LEVELS = ['strong', 'session', 'token', 'bounded', 'eventual'] as const;
+export type CheckedLevel = (typeof CHECKED_LEVELS)[number];
 
 /** The values that a read may be required to see, captured before it is sent. */
-export interface Expectation {
+export interface ReadExpectation {
   /** The key's highest value whose write had been acknowledged to any client. */
   readonly acknowledged: number;
   /** The highest value acknowledged long enough ago that a `bounded` read must see it. */
@@ -16,14 +16,14 @@ export interface Expectation {
   readonly seen: number;
 }
 
-export interface CounterRead extends Expectation {
-  readonly level: Level;
+export interface CounterRead extends ReadExpectation {
+  readonly level: CheckedLevel;
   readonly value: number;
 }
 
 /** A read of a list to which a single writer appends 1, 2, 3 and so on. */
 export interface ListRead {
-  readonly level: Level;
+  readonly level: CheckedLevel;
   readonly items: readonly number[];
   /** The values whose append had been acknowledged when the response arrived. */
   readonly acknowledged: ReadonlySet<number>;
@@ -45,7 +45,7 @@ export interface Anomalies {
 
 export type Anomaly = keyof Anomalies;
 
-export const PROMISES: Readonly<Record<Level, readonly Anomaly[]>> = {
+export const FORBIDDEN_ANOMALIES: Readonly<Record<CheckedLevel, readonly Anomaly[]>> = {
   strong: ['stale', 'staleOwn', 'nonMonotonic', 'overBound', 'lost'],
   session: ['staleOwn', 'nonMonotonic', 'lost'],
   token: ['staleOwn', 'nonMonotonic', 'lost'],
@@ -58,7 +58,7 @@ export function noAnomalies(): Anomalies {
 }
 
 /** Returns all anomalies of a counter read, whether or not its level forbids them. */
-export function judgeCounter(read: CounterRead): readonly Anomaly[] {
+export function checkCounterRead(read: CounterRead): readonly Anomaly[] {
   const found: Anomaly[] = [];
   if (read.value < read.acknowledged) found.push('stale');
   if (read.value < read.own) found.push('staleOwn');
@@ -68,16 +68,16 @@ export function judgeCounter(read: CounterRead): readonly Anomaly[] {
 }
 
 /** Checks a list read. The list may lack its latest values, but must not have gaps at acknowledged values, duplicates or values out of order. */
-export function judgeList({ items, acknowledged }: ListRead): readonly Anomaly[] {
+export function checkListRead({ items, acknowledged }: ListRead): readonly Anomaly[] {
   const last = items.at(-1) ?? 0;
-  const there = new Set(items);
-  for (let n = 1; n < last; n++) if (acknowledged.has(n) && !there.has(n)) return ['lost'];
+  const present = new Set(items);
+  for (let n = 1; n < last; n++) if (acknowledged.has(n) && !present.has(n)) return ['lost'];
   return items.some((n, i) => i > 0 && n <= (items[i - 1] as number)) ? ['lost'] : [];
 }
 
 /** Counts anomalies by level, and keeps descriptions of the first few violations. */
-export class Verdicts {
-  readonly counts: Record<Level, Anomalies> = {
+export class AnomalyCounts {
+  readonly counts: Record<CheckedLevel, Anomalies> = {
     strong: noAnomalies(),
     session: noAnomalies(),
     token: noAnomalies(),
@@ -86,15 +86,15 @@ export class Verdicts {
   };
   readonly broken: string[] = [];
 
-  note(level: Level, anomalies: readonly Anomaly[], words: () => string): void {
+  record(level: CheckedLevel, anomalies: readonly Anomaly[], describe: () => string): void {
     for (const anomaly of anomalies) {
       this.counts[level][anomaly] += 1;
-      if (PROMISES[level].includes(anomaly) && this.broken.length < 20) this.broken.push(`${level}: ${anomaly}: ${words()}`);
+      if (FORBIDDEN_ANOMALIES[level].includes(anomaly) && this.broken.length < 20) this.broken.push(`${level}: ${anomaly}: ${describe()}`);
     }
   }
 
   /** True if no level has shown an anomaly that it forbids. */
-  get kept(): boolean {
-    return LEVELS.every(level => PROMISES[level].every(anomaly => this.counts[level][anomaly] === 0));
+  get hasNoViolations(): boolean {
+    return CHECKED_LEVELS.every(level => FORBIDDEN_ANOMALIES[level].every(anomaly => this.counts[level][anomaly] === 0));
   }
 }

@@ -1,16 +1,16 @@
 import { describe, expect, it } from 'vitest';
-import { usePatientClusters } from '../support/patient.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { AcknowledgedCounter } from './acknowledged.ts';
-import { judgeCounter, judgeList, Verdicts } from './checker.ts';
-import { plan } from './disturb.ts';
-import { DOORS } from './doors.ts';
+import { checkCounterRead, checkListRead, AnomalyCounts } from './checker.ts';
+import { scheduleDisturbances } from './disturb.ts';
+import { FRONTENDS } from './doors.ts';
 import { runConsistency } from './run.ts';
 
 describe('the checker', () => {
   const fresh = { acknowledged: 5, acknowledgedBeforeBound: 3, own: 5, seen: 5, level: 'strong', value: 5 } as const;
 
   it('accepts a read that returns the required value or a newer one', () => {
-    expect([judgeCounter(fresh), judgeCounter({ ...fresh, value: 6 })]).toEqual([[], []]);
+    expect([checkCounterRead(fresh), checkCounterRead({ ...fresh, value: 6 })]).toEqual([[], []]);
   });
 
   it.each([
@@ -19,32 +19,32 @@ describe('the checker', () => {
     ['older than what its session has read', { acknowledged: 4, own: 4, value: 4 }, ['nonMonotonic']],
     ['older than the bound', { own: 2, seen: 2, value: 2 }, ['stale', 'overBound']],
   ] as const)('detects a read that is %s', (_, change, found) => {
-    expect(judgeCounter({ ...fresh, ...change })).toEqual(found);
+    expect(checkCounterRead({ ...fresh, ...change })).toEqual(found);
   });
 
   it('detects lost appends, but accepts a list that ends early or lacks unacknowledged values', () => {
-    const judge = (items: number[], acknowledged: number[]) => judgeList({ level: 'eventual', items, acknowledged: new Set(acknowledged) });
-    expect(judge([1, 2], [1, 2, 3])).toEqual([]);
-    expect(judge([1, 3], [1, 3])).toEqual([]);
-    expect(judge([1, 3], [1, 2, 3])).toEqual(['lost']);
-    expect(judge([1, 2, 2], [1, 2])).toEqual(['lost']);
-    expect(judge([2, 1], [])).toEqual(['lost']);
+    const check = (items: number[], acknowledged: number[]) => checkListRead({ level: 'eventual', items, acknowledged: new Set(acknowledged) });
+    expect(check([1, 2], [1, 2, 3])).toEqual([]);
+    expect(check([1, 3], [1, 3])).toEqual([]);
+    expect(check([1, 3], [1, 2, 3])).toEqual(['lost']);
+    expect(check([1, 2, 2], [1, 2])).toEqual(['lost']);
+    expect(check([2, 1], [])).toEqual(['lost']);
   });
 
   it('counts every anomaly, but reports only those that the level forbids', () => {
-    const verdicts = new Verdicts();
-    verdicts.note('eventual', ['stale', 'nonMonotonic'], () => 'a');
-    verdicts.note('session', ['stale'], () => 'b');
-    expect([verdicts.kept, verdicts.broken, verdicts.counts.eventual.stale]).toEqual([true, [], 1]);
-    verdicts.note('session', ['staleOwn'], () => 'c');
-    expect([verdicts.kept, verdicts.broken]).toEqual([false, ['session: staleOwn: c']]);
+    const anomalies = new AnomalyCounts();
+    anomalies.record('eventual', ['stale', 'nonMonotonic'], () => 'a');
+    anomalies.record('session', ['stale'], () => 'b');
+    expect([anomalies.hasNoViolations, anomalies.broken, anomalies.counts.eventual.stale]).toEqual([true, [], 1]);
+    anomalies.record('session', ['staleOwn'], () => 'c');
+    expect([anomalies.hasNoViolations, anomalies.broken]).toEqual([false, ['session: staleOwn: c']]);
   });
 
   it('remembers what was acknowledged before a bound', () => {
     const counter = new AcknowledgedCounter(100);
-    for (let n = 1; n <= 500; n++) counter.note(n, n);
+    for (let n = 1; n <= 500; n++) counter.record(n, n);
     expect([counter.newest, counter.before(451), counter.before(401), counter.before(0)]).toEqual([500, 450, 400, 0]);
-    counter.note(7, 501);
+    counter.record(7, 501);
     expect(counter.newest).toBe(500);
   });
 });
@@ -52,7 +52,7 @@ describe('the checker', () => {
 describe('the disturbance schedule', () => {
   it('is deterministic, and includes two primary kills and one switchover', () => {
     const of = (seed: number): string[] => {
-      const steps = plan(seed, 60);
+      const steps = scheduleDisturbances(seed, 60);
       const all: string[] = [];
       let nowMs = 0;
       for (let step = steps.next(nowMs); !step.done; step = steps.next(nowMs)) {
@@ -69,12 +69,12 @@ describe('the disturbance schedule', () => {
 });
 
 describe('a cluster with a delayed replica', () => {
-  usePatientClusters();
+  useRelaxedTimeouts();
 
   it('upholds each consistency level through every frontend during pauses, conflicts, a switchover and two failovers', async () => {
-    const report = await runConsistency({ seed: 1, durationMs: 9_000, replicas: 2, doors: DOORS });
+    const report = await runConsistency({ seed: 1, durationMs: 9_000, replicas: 2, doors: FRONTENDS });
     expect(report.disturbances).toMatchObject({ 'kill-primary': 2, switchover: 1 });
-    for (const door of DOORS) {
+    for (const door of FRONTENDS) {
       const { surprises, broken, missing } = report.doors[door]!;
       expect({ door, surprises, broken, missing }).toEqual({ door, surprises: [], broken: [], missing: [] });
     }

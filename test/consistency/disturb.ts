@@ -2,7 +2,7 @@
 
 import pg from 'pg';
 import type { MemberStatus, StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type Cluster, primaryOf } from '../support/cluster.ts';
+import { type TestCluster, primaryOf } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 
 export const DISTURBANCES = ['pause-replay', 'stop-replica', 'conflict', 'kill-primary', 'switchover'] as const;
@@ -16,38 +16,38 @@ const STOPPED_MS = 800;
 
 /** Applies disturbances to a cluster, one at a time, while clients read and write. */
 export class Disturber {
-  readonly #cluster: Cluster;
+  readonly #cluster: TestCluster;
   #conflicts = 0;
 
-  constructor(cluster: Cluster) {
+  constructor(cluster: TestCluster) {
     this.#cluster = cluster;
   }
 
   /** Sets an apply delay on one of the current replicas and clears it on all other members. Resolves with that replica's name. */
-  async delayOne(status: StatusDocument): Promise<string> {
-    const late = replicasOf(status).at(-1)!;
+  async delayOneReplica(status: StatusDocument): Promise<string> {
+    const delayed = replicasOf(status).at(-1)!;
     for (const member of status.members) {
-      const wanted = member.id === late.id ? DELAY : '0';
-      if ((await this.#on(member, 'show recovery_min_apply_delay')) === wanted) continue;
+      const wanted = member.id === delayed.id ? DELAY : '0';
+      if ((await this.#queryMember(member, 'show recovery_min_apply_delay')) === wanted) continue;
       const change =
         wanted === '0' ? 'alter system reset recovery_min_apply_delay' : `alter system set recovery_min_apply_delay = '${wanted}'`;
       // Retry, because a member that has just changed role may be rewriting its settings at the same time.
       await until(`a delay of ${wanted}`, async () => {
-        await this.#on(member, change);
-        await this.#on(member, 'select pg_reload_conf()');
-        return (await this.#on(member, 'show recovery_min_apply_delay')) === wanted ? true : null;
+        await this.#queryMember(member, change);
+        await this.#queryMember(member, 'select pg_reload_conf()');
+        return (await this.#queryMember(member, 'show recovery_min_apply_delay')) === wanted ? true : null;
       });
     }
-    return late.id;
+    return delayed.id;
   }
 
-  async inflict(disturbance: Disturbance, status: StatusDocument): Promise<void> {
+  async inject(disturbance: Disturbance, status: StatusDocument): Promise<void> {
     const replica = replicasOf(status)[0]!;
     switch (disturbance) {
       case 'pause-replay':
-        await this.#on(replica, 'select pg_wal_replay_pause()');
+        await this.#queryMember(replica, 'select pg_wal_replay_pause()');
         await pause(PAUSED_MS);
-        await this.#on(replica, 'select pg_wal_replay_resume()');
+        await this.#queryMember(replica, 'select pg_wal_replay_resume()');
         return;
       case 'stop-replica':
         process.kill(replica.postmasterPid!, 'SIGSTOP');
@@ -55,10 +55,10 @@ export class Disturber {
         process.kill(replica.postmasterPid!, 'SIGCONT');
         return;
       case 'conflict':
-        return this.#conflict();
+        return this.#causeRecoveryConflict();
       case 'kill-primary':
         process.kill(primaryOf(status).postmasterPid!, 'SIGKILL');
-        await this.#cluster.whenStatus('another term', s => s.term > status.term, 120_000);
+        await this.#cluster.waitForStatus('another term', s => s.term > status.term, 120_000);
         return;
       case 'switchover': {
         const outcome = await this.#cluster.command('switchover');
@@ -71,17 +71,17 @@ export class Disturber {
   }
 
   /** Resolves when the table exists on every replica. Reads at weak levels may use any replica, including the delayed one. */
-  async whenEverywhere(table: string): Promise<void> {
+  async waitForTableOnReplicas(table: string): Promise<void> {
     const { members } = await this.#cluster.status();
     for (const replica of members.filter(({ role }) => role === 'replica')) {
       await until(`${table} on ${replica.id}`, async () =>
-        (await this.#on(replica, `select to_regclass('${table}') is not null`)) === 'true' ? true : null,
+        (await this.#queryMember(replica, `select to_regclass('${table}') is not null`)) === 'true' ? true : null,
       );
     }
   }
 
   /** Runs long reads on the replicas while a conflicting lock is replayed. The replicas cancel the reads, but the clients must still get results. */
-  async #conflict(): Promise<void> {
+  async #causeRecoveryConflict(): Promise<void> {
     // Use a new name, because the delayed replica may still have the previous table and be about to drop it.
     const table = `churn_${this.#conflicts++}`;
     const [writer, ...readers] = Array.from({ length: 4 }, () => this.#cluster.client());
@@ -89,11 +89,11 @@ export class Disturber {
     try {
       await writer!.query(`create table ${table} as select generate_series(1, 10) as i`);
       for (const reader of readers) await reader.query("set understudy.consistency = 'eventual'");
-      await this.whenEverywhere(table);
-      const answers = Promise.all(
+      await this.waitForTableOnReplicas(table);
+      const results = Promise.all(
         readers.map(reader => reader.query(`select count(*)::int as n from ${table} where pg_sleep(0.2) is not null`)),
       );
-      const [counted] = await Promise.all([answers, writer!.query(`alter table ${table} add column if not exists extra int`)]);
+      const [counted] = await Promise.all([results, writer!.query(`alter table ${table} add column if not exists extra int`)]);
       if (counted.some(({ rows }) => rows[0].n !== 10)) throw new Error('a long read was answered wrongly');
       await writer!.query(`drop table ${table}`);
     } finally {
@@ -102,11 +102,11 @@ export class Disturber {
   }
 
   /** Queries one value directly from a member, bypassing the router. Waits if the member is starting. */
-  #on(member: MemberStatus, sql: string): Promise<string> {
-    return until(`an answer of ${member.id}`, () => this.#once(member, sql).catch(unlessStarting), 60_000);
+  #queryMember(member: MemberStatus, sql: string): Promise<string> {
+    return until(`an answer of ${member.id}`, () => this.#queryMemberOnce(member, sql).catch(ignoreIfUnavailable), 60_000);
   }
 
-  async #once(member: MemberStatus, sql: string): Promise<string> {
+  async #queryMemberOnce(member: MemberStatus, sql: string): Promise<string> {
     const url = new URL(this.#cluster.url);
     const client = new pg.Client({
       host: member.host,
@@ -127,13 +127,13 @@ export class Disturber {
 }
 
 /** Returns null if the error means that the server is temporarily unavailable, and rethrows it otherwise. */
-function unlessStarting(error: Error & { code?: string }): null {
+function ignoreIfUnavailable(error: Error & { code?: string }): null {
   if (error.code?.startsWith('57P') || error.code?.startsWith('ECONN') || error.message.startsWith('Connection terminated')) return null;
   throw error;
 }
 
 /** Yields the disturbances for a seed. The primary is killed at one third and two thirds of the duration, and a switchover happens halfway. In between, replicas are paused, stopped and given recovery conflicts in turn. The caller passes in the elapsed time after each one. */
-export function* plan(seed: number, durationMs: number): Generator<Disturbance, void, number> {
+export function* scheduleDisturbances(seed: number, durationMs: number): Generator<Disturbance, void, number> {
   const small: readonly Disturbance[] = ['pause-replay', 'stop-replica', 'conflict'];
   const large: { readonly at: number; readonly what: Disturbance }[] = [
     { at: 1 / 3, what: 'kill-primary' },

@@ -2,21 +2,21 @@
 
 import { Client } from '@understudy/client';
 import pg from 'pg';
-import type { Cluster } from '../support/cluster.ts';
-import type { Anomalies, Level } from './checker.ts';
+import type { TestCluster } from '../support/cluster.ts';
+import type { Anomalies, CheckedLevel } from './checker.ts';
 import { Visitors } from './visitors.ts';
 import { Workload } from './workload.ts';
-import type { Verdicts } from './checker.ts';
+import type { AnomalyCounts } from './checker.ts';
 
 /** `proxy` is the wire-protocol proxy and `client` the in-process client. `processes` is several processes with one in-process client each, which share only tokens. */
-export const DOORS = ['proxy', 'client', 'processes'] as const;
-export type Door = (typeof DOORS)[number];
+export const FRONTENDS = ['proxy', 'client', 'processes'] as const;
+export type FrontendName = (typeof FRONTENDS)[number];
 
 /** The writers and readers of one frontend, with their results. */
 export interface Traffic {
-  readonly verdicts: Verdicts;
+  readonly anomalies: AnomalyCounts;
   /** Read counts by level and then by the port of the server that answered. */
-  readonly reads: Readonly<Record<Level, ReadonlyMap<number, number>>>;
+  readonly reads: Readonly<Record<CheckedLevel, ReadonlyMap<number, number>>>;
   /** Unexpected errors that reached a client. */
   readonly surprises: readonly string[];
   readonly writes: number;
@@ -38,17 +38,17 @@ export interface LevelReport extends Anomalies {
 }
 
 /** Creates the workload for a frontend. Each has its own tables, because `strong` covers only commits acknowledged by the same router. */
-export function trafficThrough(door: Door, cluster: Cluster): Traffic {
+export function createTraffic(door: FrontendName, cluster: TestCluster): Traffic {
   const { url, httpPort } = cluster;
   const { username, password, pathname } = new URL(url);
-  const feed = `understudy://${username}:${password}@127.0.0.1:${httpPort}${pathname}`;
+  const clientUrl = `understudy://${username}:${password}@127.0.0.1:${httpPort}${pathname}`;
   switch (door) {
     case 'proxy':
       return new Workload(door, () => new pg.Client({ connectionString: url }));
     case 'client':
-      return new Workload(door, () => new Client({ connectionString: feed }));
+      return new Workload(door, () => new Client({ connectionString: clientUrl }));
     case 'processes':
-      return new Visitors(feed);
+      return new Visitors(clientUrl);
     default:
       return door satisfies never;
   }

@@ -3,8 +3,8 @@
 //     npm run consistency -- [--minutes 10] [--seed 1] [--replicas 3] [--door proxy|client|processes]...
 
 import { parseArgs } from 'node:util';
-import { LEVELS } from './checker.ts';
-import { DOORS } from './doors.ts';
+import { CHECKED_LEVELS } from './checker.ts';
+import { FRONTENDS } from './doors.ts';
 import { runConsistency } from './run.ts';
 
 const { values } = parseArgs({
@@ -15,9 +15,9 @@ const { values } = parseArgs({
     door: { type: 'string', multiple: true },
   },
 });
-const doors = DOORS.filter(door => values.door?.includes(door) ?? true);
-const strange = values.door?.find(door => !DOORS.some(known => known === door));
-if (strange !== undefined) throw new Error(`--door ${strange} is none of ${DOORS.join(', ')}`);
+const doors = FRONTENDS.filter(door => values.door?.includes(door) ?? true);
+const unknownFrontend = values.door?.find(door => !FRONTENDS.some(known => known === door));
+if (unknownFrontend !== undefined) throw new Error(`--door ${unknownFrontend} is none of ${FRONTENDS.join(', ')}`);
 
 const report = await runConsistency({
   seed: Number(values.seed),
@@ -29,7 +29,7 @@ const report = await runConsistency({
 process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
 process.stderr.write('\ndoor       level      reads     stale  stale (own)  non-monotonic  over the bound  lost\n');
 for (const [door, { levels }] of Object.entries(report.doors)) {
-  for (const level of LEVELS) {
+  for (const level of CHECKED_LEVELS) {
     const { reads, stale, staleOwn, nonMonotonic, overBound, lost } = levels[level];
     if (reads === 0) continue;
     const cells = [String(reads).padStart(7), String(stale).padStart(9), String(staleOwn).padStart(12), String(nonMonotonic).padStart(14)];

@@ -1,25 +1,25 @@
 // Runs the consistency test: starts a cluster and the workloads, applies the disturbances, and collects the report.
 
-import { Cluster } from '../support/cluster.ts';
+import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
-import { type Level, LEVELS } from './checker.ts';
-import { type Disturbance, Disturber, plan } from './disturb.ts';
-import { type Door, type LevelReport, type Traffic, trafficThrough } from './doors.ts';
+import { type CheckedLevel, CHECKED_LEVELS } from './checker.ts';
+import { type Disturbance, Disturber, scheduleDisturbances } from './disturb.ts';
+import { type FrontendName, type LevelReport, type Traffic, createTraffic } from './doors.ts';
 
 export interface ConsistencyOptions {
   readonly seed: number;
   /** No new disturbance starts after this time. */
   readonly durationMs: number;
   readonly replicas: number;
-  readonly doors: readonly Door[];
+  readonly doors: readonly FrontendName[];
   readonly onLine?: (line: string) => void;
 }
 
 /** The results for one frontend. */
-export interface DoorReport {
+export interface FrontendReport {
   readonly writes: number;
   readonly unknown: number;
-  readonly levels: Readonly<Record<Level, LevelReport>>;
+  readonly levels: Readonly<Record<CheckedLevel, LevelReport>>;
   /** Descriptions of the consistency violations. */
   readonly broken: readonly string[];
   /** Acknowledged writes missing from the primary at the end. */
@@ -32,7 +32,7 @@ export interface ConsistencyReport {
   readonly seed: number;
   readonly seconds: number;
   readonly disturbances: Readonly<Record<Disturbance, number>>;
-  readonly doors: Readonly<Partial<Record<Door, DoorReport>>>;
+  readonly doors: Readonly<Partial<Record<FrontendName, FrontendReport>>>;
   readonly clean: boolean;
 }
 
@@ -44,33 +44,33 @@ export async function runConsistency({
   doors,
   onLine = () => undefined,
 }: ConsistencyOptions): Promise<ConsistencyReport> {
-  const cluster = await Cluster.prepare();
-  const running = new Map<Door, Traffic>();
+  const cluster = await TestCluster.prepare();
+  const running = new Map<FrontendName, Traffic>();
   try {
     const up = await cluster.up('--replicas', String(replicas));
     if (up.code !== 0) throw new Error(`up ended with ${up.code}: ${up.stderr}`);
     const disturber = new Disturber(cluster);
-    await disturber.delayOne(await cluster.whenHealthy(120_000));
-    for (const door of doors) running.set(door, trafficThrough(door, cluster));
+    await disturber.delayOneReplica(await cluster.waitUntilHealthy(120_000));
+    for (const door of doors) running.set(door, createTraffic(door, cluster));
     for (const traffic of running.values()) await traffic.prepare();
-    for (const { table } of running.values()) await disturber.whenEverywhere(table);
+    for (const { table } of running.values()) await disturber.waitForTableOnReplicas(table);
     const startedAtMs = performance.now();
     for (const traffic of running.values()) traffic.start();
     const disturbances = await disturbAll(cluster, disturber, seed, durationMs, onLine);
     await until('stale reads, and reads of every level', async () => {
-      if ([...running].every(hasSeenEnough)) return true;
+      if ([...running].every(hasEnoughCoverage)) return true;
       // The replica's agent removes the delay within seconds, so set it again.
-      await disturber.delayOne(await cluster.whenHealthy());
+      await disturber.delayOneReplica(await cluster.waitUntilHealthy());
       return null;
     });
     await stopAll(running);
     const seconds = Math.round((performance.now() - startedAtMs) / 1000);
-    const { members } = await cluster.whenHealthy(120_000);
+    const { members } = await cluster.waitUntilHealthy(120_000);
     const nameOf = (port: number): string => members.find(member => member.port === port)?.id ?? String(port);
-    const reports: Partial<Record<Door, DoorReport>> = {};
-    for (const [door, traffic] of running) reports[door] = await reportOf(traffic, nameOf);
+    const reports: Partial<Record<FrontendName, FrontendReport>> = {};
+    for (const [door, traffic] of running) reports[door] = await buildFrontendReport(traffic, nameOf);
     const clean = [...running].every(
-      ([door, { verdicts, surprises }]) => verdicts.kept && surprises.length === 0 && reports[door]?.missing.length === 0,
+      ([door, { anomalies, surprises }]) => anomalies.hasNoViolations && surprises.length === 0 && reports[door]?.missing.length === 0,
     );
     return { seed, seconds, disturbances, doors: reports, clean };
   } finally {
@@ -80,29 +80,29 @@ export async function runConsistency({
 }
 
 /** Returns true once stale reads have been seen where they are allowed. Without them, the absence of violations would prove nothing. */
-function hasSeenEnough([door, { verdicts, reads }]: readonly [Door, Traffic]): boolean {
-  const { eventual, token } = verdicts.counts;
-  return door === 'processes' ? token.stale > 0 : eventual.stale > 0 && LEVELS.every(level => reads[level].size > 0);
+function hasEnoughCoverage([door, { anomalies, reads }]: readonly [FrontendName, Traffic]): boolean {
+  const { eventual, token } = anomalies.counts;
+  return door === 'processes' ? token.stale > 0 : eventual.stale > 0 && CHECKED_LEVELS.every(level => reads[level].size > 0);
 }
 
-async function stopAll(running: ReadonlyMap<Door, Traffic>): Promise<void> {
+async function stopAll(running: ReadonlyMap<FrontendName, Traffic>): Promise<void> {
   await Promise.all([...running.values()].map(traffic => traffic.stop()));
 }
 
-async function reportOf(traffic: Traffic, nameOf: (port: number) => string): Promise<DoorReport> {
+async function buildFrontendReport(traffic: Traffic, nameOf: (port: number) => string): Promise<FrontendReport> {
   const levels = Object.fromEntries(
-    LEVELS.map(level => {
+    CHECKED_LEVELS.map(level => {
       const byMember = Object.fromEntries([...traffic.reads[level]].map(([port, reads]) => [nameOf(port), reads]));
       const reads = [...traffic.reads[level].values()].reduce((sum, n) => sum + n, 0);
-      return [level, { reads, byMember, ...traffic.verdicts.counts[level] }];
+      return [level, { reads, byMember, ...traffic.anomalies.counts[level] }];
     }),
-  ) as Record<Level, LevelReport>;
+  ) as Record<CheckedLevel, LevelReport>;
   const { writes, unknown, surprises } = traffic;
-  return { writes, unknown, levels, broken: traffic.verdicts.broken, missing: await traffic.missing(), surprises };
+  return { writes, unknown, levels, broken: traffic.anomalies.broken, missing: await traffic.missing(), surprises };
 }
 
 async function disturbAll(
-  cluster: Cluster,
+  cluster: TestCluster,
   disturber: Disturber,
   seed: number,
   durationMs: number,
@@ -111,14 +111,14 @@ async function disturbAll(
   const counts: Record<Disturbance, number> = { 'pause-replay': 0, 'stop-replica': 0, conflict: 0, 'kill-primary': 0, switchover: 0 };
   const startedAtMs = performance.now();
   const elapsedMs = (): number => performance.now() - startedAtMs;
-  const steps = plan(seed, durationMs);
+  const steps = scheduleDisturbances(seed, durationMs);
   for (let step = steps.next(0); !step.done; step = steps.next(elapsedMs())) {
-    const status = await cluster.whenHealthy(120_000);
-    const late = await disturber.delayOne(status);
+    const status = await cluster.waitUntilHealthy(120_000);
+    const delayed = await disturber.delayOneReplica(status);
     const disturbance = step.value;
-    await disturber.inflict(disturbance, status);
+    await disturber.inject(disturbance, status);
     counts[disturbance] += 1;
-    onLine(`${Math.round(elapsedMs() / 1000)} s: ${disturbance}; ${late} replays late, term ${status.term}`);
+    onLine(`${Math.round(elapsedMs() / 1000)} s: ${disturbance}; ${delayed} replays late, term ${status.term}`);
   }
   return counts;
 }

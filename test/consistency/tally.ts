@@ -1,12 +1,12 @@
 // The counters that the workloads of the consistency test have in common.
 
-import { type Level, Verdicts } from './checker.ts';
+import { type CheckedLevel, AnomalyCounts } from './checker.ts';
 
 /** The results and errors that the clients of one frontend have observed. */
-export class Tally {
-  readonly verdicts: Verdicts = new Verdicts();
+export class WorkloadStats {
+  readonly anomalies: AnomalyCounts = new AnomalyCounts();
   /** Read counts by level and then by the port of the server that answered. */
-  readonly reads: Record<Level, Map<number, number>> = {
+  readonly reads: Record<CheckedLevel, Map<number, number>> = {
     strong: new Map(),
     session: new Map(),
     token: new Map(),
@@ -19,17 +19,17 @@ export class Tally {
   /** Number of writes whose outcome is unknown. */
   unknown = 0;
 
-  noteRead(level: Level, port: number): void {
+  recordRead(level: CheckedLevel, port: number): void {
     const ports = this.reads[level];
     ports.set(port, (ports.get(port) ?? 0) + 1);
   }
 
-  noteFailedRead({ code = '', message }: { readonly code?: string; readonly message: string }): void {
+  recordFailedRead({ code = '', message }: { readonly code?: string; readonly message: string }): void {
     this.surprises.push(`read: ${code} ${message}`);
   }
 
   /** A write on a lost primary may fail with 57P01 or 08007. Any other error is unexpected. */
-  noteFailedWrite({ code = '', message }: { readonly code?: string; readonly message: string }): void {
+  recordFailedWrite({ code = '', message }: { readonly code?: string; readonly message: string }): void {
     if (code !== '57P01' && code !== '08007') this.surprises.push(`write: ${code} ${message}`);
     this.unknown += 1;
   }

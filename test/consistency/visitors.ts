@@ -1,16 +1,16 @@
 // A workload that checks read-your-writes across application processes that share only consistency tokens.
 
 import { AppFleet } from './app-fleet.ts';
-import type { AppAnswer } from './app-messages.ts';
-import { judgeCounter } from './checker.ts';
+import type { AppResponse } from './app-messages.ts';
+import { checkCounterRead } from './checker.ts';
 import type { Traffic } from './doors.ts';
-import { pause, Tally } from './tally.ts';
+import { pause, WorkloadStats } from './tally.ts';
 
 const PROCESSES = 3;
 const VISITORS = 6;
 const TABLE = 'counters_of_visitors';
 /** Maximum number of cookies waiting to be used by another visitor. */
-const MAX_HANDED = 50;
+const MAX_SHARED_COOKIES = 50;
 
 /** The state that a visitor keeps between requests: a token, and the values that it covers. */
 interface Cookie {
@@ -21,12 +21,12 @@ interface Cookie {
 }
 
 /** Each visitor writes 1, 2, 3 and so on to its own counter, and consecutive requests go to different application processes. A process learns of the others' writes only from the request's token. Occasionally a visitor reads with another visitor's token. */
-export class Visitors extends Tally implements Traffic {
+export class Visitors extends WorkloadStats implements Traffic {
   readonly table = TABLE;
   readonly #fleet: AppFleet;
   /** By key, the highest value acknowledged to any visitor. */
   readonly #newest: number[] = Array.from({ length: VISITORS }, () => 0);
-  readonly #handed: Cookie[] = [];
+  readonly #sharedCookies: Cookie[] = [];
   readonly #running: Promise<void>[] = [];
   #requests = 0;
   #stopped = false;
@@ -37,8 +37,8 @@ export class Visitors extends Tally implements Traffic {
   }
 
   async prepare(): Promise<void> {
-    await this.#must(`create table ${TABLE}(key int primary key, value int not null)`);
-    await this.#must(`insert into ${TABLE} select k, 0 from generate_series(0, ${VISITORS - 1}) k`);
+    await this.#queryOrThrow(`create table ${TABLE}(key int primary key, value int not null)`);
+    await this.#queryOrThrow(`insert into ${TABLE} select k, 0 from generate_series(0, ${VISITORS - 1}) k`);
   }
 
   start(): void {
@@ -52,10 +52,10 @@ export class Visitors extends Tally implements Traffic {
   }
 
   async missing(): Promise<string[]> {
-    const { rows } = await this.#must(`/* understudy:primary */ select key, value from ${TABLE}`);
+    const { rows } = await this.#queryOrThrow(`/* understudy:primary */ select key, value from ${TABLE}`);
     await this.#fleet.stop();
-    const there = new Map(rows.map(({ key, value }) => [key, value]));
-    return this.#newest.flatMap((n, key) => ((there.get(key) ?? 0) < n ? [`${key}:${n}`] : []));
+    const stored = new Map(rows.map(({ key, value }) => [key, value]));
+    return this.#newest.flatMap((n, key) => ((stored.get(key) ?? 0) < n ? [`${key}:${n}`] : []));
   }
 
   async #visit(id: number): Promise<void> {
@@ -64,28 +64,28 @@ export class Visitors extends Tally implements Traffic {
       await this.#write(cookie, id, n);
       await this.#read(cookie, id);
       await this.#read(cookie, (id + n) % VISITORS);
-      if (n % 5 === 0) this.#handOver(cookie);
-      const taken = n % 7 === 0 ? this.#handed.shift() : undefined;
+      if (n % 5 === 0) this.#shareCookie(cookie);
+      const taken = n % 7 === 0 ? this.#sharedCookies.shift() : undefined;
       for (const key of taken?.own.keys() ?? []) await this.#read(taken as Cookie, key);
       await pause();
     }
   }
 
-  #handOver({ token, own, seen }: Cookie): void {
-    this.#handed.push({ token, own: new Map(own), seen: new Map(seen) });
-    if (this.#handed.length > MAX_HANDED) this.#handed.shift();
+  #shareCookie({ token, own, seen }: Cookie): void {
+    this.#sharedCookies.push({ token, own: new Map(own), seen: new Map(seen) });
+    if (this.#sharedCookies.length > MAX_SHARED_COOKIES) this.#sharedCookies.shift();
   }
 
   async #write(cookie: Cookie, key: number, n: number): Promise<void> {
-    const answer = await this.#ask(`update ${TABLE} set value = $2 where key = $1`, [key, n], cookie.token);
-    if (answer.error === null) {
+    const response = await this.#query(`update ${TABLE} set value = $2 where key = $1`, [key, n], cookie.token);
+    if (response.error === null) {
       this.writes += 1;
       this.#newest[key] = n;
       cookie.own.set(key, n);
-      cookie.token = answer.token;
+      cookie.token = response.token;
       return;
     }
-    this.noteFailedWrite(answer.error);
+    this.recordFailedWrite(response.error);
   }
 
   async #read(cookie: Cookie, key: number): Promise<void> {
@@ -96,31 +96,31 @@ export class Visitors extends Tally implements Traffic {
       seen: cookie.seen.get(key) ?? 0,
     };
     const { token } = cookie;
-    const answer = await this.#ask(`select value, inet_server_port() as port from ${TABLE} where key = $1`, [key], token);
-    const [row] = answer.rows;
-    if (answer.error !== null || row === undefined) {
-      this.noteFailedRead(answer.error ?? { message: 'no row' });
+    const response = await this.#query(`select value, inet_server_port() as port from ${TABLE} where key = $1`, [key], token);
+    const [row] = response.rows;
+    if (response.error !== null || row === undefined) {
+      this.recordFailedRead(response.error ?? { message: 'no row' });
       return;
     }
-    cookie.token = answer.token;
+    cookie.token = response.token;
     const { value = 0, port = 0 } = row;
-    this.noteRead('token', port);
-    const found = judgeCounter({ ...expected, level: 'token', value });
-    const words = (): string =>
+    this.recordRead('token', port);
+    const found = checkCounterRead({ ...expected, level: 'token', value });
+    const describe = (): string =>
       `counter ${key} shows ${value}, expected ${JSON.stringify(expected)} with ${token}, answered by port ${port}`;
-    this.verdicts.note('token', found, words);
+    this.anomalies.record('token', found, describe);
     cookie.seen.set(key, Math.max(value, expected.seen));
   }
 
   /** Sends a request to the next process in round-robin order. */
-  #ask(sql: string, values: readonly number[], token: string | null): Promise<AppAnswer> {
+  #query(sql: string, values: readonly number[], token: string | null): Promise<AppResponse> {
     this.#requests += 1;
-    return this.#fleet.ask(this.#requests % this.#fleet.size, { sql, values, token });
+    return this.#fleet.sendRequest(this.#requests % this.#fleet.size, { sql, values, token });
   }
 
-  async #must(sql: string): Promise<AppAnswer> {
-    const answer = await this.#ask(sql, [], null);
-    if (answer.error !== null) throw new Error(`${sql}: ${answer.error.message}`);
-    return answer;
+  async #queryOrThrow(sql: string): Promise<AppResponse> {
+    const response = await this.#query(sql, [], null);
+    if (response.error !== null) throw new Error(`${sql}: ${response.error.message}`);
+    return response;
   }
 }

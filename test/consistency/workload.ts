@@ -2,20 +2,20 @@
 
 import type pg from 'pg';
 import { AcknowledgedCounter } from './acknowledged.ts';
-import { type Expectation, judgeCounter, judgeList, type Level, LEVELS } from './checker.ts';
+import { type ReadExpectation, checkCounterRead, checkListRead, type CheckedLevel, CHECKED_LEVELS } from './checker.ts';
 import type { Traffic } from './doors.ts';
-import { pause, Tally } from './tally.ts';
+import { pause, WorkloadStats } from './tally.ts';
 
 /** The lag bound of `bounded` sessions. It exceeds the delayed replica's delay, so that replica may serve them. */
 export const BOUND_MS = 5000;
 /** A writer starts a new list after this many values. */
 const LIST_LENGTH = 100;
 const WRITERS = 4;
-const READERS_OF_EACH_LEVEL = 2;
+const READERS_PER_LEVEL = 2;
 
 interface Connection {
   readonly client: pg.Client;
-  readonly level: Level;
+  readonly level: CheckedLevel;
   /** By key, the values that this session wrote (`own`) and read (`seen`). */
   readonly own: Map<number, number>;
   readonly seen: Map<number, number>;
@@ -28,7 +28,7 @@ interface Handover {
 }
 
 /** Each writer writes 1, 2, 3 and so on to its own counter and list, and reads them back on the same connection. Readers at every level read all counters and lists on other connections. Each read is checked against the writes acknowledged before it was sent. */
-export class Workload extends Tally implements Traffic {
+export class Workload extends WorkloadStats implements Traffic {
   readonly #newClient: () => pg.Client;
   readonly #counterTable: string;
   readonly #listTable: string;
@@ -60,9 +60,9 @@ export class Workload extends Tally implements Traffic {
   }
 
   start(): void {
-    const levels: readonly Level[] = ['strong', 'session', 'eventual'];
-    for (let id = 0; id < WRITERS; id++) this.#running.push(this.#write(id, levels[id % levels.length] as Level));
-    for (const level of LEVELS) for (let i = 0; i < READERS_OF_EACH_LEVEL; i++) this.#running.push(this.#read(level));
+    const levels: readonly CheckedLevel[] = ['strong', 'session', 'eventual'];
+    for (let id = 0; id < WRITERS; id++) this.#running.push(this.#write(id, levels[id % levels.length] as CheckedLevel));
+    for (const level of CHECKED_LEVELS) for (let i = 0; i < READERS_PER_LEVEL; i++) this.#running.push(this.#read(level));
   }
 
   async stop(): Promise<void> {
@@ -77,11 +77,11 @@ export class Workload extends Tally implements Traffic {
       `/* understudy:primary */ select key, items from ${this.#listTable}`,
     );
     await client.end();
-    const there = new Map(rows.map(({ key, items }) => [key, new Set(items)]));
-    return [...this.#lists].flatMap(([key, numbers]) => [...numbers].filter(n => !there.get(key)?.has(n)).map(n => `${key}:${n}`));
+    const stored = new Map(rows.map(({ key, items }) => [key, new Set(items)]));
+    return [...this.#lists].flatMap(([key, numbers]) => [...numbers].filter(n => !stored.get(key)?.has(n)).map(n => `${key}:${n}`));
   }
 
-  async #connect(level: Level): Promise<Connection> {
+  async #connect(level: CheckedLevel): Promise<Connection> {
     const client = this.#newClient();
     client.on('error', error => this.surprises.push(`connection lost: ${error.message}`));
     await client.connect();
@@ -90,39 +90,39 @@ export class Workload extends Tally implements Traffic {
     return { client, level, own: new Map(), seen: new Map() };
   }
 
-  async #write(id: number, level: Level): Promise<void> {
-    const on = await this.#connect(level);
+  async #write(id: number, level: CheckedLevel): Promise<void> {
+    const connection = await this.#connect(level);
     for (let n = 1; !this.#stopped; n++) {
-      if (await this.#tell(on, `update ${this.#counterTable} set value = $2 where key = $1`, [id, n])) {
-        this.#counters[id]?.note(n, performance.now());
-        on.own.set(id, n);
-        if (n % 5 === 0) await this.#handOver(on, id, n);
+      if (await this.#tryWrite(connection, `update ${this.#counterTable} set value = $2 where key = $1`, [id, n])) {
+        this.#counters[id]?.record(n, performance.now());
+        connection.own.set(id, n);
+        if (n % 5 === 0) await this.#handOver(connection, id, n);
       }
-      await this.#append(on, id, n);
-      await this.#readCounter(on, id);
-      await this.#readList(on, listOf(id, n));
+      await this.#append(connection, id, n);
+      await this.#readCounter(connection, id);
+      await this.#readList(connection, listKeyFor(id, n));
       await pause();
     }
-    await on.client.end();
+    await connection.client.end();
   }
 
-  async #append(on: Connection, id: number, n: number): Promise<void> {
-    const key = listOf(id, n);
+  async #append(connection: Connection, id: number, n: number): Promise<void> {
+    const key = listKeyFor(id, n);
     const table = this.#listTable;
     const sql = `insert into ${table} values ($1, array[$2::int]) on conflict (key) do update set items = ${table}.items || $2::int`;
     const acknowledged = this.#lists.get(key) ?? new Set();
     this.#lists.set(key, acknowledged);
-    if (await this.#tell(on, sql, [key, n])) acknowledged.add(n);
+    if (await this.#tryWrite(connection, sql, [key, n])) acknowledged.add(n);
   }
 
   /** Runs a write and returns true if it was acknowledged. */
-  async #tell({ client }: Connection, sql: string, values: readonly number[]): Promise<boolean> {
+  async #tryWrite({ client }: Connection, sql: string, values: readonly number[]): Promise<boolean> {
     try {
       await client.query(sql, [...values]);
       this.writes += 1;
       return true;
     } catch (error) {
-      this.noteFailedWrite(error as { code?: string; message: string });
+      this.recordFailedWrite(error as { code?: string; message: string });
       return false;
     }
   }
@@ -137,85 +137,85 @@ export class Workload extends Tally implements Traffic {
     }
   }
 
-  async #read(level: Level): Promise<void> {
-    const on = await this.#connect(level);
+  async #read(level: CheckedLevel): Promise<void> {
+    const connection = await this.#connect(level);
     for (let n = 0; !this.#stopped; n++) {
       const key = n % WRITERS;
-      if (level === 'token') await this.#takeToken(on);
-      else if (n % 10 === 9) await this.#readList(on, listOf(key, Math.max(1, this.#counters[key]!.newest)));
-      else await this.#readCounter(on, key);
+      if (level === 'token') await this.#takeToken(connection);
+      else if (n % 10 === 9) await this.#readList(connection, listKeyFor(key, Math.max(1, this.#counters[key]!.newest)));
+      else await this.#readCounter(connection, key);
       await pause();
     }
-    await on.client.end();
+    await connection.client.end();
   }
 
-  async #takeToken(on: Connection): Promise<void> {
-    const handed = this.#handovers.shift();
-    if (handed === undefined) return;
-    await on.client.query(`set understudy.token = '${handed.token}'`);
-    on.own.set(handed.key, Math.max(handed.n, on.own.get(handed.key) ?? 0));
-    await this.#readCounter(on, handed.key);
+  async #takeToken(connection: Connection): Promise<void> {
+    const handover = this.#handovers.shift();
+    if (handover === undefined) return;
+    await connection.client.query(`set understudy.token = '${handover.token}'`);
+    connection.own.set(handover.key, Math.max(handover.n, connection.own.get(handover.key) ?? 0));
+    await this.#readCounter(connection, handover.key);
   }
 
-  async #readCounter(on: Connection, key: number): Promise<void> {
+  async #readCounter(connection: Connection, key: number): Promise<void> {
     const counter = this.#counters[key]!;
     const sentAtMs = performance.now();
-    const expected: Expectation = {
+    const expected: ReadExpectation = {
       acknowledged: counter.newest,
       acknowledgedBeforeBound: counter.before(sentAtMs - BOUND_MS),
-      own: on.own.get(key) ?? 0,
-      seen: on.seen.get(key) ?? 0,
+      own: connection.own.get(key) ?? 0,
+      seen: connection.seen.get(key) ?? 0,
     };
-    const row = await this.#one<{ value: number; port: number }>(
-      on,
+    const row = await this.#queryRow<{ value: number; port: number }>(
+      connection,
       `select value, inet_server_port() as port from ${this.#counterTable} where key = $1`,
       key,
     );
     if (row === null) return;
-    this.noteRead(on.level, row.port);
-    const found = judgeCounter({ ...expected, level: on.level, value: row.value });
-    this.verdicts.note(
-      on.level,
+    this.recordRead(connection.level, row.port);
+    const found = checkCounterRead({ ...expected, level: connection.level, value: row.value });
+    this.anomalies.record(
+      connection.level,
       found,
       () =>
         `counter ${key} shows ${row.value}, expected ${JSON.stringify(expected)}, sent at ${Math.round(sentAtMs)} ms, answered by port ${row.port}`,
     );
-    on.seen.set(key, Math.max(row.value, expected.seen));
+    connection.seen.set(key, Math.max(row.value, expected.seen));
   }
 
-  async #readList(on: Connection, key: number): Promise<void> {
-    const row = await this.#one<{ items: number[]; port: number }>(
-      on,
+  async #readList(connection: Connection, key: number): Promise<void> {
+    const row = await this.#queryRow<{ items: number[]; port: number }>(
+      connection,
       `select items, inet_server_port() as port from ${this.#listTable} where key = $1`,
       key,
     );
     if (row === null) return;
-    this.noteRead(on.level, row.port);
+    this.recordRead(connection.level, row.port);
     const acknowledged = this.#lists.get(key) ?? new Set();
-    const first = Math.max(1, (key % LISTS_OF_A_WRITER) * LIST_LENGTH);
+    const first = Math.max(1, (key % LISTS_PER_WRITER) * LIST_LENGTH);
     const items = row.items.map(n => n - first + 1);
     const relative = new Set([...acknowledged].map(n => n - first + 1));
-    const found = judgeList({ level: on.level, items, acknowledged: relative });
-    this.verdicts.note(
-      on.level,
+    const found = checkListRead({ level: connection.level, items, acknowledged: relative });
+    this.anomalies.record(
+      connection.level,
       found,
       () => `list ${key} shows ${row.items.slice(-5).join(' ')} at its end, answered by port ${row.port}`,
     );
   }
 
-  async #one<T extends pg.QueryResultRow>({ client }: Connection, sql: string, key: number): Promise<T | null> {
+  async #queryRow<T extends pg.QueryResultRow>({ client }: Connection, sql: string, key: number): Promise<T | null> {
     try {
       return (await client.query<T>(sql, [key])).rows[0] ?? null;
     } catch (error) {
-      this.noteFailedRead(error as { code?: string; message: string });
+      this.recordFailedRead(error as { code?: string; message: string });
       return null;
     }
   }
 }
 
-const LISTS_OF_A_WRITER = 1_000_000;
+const LISTS_PER_WRITER = 1_000_000;
 
 /** Returns the key of the list to which a writer appends this value. */
-function listOf(writer: number, n: number): number {
-  return writer * LISTS_OF_A_WRITER + Math.floor(n / LIST_LENGTH);
+function listKeyFor(writer: number, n: number): number {
+  return writer * LISTS_PER_WRITER + Math.floor(n / LIST_LENGTH);
 }

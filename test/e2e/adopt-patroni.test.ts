@@ -1,16 +1,17 @@
+import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { PATRONI_PASSWORD } from '../../bench/failover/patroni-config.ts';
 import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
-import { type MemberService, MemberServices } from '../support/member-services.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { type MemberService, MemberServiceFactory } from '../support/member-services.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { PatroniCluster } from '../support/patroni.ts';
-import { expectDone } from '../support/program.ts';
+import { expectSuccess } from '../support/program.ts';
 import { DEBIAN_BIN, has } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 const LOGIN = { host: '127.0.0.1', user: 'postgres', password: PATRONI_PASSWORD, database: 'postgres' };
 
@@ -26,7 +27,7 @@ describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni 
     chmodSync(directory, 0o755);
     etcd = await EtcdCluster.start(1);
     patroni = await PatroniCluster.start(new URL(etcd.endpoints[0]!).host, ['p1', 'p2']);
-    const services = new MemberServices(directory, etcd.endpoints, { provider: 'system', binDir: DEBIAN_BIN }, 'understudy');
+    const services = new MemberServiceFactory(directory, etcd.endpoints, { provider: 'system', binDir: DEBIAN_BIN }, 'understudy');
     members = await Promise.all(
       patroni.nodes.map(({ directory: home, port }, i) => services.write(`n${i + 1}`, { data: join(home, 'data'), port })),
     );
@@ -45,7 +46,7 @@ describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni 
     rmSync(directory, { recursive: true, force: true });
   });
 
-  const lifeOf = ({ data }: MemberService): unknown => ({
+  const serverIdentity = ({ data }: MemberService): unknown => ({
     postmaster: readFileSync(join(data, 'postmaster.pid'), 'utf8').split('\n')[0],
     inode: statSync(data).ino,
   });
@@ -57,20 +58,20 @@ describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni 
     expect(busy).toMatchObject({ code: 6 });
     expect(busy.stdout).toContain('patronictl pause --wait');
 
-    const before = members.map(lifeOf);
-    expect(await patroni.control('pause', '--wait')).toMatchObject({ code: 0 });
+    const before = members.map(serverIdentity);
+    expect(await patroni.patronictl('pause', '--wait')).toMatchObject({ code: 0 });
     await patroni.stopPatroni();
     for (const member of [n1, n2]) {
-      expectDone(await member.adopt([], password));
+      expectSuccess(await member.adopt([], password));
       member.start();
-      await n1.whenStatus(`${member.name} at work`, status => status.members.some(m => m.id === member.name && m.state === 'running'));
+      await n1.waitForStatus(`${member.name} at work`, status => status.members.some(m => m.id === member.name && m.state === 'running'));
     }
-    await n1.whenStatus('protected writes', ({ verdict, durability }) => verdict === 'healthy' && durability.protected);
-    await writer.writes(100);
+    await n1.waitForStatus('protected writes', ({ verdict, durability }) => verdict === 'healthy' && durability.protected);
+    await writer.waitForWrites(100);
     expect(writer.errors).toEqual([]);
-    expect(members.map(lifeOf)).toEqual(before);
-    expectDone(await n1.operate('switchover', '--yes'));
-    await writer.writes(50);
-    expect(await writer.lostAt(n2.port)).toEqual([]);
+    expect(members.map(serverIdentity)).toEqual(before);
+    expectSuccess(await n1.operate('switchover', '--yes'));
+    await writer.waitForWrites(50);
+    expect(await writer.findLostRows(n2.port)).toEqual([]);
   });
 });

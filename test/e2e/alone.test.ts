@@ -2,23 +2,23 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster, primaryOf } from '../support/cluster.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
 import { freeze } from '../support/freeze.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
 
 // Use a shorter lease, because the test waits two leases for a replica to be considered lost.
-usePatientClusters({ leaseMs: 2500 });
+useRelaxedTimeouts({ leaseMs: 2500 });
 
 const SLOT = 'feed';
 
 describe('a cluster that blocks commits when it has no replica', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
   let client: pg.Client;
 
   beforeAll(async () => {
-    cluster = await Cluster.prepare();
+    cluster = await TestCluster.prepare();
     // `up` runs in this directory and finds the file there.
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'whenAlone: block\nfailover:\n  replicaTimeoutMs: 1500\n  flapBlockMs: 1\n');
     const outcome = await cluster.up('--replicas', '1');
@@ -33,7 +33,7 @@ describe('a cluster that blocks commits when it has no replica', () => {
   });
 
   it('whenAlone block: a commit waits while the last replica is down, and is acknowledged when it returns', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     const replica = before.members.find(m => m.role === 'replica')!;
     const thaw = await freeze(cluster, replica);
     let acknowledged = false;
@@ -41,12 +41,12 @@ describe('a cluster that blocks commits when it has no replica', () => {
       acknowledged = true;
     });
     // The replica is considered lost but stays a synchronous standby, so commits keep waiting for it.
-    const alone = await cluster.whenStatus('the replica given up', s => s.members.some(m => m.id === replica.id && m.state !== 'running'));
-    await cluster.whenStatus('a verdict that says so', s => s.verdict !== 'healthy');
+    const alone = await cluster.waitForStatus('the replica given up', s => s.members.some(m => m.id === replica.id && m.state !== 'running'));
+    await cluster.waitForStatus('a verdict that says so', s => s.verdict !== 'healthy');
     expect([acknowledged, alone.durability.acks, alone.durability.cohort]).toEqual([false, 1, [replica.id]]);
     thaw();
     await insert;
-    const after = await cluster.whenHealthy();
+    const after = await cluster.waitUntilHealthy();
     expect([after.term, after.primary]).toEqual([before.term, before.primary]);
   });
 
@@ -68,9 +68,9 @@ describe('a cluster that blocks commits when it has no replica', () => {
     await client.query('insert into notes select generate_series(1, 50)');
     await consume(seen);
     await client.query('insert into notes select generate_series(51, 100)');
-    const before = await cluster.whenStatus('a settled cluster', isSettled);
+    const before = await cluster.waitForStatus('a settled cluster', isSettled);
     process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
-    await cluster.whenStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
+    await cluster.waitForStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
     await client.query('insert into notes select generate_series(101, 150)');
     await consume(seen);
     expect([...seen].filter(n => n > 0).sort((a, b) => a - b)).toEqual(Array.from({ length: 150 }, (_, i) => i + 1));

@@ -5,20 +5,20 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { lockDirectory } from '../../packages/server/src/supervisor/lock.ts';
 import { clusterPaths } from '../../packages/server/src/supervisor/paths.ts';
-import { BIN, Cluster, primaryOf } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
-import { expectDone, outcomeOf, run } from '../support/program.ts';
+import { UNDERSTUDY_BIN, TestCluster, primaryOf } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
+import { expectSuccess, waitForExit, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
-let cluster: Cluster;
+let cluster: TestCluster;
 
 beforeAll(async () => {
-  cluster = await Cluster.prepare();
+  cluster = await TestCluster.prepare();
   const config = join(cluster.parent, 'shop.yaml');
   writeFileSync(config, 'postgres: { log_min_duration_statement: 5s }\n');
-  expectDone(await cluster.up('--replicas', '1', '--backups-to', join(cluster.parent, 'archive'), '--config', config));
+  expectSuccess(await cluster.up('--replicas', '1', '--backups-to', join(cluster.parent, 'archive'), '--config', config));
 });
 
 afterAll(async () => {
@@ -40,20 +40,20 @@ describe('backups', () => {
   });
 
   it('with one corrupted byte fail verification', async () => {
-    const damaged = join(cluster.parent, 'damaged');
-    cpSync(directory, damaged, { recursive: true });
-    const file = join(damaged, 'base.tar');
+    const corrupted = join(cluster.parent, 'damaged');
+    cpSync(directory, corrupted, { recursive: true });
+    const file = join(corrupted, 'base.tar');
     const bytes = readFileSync(file);
     bytes[bytes.length >> 1]! ^= 0xff;
     writeFileSync(file, bytes);
-    expect(await command('backup', 'verify', damaged)).toMatchObject({
+    expect(await command('backup', 'verify', corrupted)).toMatchObject({
       code: 1,
       stderr: expect.stringContaining('is not a complete backup') as string,
     });
   });
 
   it('can seed a new cluster, which gets its own passwords', async () => {
-    const restored = await Cluster.start('--replicas', '1', '--from-backup', directory);
+    const restored = await TestCluster.start('--replicas', '1', '--from-backup', directory);
     try {
       const { stdout } = await restored.command('psql', '--', '-Atc', 'select count(*) from kept');
       expect(stdout.trim()).toBe('1000');
@@ -69,12 +69,12 @@ describe('an archive', () => {
   const rows = async (): Promise<string> => (await command('psql', '--', '-Atc', 'select count(*) from kept')).stdout.trim();
 
   it('G12: restores the cluster to any point in time, and keeps the previous data, the configuration and the password of `postgres`', async () => {
-    await cluster.whenStatus('a base backup in the archive', ({ archive }) => (archive?.backups ?? 0) > 0);
+    await cluster.waitForStatus('a base backup in the archive', ({ archive }) => (archive?.backups ?? 0) > 0);
     const before = await rows();
     const generated = new URL(cluster.url).password;
     await command('psql', '--', '-c', "alter role postgres password 'my-own'");
-    const moment = new Date(Date.now() + 1).toISOString();
-    await until('the moment is over', () => (new Date().toISOString() > moment ? true : null));
+    const targetTime = new Date(Date.now() + 1).toISOString();
+    await until('the moment is over', () => (new Date().toISOString() > targetTime ? true : null));
     const query = async (text: string): Promise<unknown> => {
       const client = new pg.Client({ host: '127.0.0.1', port: cluster.port, user: 'postgres', password: 'my-own', database: 'postgres' });
       await client.connect();
@@ -86,10 +86,10 @@ describe('an archive', () => {
     };
     await query('delete from kept');
     await query("alter system set work_mem = '7MB'");
-    expect(await command('restore', '--to', moment)).toMatchObject({ code: 2 });
-    expect(await command('restore', '--to', moment, '--dry-run')).toMatchObject({ code: 0 });
+    expect(await command('restore', '--to', targetTime)).toMatchObject({ code: 2 });
+    expect(await command('restore', '--to', targetTime, '--dry-run')).toMatchObject({ code: 0 });
     expect(await query('select count(*) from kept')).toBe('0');
-    const restored = await command('restore', '--to', moment, '--yes');
+    const restored = await command('restore', '--to', targetTime, '--yes');
     expect(restored).toMatchObject({ code: 0, stderr: expect.stringContaining('The data from before the restore is in') as string });
     expect(await query('select count(*) from kept')).toBe(before);
     expect(await query('show log_min_duration_statement')).toBe('5s');
@@ -98,36 +98,36 @@ describe('an archive', () => {
   });
 
   it('stops no server for a restore that cannot succeed, and allows one restore at a time', async () => {
-    const { postmasterPid } = primaryOf(await cluster.whenHealthy());
+    const { postmasterPid } = primaryOf(await cluster.waitUntilHealthy());
     const paths = clusterPaths(cluster.data);
-    const lock = lockDirectory(paths.restoring);
+    const lock = lockDirectory(paths.restoreLock);
     expect(await command('restore', '--to', 'latest', '--yes')).toMatchObject({
       code: 6,
       stderr: expect.stringContaining('Another `') as string,
     });
     lock.release();
-    renameSync(paths.kept, `${paths.kept}-aside`);
-    writeFileSync(paths.kept, 'in the way');
+    renameSync(paths.preRestore, `${paths.preRestore}-aside`);
+    writeFileSync(paths.preRestore, 'in the way');
     const failed = await command('restore', '--to', new Date().toISOString(), '--yes');
     expect(failed).toMatchObject({ code: 1, stderr: expect.stringMatching(/cannot be set back: .*\n.*Nothing was changed/) as string });
-    expect(existsSync(paths.broughtBack)).toBe(false);
+    expect(existsSync(paths.restoreStaging)).toBe(false);
     expect(primaryOf(await cluster.status())).toMatchObject({ postmasterPid });
-    rmSync(paths.kept);
-    renameSync(`${paths.kept}-aside`, paths.kept);
+    rmSync(paths.preRestore);
+    renameSync(`${paths.preRestore}-aside`, paths.preRestore);
   });
 
   it('treats Ctrl-C at a confirmation prompt as no', async () => {
-    const child = spawn('script', ['-qec', `'${process.execPath}' '${BIN}' destroy --data '${cluster.data}'`, '/dev/null']);
+    const child = spawn('script', ['-qec', `'${process.execPath}' '${UNDERSTUDY_BIN}' destroy --data '${cluster.data}'`, '/dev/null']);
     child.stdout.on('data', (text: Buffer) => {
       if (text.toString().includes('[y/N]')) child.stdin.write('\u0003');
     });
-    expect(await outcomeOf(child, null, 30_000)).toMatchObject({ code: 6, stdout: expect.stringContaining('was not confirmed') as string });
+    expect(await waitForExit(child, null, 30_000)).toMatchObject({ code: 6, stdout: expect.stringContaining('was not confirmed') as string });
   });
 
   it('finds the point in time just before a table was dropped', async () => {
     // The table is recreated and truncated afterwards, which must not be mistaken for the drop.
-    const since = ['drop table kept', 'create table kept (i int)', 'insert into kept values (1)', 'truncate kept'];
-    await command('psql', '--', ...since.flatMap(statement => ['-c', statement]));
+    const laterStatements = ['drop table kept', 'create table kept (i int)', 'insert into kept values (1)', 'truncate kept'];
+    await command('psql', '--', ...laterStatements.flatMap(statement => ['-c', statement]));
     const restored = await command('restore', '--before', 'DROP TABLE kept;', '--yes');
     expect(restored).toMatchObject({ code: 0, stderr: expect.stringMatching(/Transaction \d+ dropped kept at /) as string });
     expect(await rows()).toBe('1000');
@@ -141,13 +141,13 @@ describe('an archive', () => {
     const forked = await command('fork', '--into', into);
     expect(forked).toMatchObject({ code: 0, stdout: expect.stringContaining(`down --data ${into}`) as string });
     expect(forked.stdout).not.toContain(cluster.data);
-    const copy = (...args: string[]) => run(process.execPath, [BIN, ...args, '--data', into]);
+    const copy = (...args: string[]) => run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', into]);
     try {
-      expect((await run(process.execPath, [BIN, 'psql', '--data', into, '--', '-Atc', 'select min(i) from kept'])).stdout.trim()).toBe(
+      expect((await run(process.execPath, [UNDERSTUDY_BIN, 'psql', '--data', into, '--', '-Atc', 'select min(i) from kept'])).stdout.trim()).toBe(
         '-1',
       );
     } finally {
-      expectDone(await copy('destroy', '--yes'));
+      expectSuccess(await copy('destroy', '--yes'));
     }
   });
 
@@ -160,7 +160,7 @@ describe('an archive', () => {
   });
 
   it('belongs to one cluster', async () => {
-    const other = await Cluster.prepare();
+    const other = await TestCluster.prepare();
     const refused = await other.up('--backups-to', join(cluster.parent, 'archive'));
     expect(refused).toMatchObject({ code: 6, stderr: expect.stringContaining('archive-foreign') as string });
     await other.destroy().catch(() => undefined);

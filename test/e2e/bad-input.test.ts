@@ -3,11 +3,11 @@ import { createServer, connect } from 'node:net';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster } from '../support/cluster.ts';
+import { TestCluster } from '../support/cluster.ts';
 
 describe('bad input gets a clear error and changes nothing', () => {
   it('a directory with foreign content', async () => {
-    const cluster = await Cluster.prepare();
+    const cluster = await TestCluster.prepare();
     mkdirSync(cluster.data);
     writeFileSync(join(cluster.data, 'thesis.txt'), 'years of work');
     const outcome = await cluster.up();
@@ -17,11 +17,11 @@ describe('bad input gets a clear error and changes nothing', () => {
   });
 
   it('an explicitly given port that is in use', async () => {
-    const cluster = await Cluster.prepare();
-    const squatter = createServer();
-    await new Promise<void>(resolve => squatter.listen(cluster.port, '127.0.0.1', resolve));
+    const cluster = await TestCluster.prepare();
+    const portHolder = createServer();
+    await new Promise<void>(resolve => portHolder.listen(cluster.port, '127.0.0.1', resolve));
     const outcome = await cluster.up();
-    squatter.close();
+    portHolder.close();
     expect([outcome.code, outcome.stderr]).toEqual([1, expect.stringContaining(`Port ${cluster.port} on 127.0.0.1 is already in use`)]);
     rmSync(cluster.parent, { recursive: true });
   });
@@ -34,7 +34,7 @@ describe('bad input gets a clear error and changes nothing', () => {
     ['--durability', 'maybe'],
     ['--replica', '2'],
   ])('the usage error %s %s', async (flag, value) => {
-    const cluster = await Cluster.prepare();
+    const cluster = await TestCluster.prepare();
     const outcome = await cluster.up(flag, value);
     expect([outcome.code, outcome.stderr]).toEqual([2, expect.stringContaining(flag)]);
     expect(readdirSync(cluster.parent)).toEqual([]);
@@ -42,7 +42,7 @@ describe('bad input gets a clear error and changes nothing', () => {
   });
 
   it('an unknown setting in understudy.yaml, with a suggestion', async () => {
-    const cluster = await Cluster.prepare();
+    const cluster = await TestCluster.prepare();
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'replcias: 2\n');
     const outcome = await cluster.up();
     expect([outcome.code, outcome.stderr]).toEqual([2, expect.stringMatching(/replcias[\s\S]*replicas/)]);
@@ -50,7 +50,7 @@ describe('bad input gets a clear error and changes nothing', () => {
   });
 
   it('commands without a cluster', async () => {
-    const cluster = await Cluster.prepare();
+    const cluster = await TestCluster.prepare();
     for (const command of [['status'], ['url'], ['switchover'], ['events']]) {
       const outcome = await cluster.command(...command);
       expect([command[0], outcome.code === 0, outcome.stderr]).toEqual([command[0], false, expect.stringContaining('There is no cluster')]);
@@ -60,10 +60,10 @@ describe('bad input gets a clear error and changes nothing', () => {
 });
 
 describe('bad input to an existing cluster', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await Cluster.start('--replicas', '1');
+    cluster = await TestCluster.start('--replicas', '1');
   });
   afterAll(() => cluster.destroy());
 
@@ -98,14 +98,14 @@ describe('bad input to an existing cluster', () => {
     expect((await cluster.command('down')).code).toBe(0);
     const file = join(cluster.data, 'state.json');
     const good = readFileSync(file, 'utf8');
-    for (const [bad, sentence] of [
+    for (const [bad, expectedMessage] of [
       ['{"revision": 7, "sta', 'cannot be read'],
       [good.replace('"schema": 1', '"schema": 2'), 'newer Understudy'],
       [good.replace(/"port": \d+/, '"port": 0'), 'cannot be read'],
     ] as const) {
       writeFileSync(file, bad);
       const outcome = await cluster.up();
-      expect([outcome.code, outcome.stderr]).toEqual([1, expect.stringContaining(sentence)]);
+      expect([outcome.code, outcome.stderr]).toEqual([1, expect.stringContaining(expectedMessage)]);
       expect(readFileSync(file, 'utf8')).toBe(bad);
     }
     writeFileSync(file, good);

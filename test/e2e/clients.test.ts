@@ -1,19 +1,19 @@
 import pg from 'pg';
 import postgres from 'postgres';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { TestCluster } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import { has } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 describe('real clients through the endpoint', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await Cluster.start();
+    cluster = await TestCluster.start();
   });
   afterAll(() => cluster.destroy());
 
@@ -23,8 +23,8 @@ describe('real clients through the endpoint', () => {
     const servers = members.map(({ port }) => new pg.Client(Object.assign(new URL(cluster.url), { port }).href));
     await Promise.all(servers.map(server => server.connect()));
     await until(`sessions in ${events.join(', ')}`, async () => {
-      const answers = await Promise.all(servers.map(server => server.query('select wait_event from pg_stat_activity')));
-      const seen = new Set(answers.flatMap(({ rows }) => rows.map(row => row.wait_event)));
+      const results = await Promise.all(servers.map(server => server.query('select wait_event from pg_stat_activity')));
+      const seen = new Set(results.flatMap(({ rows }) => rows.map(row => row.wait_event)));
       return events.every(event => seen.has(event)) ? true : null;
     }).finally(() => Promise.all(servers.map(server => server.end())));
   }
@@ -75,8 +75,8 @@ describe('real clients through the endpoint', () => {
     const sql = postgres(cluster.url, { max: 3 });
     await sql`create table notes(id int primary key, body text)`;
     await Promise.all(Array.from({ length: 100 }, (_, i) => sql`insert into notes values (${i}, ${`note ${i}`})`));
-    const answers = await Promise.all(Array.from({ length: 100 }, (_, i) => sql`select body from notes where id = ${i}`));
-    expect(answers.map(rows => rows[0]?.['body'])).toEqual(Array.from({ length: 100 }, (_, i) => `note ${i}`));
+    const results = await Promise.all(Array.from({ length: 100 }, (_, i) => sql`select body from notes where id = ${i}`));
+    expect(results.map(rows => rows[0]?.['body'])).toEqual(Array.from({ length: 100 }, (_, i) => `note ${i}`));
     await sql.begin(async tx => {
       await tx`update notes set body = 'changed' where id = 1`;
       expect((await tx`select body from notes where id = 1`)[0]?.['body']).toBe('changed');
@@ -105,11 +105,11 @@ describe('real clients through the endpoint', () => {
   });
 
   describe.runIf(has('pgbench'))('pgbench', () => {
-    const pgbench = (...args: string[]) => run('pgbench', [...args, cluster.url], { limitMs: 120_000 });
+    const pgbench = (...args: string[]) => run('pgbench', [...args, cluster.url], { timeoutMs: 120_000 });
 
     it('initialises, and runs TPC-B and reads in every protocol mode', async () => {
-      const made = await pgbench('-i', '-s', '1', '-q');
-      expect([made.code, made.stderr]).toEqual([0, expect.stringContaining('done in')]);
+      const initialized = await pgbench('-i', '-s', '1', '-q');
+      expect([initialized.code, initialized.stderr]).toEqual([0, expect.stringContaining('done in')]);
       for (const mode of ['simple', 'extended', 'prepared']) {
         for (const script of [['-b', 'tpcb-like'], ['-S']]) {
           const outcome = await pgbench('-n', '-c', '8', '-j', '2', '-t', '50', '-M', mode, ...script);

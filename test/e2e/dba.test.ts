@@ -3,17 +3,17 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { Cluster, primaryOf } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
 
 // Use a shorter timeout, because one test waits for replicas that accept no logins to count as hung.
-usePatientClusters({ hangTimeoutMs: 3000 });
+useRelaxedTimeouts({ hangTimeoutMs: 3000 });
 
 // Each test continues with the state that the previous test left.
 describe('G11: changes by a DBA to roles, databases and settings do not harm the cluster', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
   /** Runs the statements as a second superuser in a second database, like a DBA who repairs a mistake. */
   const dbaAt = async (port: number, ...statements: string[]): Promise<pg.QueryResult> => {
     const url = new URL(cluster.url);
@@ -35,12 +35,12 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     process.kill(postmasterPid!, 'SIGKILL');
     return id;
   };
-  const whenSettled = () => cluster.whenStatus('a settled cluster', isSettled);
-  const whenAnotherLeads = (lost: string) =>
-    cluster.whenStatus('another primary, and all members', status => isSettled(status) && status.primary !== lost);
+  const whenSettled = () => cluster.waitForStatus('a settled cluster', isSettled);
+  const waitForNewPrimary = (lost: string) =>
+    cluster.waitForStatus('another primary, and all members', status => isSettled(status) && status.primary !== lost);
 
   beforeAll(async () => {
-    cluster = await Cluster.start();
+    cluster = await TestCluster.start();
     const client = cluster.client();
     await client.connect();
     await client.query("CREATE ROLE dba SUPERUSER LOGIN PASSWORD 'dba'");
@@ -65,8 +65,8 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
       'ALTER ROLE postgres SET role = dba',
       "ALTER ROLE ALL SET default_transaction_isolation = 'serializable'",
     );
-    const lost = killPrimary(await cluster.whenHealthy());
-    await whenAnotherLeads(lost);
+    const lost = killPrimary(await cluster.waitUntilHealthy());
+    await waitForNewPrimary(lost);
     const found = await dba(
       'ALTER ROLE ALL RESET default_transaction_isolation',
       'CREATE TABLE kept AS SELECT 1 AS i',
@@ -81,12 +81,12 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     // Use one transaction: the agent resets its own passwords, and one of two concurrent ALTER ROLE statements on a role fails.
     await dba(rows.map(({ name }) => `ALTER ROLE ${name} PASSWORD 'rotated'`).join('; '));
     await dba('SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND usename IS NOT NULL');
-    await whenAnotherLeads(killPrimary(before));
+    await waitForNewPrimary(killPrimary(before));
     expect((await dba('SELECT i FROM kept')).rows).toEqual([{ i: 1 }]);
   });
 
   it('the cluster recovers when the primary is lost with pg_authid locked, although replicas replay the lock and block all logins', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     const { port } = primaryOf(before);
     const url = new URL(cluster.url);
     Object.assign(url, { username: 'dba', password: 'dba', pathname: '/shop', port });
@@ -98,7 +98,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     // No one can log in to check whether the replicas have the lock. Switching the WAL segment makes the primary send everything so far.
     await holder.query('SELECT pg_switch_wal()');
     killPrimary(before);
-    await cluster.whenStatus('a new term, and all members', ({ verdict, term }) => verdict === 'healthy' && term > before.term);
+    await cluster.waitForStatus('a new term, and all members', ({ verdict, term }) => verdict === 'healthy' && term > before.term);
     await holder.end().catch(() => undefined);
     expect((await dba('SELECT i FROM kept')).rows).toEqual([{ i: 1 }]);
   });
@@ -106,7 +106,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
   it('replicas follow a limit that was raised only on the primary, and one of them takes over', async () => {
     const before = primaryOf(await whenSettled()).id;
     await dba('ALTER SYSTEM SET max_connections = 300');
-    await whenAnotherLeads(killPrimary(await whenSettled()));
+    await waitForNewPrimary(killPrimary(await whenSettled()));
     expect((await cluster.command('switchover', '--to', before, '--yes')).code).toBe(0);
     // The cluster is healthy before the replicas have restarted to apply the new limit.
     for (const { id, port } of (await cluster.status()).members) {
@@ -119,7 +119,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     }
     expect((await dba('SHOW max_connections')).rows).toEqual([{ max_connections: '300' }]);
     await dba('INSERT INTO kept VALUES (2)');
-    await whenAnotherLeads(killPrimary(await whenSettled()));
+    await waitForNewPrimary(killPrimary(await whenSettled()));
     expect((await dba('SELECT count(*)::int AS n FROM kept')).rows).toEqual([{ n: 2 }]);
   });
 
@@ -127,7 +127,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     // Autovacuum is off because a vacuum would send the replica a full-page image.
     await dba('CREATE TABLE d WITH (autovacuum_enabled = off) AS SELECT i FROM generate_series(1, 30000) i', 'CHECKPOINT');
     const path = (await dba("SELECT pg_relation_filepath('d') AS path")).rows[0].path as string;
-    const { members, primary } = await cluster.whenHealthy();
+    const { members, primary } = await cluster.waitUntilHealthy();
     const { id, port, postmasterPid } = members.find(member => member.id !== primary)!;
     const file = join(cluster.data, 'members', id, 'data', path);
     const onReplica = (statement: string) => dbaAt(port, statement);
@@ -135,8 +135,8 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     await until('the replica begins its recovery after the table was made', async () => {
       await onReplica('CHECKPOINT');
       const redo = 'SELECT redo_lsn FROM pg_control_checkpoint()';
-      const [there, here] = [await dba(redo), await onReplica(redo)];
-      return there.rows[0].redo_lsn === here.rows[0].redo_lsn ? true : null;
+      const [primaryRedo, replicaRedo] = [await dba(redo), await onReplica(redo)];
+      return primaryRedo.rows[0].redo_lsn === replicaRedo.rows[0].redo_lsn ? true : null;
     });
     const fd = openSync(file, 'r+');
     writeSync(fd, Buffer.alloc(4000, 7), 0, 4000, 10 * 8192 + 100);
@@ -153,7 +153,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
         () => null,
       ),
     );
-    await cluster.whenHealthy();
+    await cluster.waitUntilHealthy();
   });
 
   it('a switchover preserves unlogged tables, announces that in its plan, and leaves them unlogged', async () => {

@@ -4,26 +4,26 @@ import { join } from 'node:path';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
-import { Cluster, primaryOf } from '../support/cluster.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
 import { freeze } from '../support/freeze.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
 import { has } from '../support/requirements.ts';
 
 // A disk must fail for this long, which the tests wait for. Both members must also notice within this time that their shared disk is full.
-usePatientClusters({ hangTimeoutMs: 3000 });
+useRelaxedTimeouts({ hangTimeoutMs: 3000 });
 
 /** Enough space for two members and additional copies. */
 const DISK_MB = 600;
 /** Leave PostgreSQL a little free space, because without any it may not even accept a reader. */
-const LEFT_MB = 4;
+const FREE_MB = 4;
 
 describe('durability of commits', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
   let hasOwnDisk = false;
 
   beforeAll(async () => {
-    cluster = await Cluster.prepare();
+    cluster = await TestCluster.prepare();
     hasOwnDisk = has('root', 'mount', 'umount', 'fallocate') && cluster.mountDisk(DISK_MB);
     // `up` runs in this directory and finds the file there. `flapBlockMs` is short because these tests fail over repeatedly.
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  replicaTimeoutMs: 2000\n  flapBlockMs: 1\n');
@@ -44,29 +44,29 @@ describe('durability of commits', () => {
     return ((await response.json()) as { events: ClusterEvent[] }).events;
   }
 
-  const replicaOf = (status: Awaited<ReturnType<Cluster['status']>>) => status.members.find(m => m.role === 'replica')!;
+  const replicaOf = (status: Awaited<ReturnType<TestCluster['status']>>) => status.members.find(m => m.role === 'replica')!;
 
   it('whenAlone continue: commits continue after the last replica is lost, and are reported as unprotected', async () => {
-    const before = await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
+    const before = await cluster.waitForStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
     const replica = replicaOf(before);
     const thaw = await freeze(cluster, replica);
     try {
       await query('insert into notes values (1)');
-      await cluster.whenStatus('no protection', s => !s.durability.protected && s.durability.acks === 0);
+      await cluster.waitForStatus('no protection', s => !s.durability.protected && s.durability.acks === 0);
     } finally {
       thaw();
     }
-    const after = await cluster.whenStatus('protection again', s => s.verdict === 'healthy' && s.durability.protected);
+    const after = await cluster.waitForStatus('protection again', s => s.verdict === 'healthy' && s.durability.protected);
     expect([after.term, after.primary]).toEqual([before.term, before.primary]);
   });
 
   it('when a disk shared by all members is full, writes fail with a clear error and reads continue; writes resume when there is space', async context => {
     if (!hasOwnDisk) return context.skip('nothing may be mounted here');
-    const before = await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
+    const before = await cluster.waitForStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
     const filler = join(cluster.data, 'filler');
     const { bavail, bsize } = statfsSync(cluster.data);
-    execFileSync('fallocate', ['-l', String(bavail * bsize - LEFT_MB * 1024 ** 2), filler]);
-    await cluster.whenStatus('an alarm', ({ alarms }) => alarms.some(({ code }) => code === 'primary-disk-full'));
+    execFileSync('fallocate', ['-l', String(bavail * bsize - FREE_MB * 1024 ** 2), filler]);
+    await cluster.waitForStatus('an alarm', ({ alarms }) => alarms.some(({ code }) => code === 'primary-disk-full'));
     await until('a write is told', () =>
       query('insert into notes values (7)').then(
         () => null,
@@ -78,7 +78,7 @@ describe('durability of commits', () => {
     await query('delete from notes where n = 7');
     expect(await cluster.status()).toMatchObject({ primary: before.primary, term: before.term });
     rmSync(filler);
-    await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected && s.alarms.length === 0);
+    await cluster.waitForStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected && s.alarms.length === 0);
     // The router learns of the free space later than the status shows it.
     await until('a write is taken', () =>
       query('insert into notes values (8)').then(
@@ -94,7 +94,7 @@ describe('durability of commits', () => {
     ['is full', 'as /dev/full', 7, 'disk-full'],
     ['takes no fsync', 'as /dev/null', 3, 'fsync'],
   ])('a primary whose disk %s (%s) is replaced, and rejoins when the disk recovers', async (_, __, minor, fault) => {
-    const before = await cluster.whenStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
+    const before = await cluster.waitForStatus('a protected cluster', s => s.verdict === 'healthy' && s.durability.protected);
     const old = primaryOf(before);
     const lastId = (await events()).at(-1)!.id;
     // The agent's disk probe writes to this file.
@@ -103,16 +103,16 @@ describe('durability of commits', () => {
     // Replace the file atomically, because the agent may recreate it at any time.
     execFileSync('mknod', ['-m', '666', `${probe}.new`, 'c', '1', String(minor)]);
     renameSync(`${probe}.new`, probe);
-    const after = await cluster.whenStatus(
+    const after = await cluster.waitForStatus(
       'another primary',
       s => s.term > before.term && s.primary !== old.id && s.verdict !== 'no-primary',
     );
-    const told = (kind: ClusterEvent['kind']): Promise<ClusterEvent> =>
+    const waitForEvent = (kind: ClusterEvent['kind']): Promise<ClusterEvent> =>
       until(`the event ${kind}`, async () => (await events()).find(e => e.id > lastId && e.kind === kind) ?? null);
-    const raised = await told('term-raised');
+    const raised = await waitForEvent('term-raised');
     expect([raised.inputs['trigger'], after.primary]).toEqual(['primary-failing', replicaOf(before).id]);
-    expect(await told('server-failing')).toMatchObject({ member: old.id, inputs: { fault } });
+    expect(await waitForEvent('server-failing')).toMatchObject({ member: old.id, inputs: { fault } });
     rmSync(probe);
-    await cluster.whenStatus('the old primary in the cohort', s => s.verdict === 'healthy' && s.durability.cohort.includes(old.id));
+    await cluster.waitForStatus('the old primary in the cohort', s => s.verdict === 'healthy' && s.durability.cohort.includes(old.id));
   });
 });

@@ -1,16 +1,16 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster, primaryOf } from '../support/cluster.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../support/ledger.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 describe('the primary dies', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await Cluster.start();
+    cluster = await TestCluster.start();
     const client = cluster.client();
     await client.connect();
     await client.query(LEDGER_TABLE);
@@ -32,7 +32,7 @@ describe('the primary dies', () => {
   }
 
   it('G2, G6: kill -9 under writers loses no acknowledged row, and the connections survive', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     const old = primaryOf(before);
     const writers = await startWriters(4);
     await until('some acknowledged rows', () => (writers.every(w => w.acknowledged.length > 20) ? true : null));
@@ -43,7 +43,7 @@ describe('the primary dies', () => {
     );
     await Promise.all(writers.map(w => w.writer.stop()));
 
-    const after = await cluster.whenHealthy();
+    const after = await cluster.waitUntilHealthy();
     expect(after.term).toBe(before.term + 1);
     expect(after.primary).not.toBe(before.primary);
     expect(after.members.find(m => m.id === old.id)).toMatchObject({ role: 'replica', state: 'running', inCohort: true });
@@ -57,7 +57,7 @@ describe('the primary dies', () => {
   });
 
   it('readers see no error when a replica is killed', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     const replica = before.members.find(m => m.role === 'replica')!;
     const pool = cluster.pool(4);
     let reads = 0;
@@ -75,7 +75,7 @@ describe('the primary dies', () => {
     stopped = true;
     await Promise.all(readers);
     await pool.end();
-    const after = await cluster.whenStatus(
+    const after = await cluster.waitForStatus(
       'the replica back',
       s => s.verdict === 'healthy' && s.members.find(m => m.id === replica.id)?.postmasterPid !== replica.postmasterPid,
     );
@@ -83,10 +83,10 @@ describe('the primary dies', () => {
   });
 
   it('the cluster survives the death of an agent: PostgreSQL is adopted and the term does not change', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     const primary = primaryOf(before);
     process.kill(primary.agentPid!, 'SIGKILL');
-    const after = await cluster.whenStatus(
+    const after = await cluster.waitForStatus(
       'another agent',
       s => s.verdict === 'healthy' && ![null, primary.agentPid].includes(primaryOf(s).agentPid),
     );

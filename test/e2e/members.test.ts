@@ -1,17 +1,17 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { TestCluster } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 describe('adding and removing members under load', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await Cluster.start('--replicas', '1');
+    cluster = await TestCluster.start('--replicas', '1');
     const client = cluster.client();
     await client.connect();
     await client.query('create table counters(id int primary key, value int)');
@@ -36,13 +36,13 @@ describe('adding and removing members under load', () => {
 
     const added = await cluster.command('replica', 'add', '--json');
     expect([added.code, JSON.parse(added.stdout).member]).toEqual([0, 'n3']);
-    const grown = await cluster.whenStatus('n3 in the cohort', s => s.durability.cohort.includes('n3'));
+    const grown = await cluster.waitForStatus('n3 in the cohort', s => s.durability.cohort.includes('n3'));
     expect(grown.members.map(m => m.id)).toEqual(['n1', 'n2', 'n3']);
-    await cluster.whenStatus('reads on n3', s => (s.router.reads['n3'] ?? 0) > 0);
+    await cluster.waitForStatus('reads on n3', s => (s.router.reads['n3'] ?? 0) > 0);
 
     const removed = await cluster.command('replica', 'remove', 'n3');
     expect(removed.code).toBe(0);
-    const shrunk = await cluster.whenHealthy();
+    const shrunk = await cluster.waitUntilHealthy();
     expect(shrunk.members.map(m => m.id)).toEqual(['n1', 'n2']);
     await until('its directory gone', () => (existsSync(join(cluster.data, 'members', 'n3')) ? null : true));
 
@@ -56,7 +56,7 @@ describe('adding and removing members under load', () => {
   it('refuses to remove the primary or an unknown member', async () => {
     const primary = await cluster.command('replica', 'remove', 'n1');
     expect([primary.code, primary.stderr]).toEqual([6, expect.stringContaining('n1 is the primary')]);
-    const stranger = await cluster.command('replica', 'remove', 'n9');
-    expect([stranger.code, stranger.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
+    const unknownMember = await cluster.command('replica', 'remove', 'n9');
+    expect([unknownMember.code, unknownMember.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
   });
 });

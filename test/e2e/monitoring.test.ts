@@ -5,13 +5,13 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { parse } from 'yaml';
 import type { MemberStatus } from '../../packages/server/src/api/types.ts';
-import { Cluster, primaryOf } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
 import { freePort } from '../support/free-port.ts';
 import { has } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 const docs = (file: string): string => readFileSync(new URL(`../../docs/${file}`, import.meta.url), 'utf8');
 
@@ -24,21 +24,21 @@ interface Dashboard {
 
 const ALERTS = (parse(docs('monitoring/alerts.yaml')) as Rules).groups.flatMap(({ rules }) => rules.map(({ alert }) => alert));
 /** Metrics that only clusters on several machines have, so this cluster has no data for them. */
-const OF_MACHINES = /understudy_(etcd|certificate)_/;
+const MULTI_MACHINE_METRICS = /understudy_(etcd|certificate)_/;
 const QUERIES = (JSON.parse(docs('monitoring/grafana.json')) as Dashboard).panels.flatMap(({ title, targets }) =>
   targets.map(({ expr }) => [title, expr.replaceAll('$job', 'understudy').replaceAll('$instance', '.*')] as const),
 );
 
 /** Tests the cluster with third-party programs: Debian's Prometheus and HAProxy, using the configuration files from docs/. */
 describe.runIf(has('prometheus', 'haproxy'))('monitoring and load balancing', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
   let load: Load;
   let prometheus: Prometheus;
   let haproxy: Haproxy;
   const programs: ChildProcess[] = [];
 
   beforeAll(async () => {
-    cluster = await Cluster.start();
+    cluster = await TestCluster.start();
     load = await Load.start(cluster);
     [prometheus, haproxy] = await Promise.all([Prometheus.start(cluster, programs), Haproxy.start(cluster, programs)]);
   });
@@ -50,16 +50,16 @@ describe.runIf(has('prometheus', 'haproxy'))('monitoring and load balancing', ()
 
   it('HAProxy routes to the primary and follows a switchover; replicas are served on their own port', async () => {
     const before = primaryOf(await cluster.status());
-    await haproxy.whenOnly('primary', [before.port]);
+    await haproxy.waitUntilRoutedTo('primary', [before.port]);
     const replicas = (await cluster.status()).members.filter(({ role }) => role === 'replica').map(({ port }) => port);
-    await haproxy.whenOnly('replicas', replicas);
+    await haproxy.waitUntilRoutedTo('replicas', replicas);
 
     // Prometheus must scrape the counters once before they increase.
     await prometheus.until('a scrape', 'understudy_failovers_total{trigger="switchover"} == 0');
     const outcome = await cluster.command('switchover', '--yes', '--json');
     expect(outcome.code).toBe(0);
-    const after = primaryOf(await cluster.whenStatus('another primary', ({ primary }) => primary !== null && primary !== before.id));
-    await haproxy.whenOnly('primary', [after.port]);
+    const after = primaryOf(await cluster.waitForStatus('another primary', ({ primary }) => primary !== null && primary !== before.id));
+    await haproxy.waitUntilRoutedTo('primary', [after.port]);
     expect(load.errors).toEqual([]);
   });
 
@@ -74,11 +74,11 @@ describe.runIf(has('prometheus', 'haproxy'))('monitoring and load balancing', ()
     expect(rules.filter(({ health }) => health !== 'ok')).toEqual([]);
     expect(rules.map(({ name }) => name)).toEqual(ALERTS);
     // The cluster has no archive, which must not trigger an alert.
-    const early = rules.filter(({ name, state }) => /Archive|Backup|Certificate|Etcd/.test(name) && state !== 'inactive');
-    expect(early).toEqual([]);
+    const firing = rules.filter(({ name, state }) => /Archive|Backup|Certificate|Etcd/.test(name) && state !== 'inactive');
+    expect(firing).toEqual([]);
   });
 
-  it.each(QUERIES.filter(([, query]) => !OF_MACHINES.test(query)))('the dashboard’s “%s” has data: %s', async (_title, query) => {
+  it.each(QUERIES.filter(([, query]) => !MULTI_MACHINE_METRICS.test(query)))('the dashboard’s “%s” has data: %s', async (_title, query) => {
     await prometheus.until('data', query);
   });
 
@@ -100,7 +100,7 @@ class Load {
     this.#pool = pool;
   }
 
-  static async start(cluster: Cluster): Promise<Load> {
+  static async start(cluster: TestCluster): Promise<Load> {
     const load = new Load(cluster.pool(2));
     await load.#pool.query('create table posts(id bigserial primary key, title text)');
     load.#done = Promise.all(Array.from({ length: 2 }, () => load.#work()));
@@ -134,7 +134,7 @@ class Prometheus {
     this.#api = `http://127.0.0.1:${port}/api/v1`;
   }
 
-  static async start(cluster: Cluster, programs: ChildProcess[]): Promise<Prometheus> {
+  static async start(cluster: TestCluster, programs: ChildProcess[]): Promise<Prometheus> {
     const folder = join(cluster.parent, 'prometheus');
     mkdirSync(folder);
     const config = docs('monitoring/prometheus.yaml').replaceAll(/_interval: \d+s/g, (text: string) => text.replace(/\d+s/, '500ms'));
@@ -155,9 +155,9 @@ class Prometheus {
   }
 
   async get<T>(path: string): Promise<T> {
-    const answer = (await (await fetch(`${this.#api}/${path}`)).json()) as { status: string; error?: string; data: T };
-    if (answer.status !== 'success') throw new Error(answer.error);
-    return answer.data;
+    const response = (await (await fetch(`${this.#api}/${path}`)).json()) as { status: string; error?: string; data: T };
+    if (response.status !== 'success') throw new Error(response.error);
+    return response.data;
   }
 
   /** Waits until the query returns a result. An error in the query itself fails immediately. */
@@ -169,55 +169,55 @@ class Prometheus {
   }
 }
 
-type Doors = Readonly<Record<'primary' | 'replicas', number>>;
+type HaproxyPorts = Readonly<Record<'primary' | 'replicas', number>>;
 
 /** Runs Debian's HAProxy with the configuration from docs/operating.md. */
 class Haproxy {
-  readonly #ports: Doors;
+  readonly #ports: HaproxyPorts;
   readonly #url: URL;
 
-  private constructor(ports: Doors, url: URL) {
+  private constructor(ports: HaproxyPorts, url: URL) {
     this.#ports = ports;
     this.#url = url;
   }
 
-  static async start(cluster: Cluster, programs: ChildProcess[]): Promise<Haproxy> {
+  static async start(cluster: TestCluster, programs: ChildProcess[]): Promise<Haproxy> {
     const ports = { primary: await freePort(), replicas: await freePort() };
     const { members } = await cluster.status();
     const config = /```haproxy\n([^`]+)```/.exec(docs('operating.md'))![1]!;
     const file = join(cluster.parent, 'haproxy.cfg');
-    writeFileSync(file, Haproxy.#placed(config, ports, members, cluster.httpPort));
+    writeFileSync(file, Haproxy.#withPorts(config, ports, members, cluster.httpPort));
     programs.push(start('haproxy', ['-db', '-f', file]));
     const url = new URL((await cluster.command('url', '--role', 'primary')).stdout.trim());
     return new Haproxy(ports, url);
   }
 
   /** Replaces the default ports in the configuration with those of this cluster. */
-  static #placed(config: string, ports: Doors, members: readonly MemberStatus[], httpPort: number): string {
-    const placed = members.reduce(
+  static #withPorts(config: string, ports: HaproxyPorts, members: readonly MemberStatus[], httpPort: number): string {
+    const withMemberPorts = members.reduce(
       (text, { id, port }) => text.replaceAll(new RegExp(`(server ${id} 127.0.0.1:)\\d+`, 'g'), `$1${port}`),
       config,
     );
-    return placed
+    return withMemberPorts
       .replace('127.0.0.1:5000', `127.0.0.1:${ports.primary}`)
       .replace('127.0.0.1:5001', `127.0.0.1:${ports.replicas}`)
       .replaceAll('port 8008', `port ${httpPort}`);
   }
 
   /** Waits until three consecutive connections all reach one of these ports. HAProxy uses its three servers round-robin, and considers each one healthy until it has checked it. */
-  async whenOnly(door: keyof Doors, ports: readonly number[]): Promise<void> {
-    await until(`HAProxy's ${door} at ${ports.join(', ')} alone`, async () => {
-      for (let turn = 0; turn < 3; turn++) if (!ports.includes(await this.#servedBy(door).catch(() => 0))) return null;
+  async waitUntilRoutedTo(listener: keyof HaproxyPorts, ports: readonly number[]): Promise<void> {
+    await until(`HAProxy's ${listener} at ${ports.join(', ')} alone`, async () => {
+      for (let turn = 0; turn < 3; turn++) if (!ports.includes(await this.#servedBy(listener).catch(() => 0))) return null;
       return true;
     });
   }
 
   /** Returns the port of the server that a new connection through this listener reaches. */
-  async #servedBy(door: 'primary' | 'replicas'): Promise<number> {
+  async #servedBy(listener: 'primary' | 'replicas'): Promise<number> {
     const { username, password, pathname } = this.#url;
     const client = new pg.Client({
       host: '127.0.0.1',
-      port: this.#ports[door],
+      port: this.#ports[listener],
       user: username,
       password: decodeURIComponent(password),
       database: pathname.slice(1),

@@ -1,8 +1,8 @@
 import { existsSync } from 'node:fs';
 import { expect, it } from 'vitest';
-import { Cluster } from '../support/cluster.ts';
+import { TestCluster } from '../support/cluster.ts';
 
-async function versionOf(cluster: Cluster): Promise<string> {
+async function versionOf(cluster: TestCluster): Promise<string> {
   const client = cluster.client();
   await client.connect();
   const { rows } = await client.query('show server_version');
@@ -25,7 +25,7 @@ it.each([
     another: ['--provider', 'embedded', '--postgres', '18'],
   },
 ])('a cluster created with $options finds its PostgreSQL binaries again without those options', async ({ options, version, missing, another }) => {
-  const cluster = await Cluster.prepare();
+  const cluster = await TestCluster.prepare();
   const first = await cluster.up('--replicas', '1', ...options);
   // If the binaries are not available, `up` must report that and create nothing.
   if (first.code !== 0) {

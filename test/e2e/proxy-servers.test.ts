@@ -5,37 +5,37 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { type BoundAddress, bindHandle } from '../../packages/server/src/proxy/workers/bound-handle.ts';
-import { replicasCaughtUp } from '../../packages/server/test/integration/failing-over.ts';
-import { type Bench, type Member, sql } from '../../packages/server/test/integration/postgres-fixture.ts';
-import { openCluster } from '../../packages/server/test/integration/proxy-fixture.ts';
-import { BIN } from '../support/cluster.ts';
-import { type Outcome, outcomeOf, run } from '../support/program.ts';
+import { waitForReplicaCatchUp } from '../../packages/server/test/integration/failing-over.ts';
+import { type Sandbox, type TestMember, sql } from '../../packages/server/test/integration/postgres-fixture.ts';
+import { startTestCluster } from '../../packages/server/test/integration/proxy-fixture.ts';
+import { UNDERSTUDY_BIN } from '../support/cluster.ts';
+import { type ProcessResult, waitForExit, run } from '../support/program.ts';
 import { freePort } from '../support/free-port.ts';
 
 const ROUTER_PASSWORD = 'chosen by the operator';
-const addressOf = (member: Member): string => `127.0.0.1:${member.spec.settings.port}`;
+const addressOf = (member: TestMember): string => `127.0.0.1:${member.spec.settings.port}`;
 
 /** Tests `understudy proxy --servers` from the view of a user who already has a primary and a replica. */
 describe('understudy proxy in front of servers that Understudy did not start', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-proxy-'));
-  let bench: Bench;
-  let primary: Member;
-  let replica: Member;
+  let sandbox: Sandbox;
+  let primary: TestMember;
+  let replica: TestMember;
 
   beforeAll(async () => {
-    const cluster = await openCluster(1);
-    bench = cluster.bench;
+    const cluster = await startTestCluster(1);
+    sandbox = cluster.sandbox;
     primary = cluster.primary;
-    replica = cluster.replicas[0] as Member;
+    replica = cluster.replicas[0] as TestMember;
     // Remove Understudy's objects, so that the servers look like external ones.
     await sql(primary, 'alter database understudy_agent is_template false');
     await sql(primary, 'drop database understudy_agent with (force)');
     await sql(primary, 'drop role understudy_router');
     await sql(primary, "create role app login password 'app-secret'");
-    await replicasCaughtUp(cluster);
+    await waitForReplicaCatchUp(cluster);
   });
   afterAll(async () => {
-    await bench.close();
+    await sandbox.close();
     rmSync(directory, { recursive: true, force: true });
   });
 
@@ -47,8 +47,8 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     UNDERSTUDY_ROUTER_PASSWORD: password ?? '',
   });
 
-  const proxy = (args: readonly string[], password: string | null = ROUTER_PASSWORD): Promise<Outcome> =>
-    run(process.execPath, [BIN, 'proxy', ...args], { cwd: directory, env: environment(password) });
+  const proxy = (args: readonly string[], password: string | null = ROUTER_PASSWORD): Promise<ProcessResult> =>
+    run(process.execPath, [UNDERSTUDY_BIN, 'proxy', ...args], { cwd: directory, env: environment(password) });
 
   it('reports what is missing, and how to fix it', async () => {
     const named = ['--servers', servers()];
@@ -68,14 +68,14 @@ describe('understudy proxy in front of servers that Understudy did not start', (
   it('works with the role from --setup-sql, serves reads and writes across a promotion, and stops cleanly', async () => {
     const setup = await proxy(['--setup-sql'], null);
     await sql(primary, setup.stdout.replace("'choose-a-password'", `'${ROUTER_PASSWORD}'`));
-    await replicasCaughtUp({ primary, replicas: [replica] });
+    await waitForReplicaCatchUp({ primary, replicas: [replica] });
     const port = await freePort();
-    const child = spawn(process.execPath, [BIN, 'proxy', '--servers', servers(), '--port', String(port)], {
+    const child = spawn(process.execPath, [UNDERSTUDY_BIN, 'proxy', '--servers', servers(), '--port', String(port)], {
       cwd: directory,
       env: environment(ROUTER_PASSWORD),
     });
-    const ended = outcomeOf(child, '', 120_000);
-    await said(child, /The proxy listens on/);
+    const ended = waitForExit(child, '', 120_000);
+    await waitForStderr(child, /The proxy listens on/);
 
     const pool = new pg.Pool({ host: '127.0.0.1', port, user: 'app', password: 'app-secret', database: 'postgres', max: 6 });
     const failures: Error[] = [];
@@ -104,14 +104,14 @@ describe('understudy proxy in front of servers that Understudy did not start', (
 
     await authors(() => writes >= 300 && served.has(replica.spec.settings.port));
     // Let the replica catch up with no writes running, because WAL that an asynchronous replica has not received is lost with its primary.
-    await replicasCaughtUp({ primary, replicas: [replica] });
+    await waitForReplicaCatchUp({ primary, replicas: [replica] });
     await primary.server.fence();
     const before = writes;
-    const going = authors(() => writes >= before + 300);
+    const writing = authors(() => writes >= before + 300);
     await replica.server.isolate(5_000);
     await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
     await replica.server.promote(null, 60_000);
-    await going;
+    await writing;
     expect(writes).toBeGreaterThanOrEqual(600);
     expect(failures.map(error => error.message)).toEqual([]);
     await pool.end();
@@ -124,16 +124,16 @@ describe('understudy proxy in front of servers that Understudy did not start', (
   });
 
   it('with socket activation, serves clients that connected while it was restarting', async () => {
-    const held = bindHandle('127.0.0.1', 0, 4);
+    const boundPort = bindHandle('127.0.0.1', 0, 4);
     const at: Partial<BoundAddress> = {};
-    held.getsockname(at);
+    boundPort.getsockname(at);
     const start = (): ChildProcess =>
-      spawn('sh', ['-c', 'LISTEN_PID=$$ LISTEN_FDS=1 exec "$0" "$@"', process.execPath, BIN, 'proxy', '--servers', addressOf(replica)], {
+      spawn('sh', ['-c', 'LISTEN_PID=$$ LISTEN_FDS=1 exec "$0" "$@"', process.execPath, UNDERSTUDY_BIN, 'proxy', '--servers', addressOf(replica)], {
         cwd: directory,
         env: environment(ROUTER_PASSWORD),
-        stdio: ['ignore', 'pipe', 'pipe', held.fd],
+        stdio: ['ignore', 'pipe', 'pipe', boundPort.fd],
       });
-    const ask = async (): Promise<unknown> => {
+    const queryProxy = async (): Promise<unknown> => {
       const client = new pg.Client({ host: '127.0.0.1', port: at.port!, user: 'app', password: 'app-secret', database: 'postgres' });
       await client.connect();
       const { rows } = await client.query('select 1 as one');
@@ -141,28 +141,28 @@ describe('understudy proxy in front of servers that Understudy did not start', (
       return rows;
     };
     const first = start();
-    const firstEnded = outcomeOf(first, null, 120_000);
-    await said(first, /The proxy listens on/);
-    expect(await ask()).toEqual([{ one: 1 }]);
+    const firstEnded = waitForExit(first, null, 120_000);
+    await waitForStderr(first, /The proxy listens on/);
+    expect(await queryProxy()).toEqual([{ one: 1 }]);
     first.kill('SIGTERM');
     expect((await firstEnded).code).toBe(0);
-    const waiting = ask();
+    const waiting = queryProxy();
     const second = start();
-    const secondEnded = outcomeOf(second, null, 120_000);
+    const secondEnded = waitForExit(second, null, 120_000);
     expect(await waiting).toEqual([{ one: 1 }]);
     second.kill('SIGTERM');
     expect((await secondEnded).code).toBe(0);
-    held.close();
+    boundPort.close();
   });
 });
 
 /** Resolves when the program's stderr matches `pattern`. Rejects if the program exits first. */
-function said(child: ChildProcess, what: RegExp): Promise<void> {
+function waitForStderr(child: ChildProcess, pattern: RegExp): Promise<void> {
   return new Promise((resolve, reject) => {
     let text = '';
     child.stderr?.on('data', (data: Buffer) => {
       text += data.toString();
-      if (what.test(text)) resolve();
+      if (pattern.test(text)) resolve();
     });
     child.once('close', () => reject(new Error(`it ended, and said: ${text}`)));
   });

@@ -10,19 +10,19 @@ import { EtcdStore } from '../../packages/server/src/store/etcd/store.ts';
 import { createSecrets } from '../../packages/server/src/supervisor/secrets.ts';
 import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture.ts';
 import { threeMembers } from '../../packages/server/test/store/fixture.ts';
-import { BIN } from '../support/cluster.ts';
-import { type Outcome, outcomeOf } from '../support/program.ts';
+import { UNDERSTUDY_BIN } from '../support/cluster.ts';
+import { type ProcessResult, waitForExit } from '../support/program.ts';
 import { freePort } from '../support/free-port.ts';
 import { has } from '../support/requirements.ts';
 
-const LIMIT_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 /** An SSLRequest message, and the response that declines TLS. */
 const SSL_REQUEST = Buffer.from([0, 0, 0, 8, 4, 210, 22, 47]);
 const NO_TLS = 'N';
 
 interface Service {
   readonly child: ChildProcess;
-  readonly ended: Promise<Outcome>;
+  readonly ended: Promise<ProcessResult>;
 }
 
 /** Starts `understudy proxy --config` as a systemd socket unit does. Its servers do not exist; these tests only need the proxy to respond. */
@@ -46,28 +46,28 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
   /** Starts the proxy with `fd` as descriptor 3, and with LISTEN_PID and LISTEN_FDS set for exactly that process. */
   function start(fd: number, workers: number): Service {
     const script = 'LISTEN_PID=$$ LISTEN_FDS=1 exec "$0" "$@"';
-    const child = spawn('sh', ['-c', script, process.execPath, BIN, 'proxy', '--config', 'proxy.yaml'], {
+    const child = spawn('sh', ['-c', script, process.execPath, UNDERSTUDY_BIN, 'proxy', '--config', 'proxy.yaml'], {
       cwd: directory,
       env: { ...process.env, NO_COLOR: '1', UNDERSTUDY_PROXY_WORKERS: String(workers) },
       stdio: ['ignore', 'pipe', 'pipe', fd],
     });
-    return { child, ended: outcomeOf(child, null, LIMIT_MS) };
+    return { child, ended: waitForExit(child, null, TIMEOUT_MS) };
   }
 
   it.each([1, 2])('with %i workers serves clients that connected while it was stopped', async workers => {
-    const { handle, port } = held();
+    const { handle, port } = bindPort();
     const first = start(handle.fd, workers);
-    await said(first.child, `Proxy p1 listens on port ${port}, which systemd holds open`);
-    expect(await answerTo(client(port))).toBe(NO_TLS);
+    await waitForStderr(first.child, `Proxy p1 listens on port ${port}, which systemd holds open`);
+    expect(await readResponse(sendSslRequest(port))).toBe(NO_TLS);
     first.child.kill('SIGTERM');
     expect(await first.ended).toMatchObject({ code: 0, stdout: '' });
 
-    const waiting = client(port);
+    const waiting = sendSslRequest(port);
     await once(waiting, 'connect');
-    const answer = answerTo(waiting);
+    const response = readResponse(waiting);
     const second = start(handle.fd, workers);
-    expect(await answer).toBe(NO_TLS);
-    expect(await answerTo(client(port))).toBe(NO_TLS);
+    expect(await response).toBe(NO_TLS);
+    expect(await readResponse(sendSslRequest(port))).toBe(NO_TLS);
     second.child.kill('SIGTERM');
     expect((await second.ended).code).toBe(0);
   });
@@ -79,10 +79,10 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
     expect(outcome.stderr).toContain('Cannot listen on the socket from systemd: descriptor 3 is not a TCP socket');
     expect(outcome.stderr).toContain('ListenStream=');
 
-    const { handle, port } = held();
+    const { handle, port } = bindPort();
     const running = start(handle.fd, 1);
-    await said(running.child, 'listens on port');
-    const connected = client(port);
+    await waitForStderr(running.child, 'listens on port');
+    const connected = sendSslRequest(port);
     await once(connected, 'connect');
     const connection = start((connected as unknown as { _handle: BoundHandle })._handle.fd, 1);
     expect((await connection.ended).stderr).toContain('descriptor 3 is a connection, not a port');
@@ -92,7 +92,7 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
 });
 
 /** Binds a port in this process, which never accepts connections on it. */
-function held(): { handle: BoundHandle; port: number } {
+function bindPort(): { handle: BoundHandle; port: number } {
   const handle = bindHandle('127.0.0.1', 0, 4);
   onTestFinished(() => handle.close());
   const at: Partial<BoundAddress> = {};
@@ -100,25 +100,25 @@ function held(): { handle: BoundHandle; port: number } {
   return { handle, port: at.port! };
 }
 
-function client(port: number): Socket {
+function sendSslRequest(port: number): Socket {
   const socket = connect(port, '127.0.0.1');
   onTestFinished(() => void socket.destroy());
   socket.write(SSL_REQUEST);
   return socket;
 }
 
-async function answerTo(socket: Socket): Promise<string> {
-  const [data] = (await once(socket, 'data', { signal: AbortSignal.timeout(LIMIT_MS) })) as [Buffer];
+async function readResponse(socket: Socket): Promise<string> {
+  const [data] = (await once(socket, 'data', { signal: AbortSignal.timeout(TIMEOUT_MS) })) as [Buffer];
   return data.toString();
 }
 
 /** Resolves when the program's stderr contains `expected`. Rejects if the program exits first. */
-function said(child: ChildProcess, what: string): Promise<void> {
+function waitForStderr(child: ChildProcess, expected: string): Promise<void> {
   return new Promise((resolve, reject) => {
     let text = '';
     child.stderr?.on('data', (data: Buffer) => {
       text += data.toString();
-      if (text.includes(what)) resolve();
+      if (text.includes(expected)) resolve();
     });
     child.once('close', () => reject(new Error(`it ended, and said: ${text}`)));
   });

@@ -5,12 +5,12 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { fenceServer } from '../../packages/server/src/postgres/fence.ts';
 import { EtcdCluster } from '../../packages/server/test/integration/etcd-fixture.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
-import { type MemberService, MemberServices } from '../support/member-services.ts';
-import { usePatientClusters } from '../support/patient.ts';
-import { expectDone } from '../support/program.ts';
+import { type MemberService, MemberServiceFactory } from '../support/member-services.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
+import { expectSuccess } from '../support/program.ts';
 import { has } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 /** Uses the embedded PostgreSQL 18, in a cluster created by Understudy with TLS between its members. */
 describe.runIf(has('etcd'))('a cluster created by Understudy', () => {
@@ -22,11 +22,11 @@ describe.runIf(has('etcd'))('a cluster created by Understudy', () => {
   beforeAll(async () => {
     chmodSync(directory, 0o755);
     etcd = await EtcdCluster.start(1);
-    const services = new MemberServices(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
+    const services = new MemberServiceFactory(directory, etcd.endpoints, { provider: 'embedded' }, 'postgres');
     await services.useTls();
     members = [await services.write('n1', null), await services.write('n2', null)];
     for (const member of members) member.start();
-    await members[0]!.whenStatus('a healthy cluster', ({ verdict, members: all }) => verdict === 'healthy' && all.length === 2);
+    await members[0]!.waitForStatus('a healthy cluster', ({ verdict, members: all }) => verdict === 'healthy' && all.length === 2);
   });
 
   afterAll(async () => {
@@ -43,16 +43,16 @@ describe.runIf(has('etcd'))('a cluster created by Understudy', () => {
     const [n1] = members as [MemberService];
     const { superuser } = n1.secrets;
     const login = { host: '127.0.0.1', user: 'postgres', password: superuser, database: 'postgres' };
-    const { primary } = await n1.whenStatus('protected writes', ({ durability }) => durability.protected);
-    const leader = members.find(({ name }) => name === primary)!;
-    const follower = members.find(member => member !== leader)!;
+    const { primary } = await n1.waitForStatus('protected writes', ({ durability }) => durability.protected);
+    const primaryMember = members.find(({ name }) => name === primary)!;
+    const follower = members.find(member => member !== primaryMember)!;
     writer = new DirectWriter(
       login,
-      [leader, follower].map(({ port }) => port),
+      [primaryMember, follower].map(({ port }) => port),
     );
     await writer.start();
     const before = postmasters();
-    expectDone(await n1.operate('release', '--yes'));
+    expectSuccess(await n1.operate('release', '--yes'));
     for (const member of members) expect(await member.ended).toMatchObject({ code: 0 });
     for (const { data } of members) {
       const config = readFileSync(join(data, 'postgresql.conf'), 'utf8');
@@ -60,17 +60,17 @@ describe.runIf(has('etcd'))('a cluster created by Understudy', () => {
       expect(config).not.toContain("'understudy");
       expect(existsSync(join(data, 'understudy.conf'))).toBe(false);
     }
-    await writer.writes(100);
+    await writer.waitForWrites(100);
 
-    for (const member of [leader, follower]) {
-      expectDone(await member.adopt([], { PGPASSWORD: superuser }));
+    for (const member of [primaryMember, follower]) {
+      expectSuccess(await member.adopt([], { PGPASSWORD: superuser }));
       member.start();
     }
-    const after = await leader.whenStatus('protected writes', ({ durability }) => durability.protected);
+    const after = await primaryMember.waitForStatus('protected writes', ({ durability }) => durability.protected);
     expect(after.primary).toBe(primary);
-    await writer.writes(50);
+    await writer.waitForWrites(50);
     expect(postmasters()).toEqual(before);
     expect(writer.errors).toEqual([]);
-    expect(await writer.lostAt(leader.port)).toEqual([]);
+    expect(await writer.findLostRows(primaryMember.port)).toEqual([]);
   });
 });

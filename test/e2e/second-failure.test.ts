@@ -1,14 +1,14 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster, primaryOf } from '../support/cluster.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
 import { freeze } from '../support/freeze.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../support/ledger.ts';
 import { until } from '../support/wait.ts';
 
 describe('a second failure', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await Cluster.start();
+    cluster = await TestCluster.start();
     const client = cluster.client();
     await client.connect();
     await client.query(LEDGER_TABLE);
@@ -40,44 +40,44 @@ describe('a second failure', () => {
   }
 
   it('G2: the new primary dies as soon as it accepts writes, before the old one is back', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     await underWriters(100, async () => {
       process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
-      const second = await cluster.whenStatus('the second primary', s => s.term > before.term && s.verdict !== 'no-primary');
+      const second = await cluster.waitForStatus('the second primary', s => s.term > before.term && s.verdict !== 'no-primary');
       const killed = primaryOf(second).postmasterPid!;
       process.kill(killed, 'SIGKILL');
       // If too few members are left to elect another primary, the same member restarts it in the same term.
-      await cluster.whenStatus(
+      await cluster.waitForStatus(
         'the third primary',
         s => s.verdict !== 'no-primary' && s.members.some(m => m.role === 'primary' && m.state === 'running' && m.postmasterPid !== killed),
       );
     });
-    await cluster.whenHealthy();
+    await cluster.waitUntilHealthy();
   });
 
   it('G2: both replicas die at once and come back; the primary and the term do not change', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     const replicas = before.members.filter(m => m.role === 'replica');
     await underWriters(200, async () => {
       for (const { postmasterPid } of replicas) process.kill(postmasterPid!, 'SIGKILL');
-      await cluster.whenStatus(
+      await cluster.waitForStatus(
         'both replicas back',
         s => s.verdict === 'healthy' && replicas.every(r => s.members.find(m => m.id === r.id)?.postmasterPid !== r.postmasterPid),
       );
     });
-    const after = await cluster.whenHealthy();
+    const after = await cluster.waitUntilHealthy();
     expect([after.term, after.primary]).toEqual([before.term, before.primary]);
   });
 
   it("G2, G3: the primary's agent and PostgreSQL freeze, and resume after a failover: nothing is lost, and the old primary becomes a replica", async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     const old = primaryOf(before);
     await underWriters(300, async () => {
       const thaw = await freeze(cluster, old);
-      await cluster.whenStatus('another primary', s => s.term > before.term && s.verdict !== 'no-primary');
+      await cluster.waitForStatus('another primary', s => s.term > before.term && s.verdict !== 'no-primary');
       thaw();
     });
-    const after = await cluster.whenHealthy();
+    const after = await cluster.waitUntilHealthy();
     expect(after.members.find(m => m.id === old.id)).toMatchObject({ role: 'replica', state: 'running', inCohort: true });
   });
 });

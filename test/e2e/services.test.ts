@@ -8,9 +8,9 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import { parseLsn } from '../../packages/core/src/cluster/lsn.ts';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { fetchTrusting } from '../../packages/server/src/cli/https-fetch.ts';
-import { serverProcesses } from '../../packages/server/src/postgres/processes.ts';
-import { BIN, primaryOf } from '../support/cluster.ts';
+import { createFetch } from '../../packages/server/src/cli/https-fetch.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
+import { UNDERSTUDY_BIN, primaryOf } from '../support/cluster.ts';
 import { signalAll } from '../support/freeze.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../support/ledger.ts';
 import { run } from '../support/program.ts';
@@ -40,9 +40,9 @@ class TwoMachines {
 
   async init(...options: string[]): Promise<void> {
     const [first] = this.addresses;
-    const places = ['--etcd', first, '--members', this.addresses.join(','), '--proxies', first, '--provider', 'system'];
+    const layout = ['--etcd', first, '--members', this.addresses.join(','), '--proxies', first, '--provider', 'system'];
     const directories = ['--out', join(this.directory, 'machines'), '--data-dir', join(this.directory, 'data')];
-    expect(await run(process.execPath, [BIN, 'init', ...places, ...directories, ...options])).toMatchObject({ code: 0 });
+    expect(await run(process.execPath, [UNDERSTUDY_BIN, 'init', ...layout, ...directories, ...options])).toMatchObject({ code: 0 });
   }
 
   async start(): Promise<void> {
@@ -54,7 +54,7 @@ class TwoMachines {
         `durability: async\nbinDir: ${DEBIAN_BIN}\nbackups: { to: ${this.archive} }\n`,
       );
     this.#spawn('etcd', first, 'etcd', ['--config-file', 'etcd.yaml']);
-    this.#spawn('proxy', first, process.execPath, [BIN, 'proxy', '--config', 'proxy.yaml']);
+    this.#spawn('proxy', first, process.execPath, [UNDERSTUDY_BIN, 'proxy', '--config', 'proxy.yaml']);
     for (const member of ['n1', 'n2']) this.startMember(member);
     await this.whenStatus(
       'a healthy cluster',
@@ -63,7 +63,7 @@ class TwoMachines {
   }
 
   startMember(member: string): void {
-    this.#spawn(member, this.#addressOf(member), process.execPath, [BIN, 'member', '--config', 'member.yaml']);
+    this.#spawn(member, this.#addressOf(member), process.execPath, [UNDERSTUDY_BIN, 'member', '--config', 'member.yaml']);
   }
 
   /** Stops the member with SIGTERM, as its systemd unit does. Resolves to the exit code. */
@@ -76,13 +76,13 @@ class TwoMachines {
 
   /** Kills the member's service, agent and PostgreSQL at once. Only the member's own service reports the agent's PID. */
   async crash(id: string): Promise<void> {
-    const { members } = await this.#ask<StatusDocument>(this.#addressOf(id), '/status');
+    const { members } = await this.#getFrom<StatusDocument>(this.#addressOf(id), '/status');
     const agent = members.find(member => member.id === id)!.agentPid!;
     signalAll([this.#services.get(id)!.pid!, agent, ...(await this.postgresPids(id))], 'SIGKILL');
   }
 
   async postgresPids(member: string): Promise<number[]> {
-    return (await serverProcesses(join(this.directory, 'data', member, 'members', member, 'data'))).map(({ pid }) => pid);
+    return (await listServerProcesses(join(this.directory, 'data', member, 'members', member, 'data'))).map(({ pid }) => pid);
   }
 
   client(): pg.Client {
@@ -94,30 +94,30 @@ class TwoMachines {
 
   /** Returns the response of the first member that responds. */
   async get<T>(path: string): Promise<T> {
-    return await Promise.any(this.addresses.map(address => this.#ask<T>(address, path)));
+    return await Promise.any(this.addresses.map(address => this.#getFrom<T>(address, path)));
   }
 
-  whenStatus(what: string, fits: (status: StatusDocument) => boolean): Promise<StatusDocument> {
-    const look = async (): Promise<StatusDocument | null> => {
+  whenStatus(description: string, matches: (status: StatusDocument) => boolean): Promise<StatusDocument> {
+    const poll = async (): Promise<StatusDocument | null> => {
       const status = await this.get<StatusDocument>('/status').catch(() => null);
-      return status && fits(status) ? status : null;
+      return status && matches(status) ? status : null;
     };
-    return until(what, look, 120_000);
+    return until(description, poll, 120_000);
   }
 
   async stop(): Promise<void> {
-    const left = [...this.#services.values()].filter(({ exitCode, signalCode }) => exitCode === null && signalCode === null);
-    for (const service of left) service.kill('SIGKILL');
+    const running = [...this.#services.values()].filter(({ exitCode, signalCode }) => exitCode === null && signalCode === null);
+    for (const service of running) service.kill('SIGKILL');
     for (const member of ['n1', 'n2']) signalAll(await this.postgresPids(member), 'SIGKILL');
     rmSync(this.directory, { recursive: true, force: true, maxRetries: 5 });
   }
 
-  async #ask<T>(address: string, path: string): Promise<T> {
+  async #getFrom<T>(address: string, path: string): Promise<T> {
     const ca = readFileSync(join(this.#files(address), 'ca.crt'), 'utf8');
     const init = { headers: {}, signal: AbortSignal.timeout(5000) };
-    const answer = await fetchTrusting(ca)(`https://${address}:8008${path}`, init);
-    if (!answer.ok) throw new Error(`${address} is not ready: ${await answer.text()}`);
-    return (await answer.json()) as T;
+    const response = await createFetch(ca)(`https://${address}:8008${path}`, init);
+    if (!response.ok) throw new Error(`${address} is not ready: ${await response.text()}`);
+    return (await response.json()) as T;
   }
 
   #spawn(name: string, address: string, command: string, args: readonly string[]): void {
@@ -165,14 +165,14 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
   it('a secret rotation waits for a member that is down', async () => {
     const { members } = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
     const { id } = members.find(({ role }) => role === 'replica')!;
-    const told = async (kind: string): Promise<string | null> =>
+    const lastEventMessage = async (kind: string): Promise<string | null> =>
       (await machines.get<{ events: ClusterEvent[] }>('/events?limit=1000')).events.findLast(event => event.kind === kind)?.message ?? null;
     await machines.stopMember(id);
     await machines.init('--rotate');
-    await until('all others', async () => ((await told('secrets-waiting'))?.endsWith(`of ${id}.`) ? true : null));
-    expect(await told('secrets-rotated')).toBeNull();
+    await until('all others', async () => ((await lastEventMessage('secrets-waiting'))?.endsWith(`of ${id}.`) ? true : null));
+    expect(await lastEventMessage('secrets-rotated')).toBeNull();
     machines.startMember(id);
-    await until('the rotation', () => told('secrets-rotated'));
+    await until('the rotation', () => lastEventMessage('secrets-rotated'));
   });
 
   it('a former primary with diverged WAL rejoins by a rewind over TLS, not by a clone', async () => {
@@ -188,7 +188,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
       s => parseLsn(s.members.find(({ id }) => id === replica.id)?.replayLsn ?? '0/0') >= parseLsn(rows[0].lsn),
     );
     // From here on the replica receives no WAL.
-    const receivers = (await machines.postgresPids(replica.id)).filter(pid => titleOf(pid).includes('walreceiver'));
+    const receivers = (await machines.postgresPids(replica.id)).filter(pid => processTitle(pid).includes('walreceiver'));
     signalAll(receivers, 'SIGSTOP');
     await client.query('insert into notes select generate_series(1, 100)');
     await machines.crash(old.id);
@@ -224,7 +224,7 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
 });
 
 /** Returns the title of a process, or an empty string if it has exited. */
-function titleOf(pid: number): string {
+function processTitle(pid: number): string {
   try {
     return readFileSync(`/proc/${pid}/cmdline`, 'utf8');
   } catch {

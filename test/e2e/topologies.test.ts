@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { MemberStatus, StatusDocument } from '../../packages/server/src/api/types.ts';
-import { Cluster } from '../support/cluster.ts';
+import { TestCluster } from '../support/cluster.ts';
 import { freeze } from '../support/freeze.ts';
 import { until } from '../support/wait.ts';
 
@@ -14,10 +14,10 @@ const memberOf = (status: StatusDocument, id: string): MemberStatus => {
 };
 
 describe('delayed, cascading and zoned replicas', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await Cluster.prepare();
+    cluster = await TestCluster.prepare();
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'failover:\n  replicaTimeoutMs: 1500\n');
     expect((await cluster.up('--replicas', '1')).code).toBe(0);
     await onRouter('create table t as select generate_series(1, 3) as i');
@@ -47,10 +47,10 @@ describe('delayed, cascading and zoned replicas', () => {
     expect([bad.code, bad.stderr]).toEqual([2, expect.stringContaining('--delay: must be a time such as 30min or 1h')]);
     expect((await cluster.command('replica', 'add', '--delay', '1h')).code).toBe(0);
     await onRouter('delete from t where i > 1');
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     expect(memberOf(before, 'n3')).toMatchObject({ applyDelayMs: 3_600_000, inCohort: false });
     await until('the deletion on n2', async () => ((await rowsOn('n2')) === 1 ? true : null));
-    await cluster.whenStatus('WAL that n3 has and does not apply', s => {
+    await cluster.waitForStatus('WAL that n3 has and does not apply', s => {
       const { receiveLsn } = memberOf(s, 'n1');
       const n3 = memberOf(s, 'n3');
       return n3.receiveLsn === receiveLsn && (n3.lagBytes ?? 0) > 0;
@@ -60,7 +60,7 @@ describe('delayed, cascading and zoned replicas', () => {
     const refused = await cluster.command('switchover', '--to', 'n3');
     expect([refused.code, refused.stderr]).toEqual([6, expect.stringContaining('n3 is a delayed replica')]);
     process.kill(memberOf(before, before.primary!).postmasterPid!, 'SIGKILL');
-    const after = await cluster.whenStatus('another primary', s => s.primary === 'n2' && s.verdict === 'healthy');
+    const after = await cluster.waitForStatus('another primary', s => s.primary === 'n2' && s.verdict === 'healthy');
     expect(after.term).toBe(before.term + 1);
     expect(await rowsOn('n3')).toBe(3);
     // The postmaster is the same: changing the upstream needed no restart.
@@ -70,15 +70,15 @@ describe('delayed, cascading and zoned replicas', () => {
   });
 
   it('a cascading replica streams from its upstream across a failover, and from the primary while the upstream is down', async () => {
-    const stranger = await cluster.command('replica', 'add', '--follows', 'n9');
-    expect([stranger.code, stranger.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
+    const unknownUpstream = await cluster.command('replica', 'add', '--follows', 'n9');
+    expect([unknownUpstream.code, unknownUpstream.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
     expect((await cluster.command('replica', 'add')).code).toBe(0);
-    const start = await cluster.whenHealthy();
+    const start = await cluster.waitUntilHealthy();
     const upstream = start.members.find(({ role }) => role === 'replica')!.id;
     const added = await cluster.command('replica', 'add', '--follows', upstream, '--json');
     const id = String(JSON.parse(added.stdout).member);
-    const from = (who: string) => (s: StatusDocument) => s.verdict === 'healthy' && memberOf(s, id).cascade?.from === who;
-    const before = await cluster.whenStatus('it streams from its upstream', from(upstream));
+    const from = (upstreamId: string) => (s: StatusDocument) => s.verdict === 'healthy' && memberOf(s, id).cascade?.from === upstreamId;
+    const before = await cluster.waitForStatus('it streams from its upstream', from(upstream));
     expect(memberOf(before, id)).toMatchObject({ cascade: { upstream }, inCohort: false });
     // It was also cloned from its upstream.
     expect((await cluster.command('events')).stdout).toContain(`${id} has a verified copy of ${upstream} `);
@@ -87,23 +87,23 @@ describe('delayed, cascading and zoned replicas', () => {
 
     // Whichever member wins the election, the replica keeps streaming from its upstream, be that a replica or the new primary.
     process.kill(memberOf(before, before.primary!).postmasterPid!, 'SIGKILL');
-    await cluster.whenStatus('it streams from its upstream after a failover', s => s.term > before.term && from(upstream)(s));
+    await cluster.waitForStatus('it streams from its upstream after a failover', s => s.term > before.term && from(upstream)(s));
     await onRouter('insert into t values (7)');
     await until('the row', async () => ((await rowsOn(id)) === 2 ? true : null));
 
     const now = await cluster.status();
     if (now.primary === upstream) expect((await cluster.command('switchover')).code).toBe(0);
-    const away = await cluster.whenStatus('its upstream is a replica', s => s.primary !== upstream && from(upstream)(s));
+    const away = await cluster.waitForStatus('its upstream is a replica', s => s.primary !== upstream && from(upstream)(s));
     const thaw = await freeze(cluster, memberOf(away, upstream));
-    const fallen = await cluster
-      .whenStatus('it streams from the primary', s => memberOf(s, id).cascade?.from === s.primary)
+    const fallback = await cluster
+      .waitForStatus('it streams from the primary', s => memberOf(s, id).cascade?.from === s.primary)
       .finally(() => thaw());
-    expect(fallen.term).toBe(away.term);
-    await cluster.whenStatus('it is back at its upstream', from(upstream));
+    expect(fallback.term).toBe(away.term);
+    await cluster.waitForStatus('it is back at its upstream', from(upstream));
   });
 
   it('with acksFrom other-zones, only replicas outside the zone of the current primary are synchronous', async () => {
-    const before = await cluster.whenHealthy();
+    const before = await cluster.waitUntilHealthy();
     // A cascading replica is never a synchronous standby.
     const ids = before.members.filter(({ cascade }) => cascade === undefined).map(({ id }) => id);
     const west = before.durability.cohort[0]!;
@@ -116,15 +116,15 @@ describe('delayed, cascading and zoned replicas', () => {
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'acksFrom: other-zones\n');
     expect((await cluster.up()).code).toBe(0);
     // Do not assume which member is the primary after the start: on a slow machine the first server may have been considered lost.
-    const elsewhere = (primary: string | null) => ids.filter(id => (id === west) !== (primary === west));
-    const onlyElsewhere = (s: StatusDocument) =>
-      s.verdict === 'healthy' && s.durability.cohort.join() === elsewhere(s.primary).sort().join();
-    const across = await cluster.whenStatus('the other zone alone counts', onlyElsewhere);
+    const inOtherZone = (primary: string | null) => ids.filter(id => (id === west) !== (primary === west));
+    const isCohortInOtherZone = (s: StatusDocument) =>
+      s.verdict === 'healthy' && s.durability.cohort.join() === inOtherZone(s.primary).sort().join();
+    const across = await cluster.waitForStatus('the other zone alone counts', isCohortInOtherZone);
     await onRouter('insert into t values (8)');
 
-    const target = elsewhere(across.primary)[0]!;
+    const target = inOtherZone(across.primary)[0]!;
     expect((await cluster.command('switchover', '--to', target)).code).toBe(0);
-    const moved = await cluster.whenStatus('the zone left behind counts', s => s.term > across.term && onlyElsewhere(s));
+    const moved = await cluster.waitForStatus('the zone left behind counts', s => s.term > across.term && isCohortInOtherZone(s));
     expect(moved.durability.cohort).toContain(across.primary);
   });
 });

@@ -2,13 +2,13 @@ import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync 
 import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { BIN } from '../support/cluster.ts';
-import { type Outcome, run } from '../support/program.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { UNDERSTUDY_BIN } from '../support/cluster.ts';
+import { type ProcessResult, run } from '../support/program.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { freePort } from '../support/free-port.ts';
 import { has } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 /** A command from docs/tutorial.md and the output shown there. */
 interface Step {
@@ -42,7 +42,7 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
     // A stand-in for `npx` that runs the command from this checkout.
     const bin = join(parent, 'bin');
     mkdirSync(bin);
-    writeFileSync(join(bin, 'npx'), `#!/bin/sh\nshift\nexec "${process.execPath}" "${BIN}" "$@"\n`, { mode: 0o755 });
+    writeFileSync(join(bin, 'npx'), `#!/bin/sh\nshift\nexec "${process.execPath}" "${UNDERSTUDY_BIN}" "$@"\n`, { mode: 0o755 });
     env = {
       PATH: `${bin}${delimiter}${process.env['PATH']}`,
       NO_COLOR: '1',
@@ -52,12 +52,12 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
     };
   });
   afterAll(async () => {
-    await type('npx understudy down');
+    await runInShell('npx understudy down');
     rmSync(parent, { recursive: true, force: true });
   });
 
   /** Runs a command and merges stderr into stdout, as a terminal shows them. */
-  function type(command: string): Promise<Outcome> {
+  function runInShell(command: string): Promise<ProcessResult> {
     return run('sh', ['-c', `${command} 2>&1`], { cwd: parent, env });
   }
 
@@ -66,7 +66,7 @@ describe.runIf(has('psql'))('the tutorial, command by command', () => {
   });
 
   it.each(STEPS)('$command', async ({ command, output }) => {
-    const { code, stdout } = await type(command);
+    const { code, stdout } = await runInShell(command);
     expect(stdout).toMatch(patternOf(output));
     expect(code).toBe(0);
   });
@@ -80,5 +80,5 @@ describe('the pattern for documented output', () => {
     ['a', 'a\nb\n', false],
     ['a.c', 'abc\n', false],
     ['a\n…', 'b\na\n', false],
-  ])('%j matches %j: %s', (output, real, fits) => expect(patternOf(output).test(real)).toBe(fits));
+  ])('%j matches %j: %s', (output, actual, matches) => expect(patternOf(output).test(actual)).toBe(matches));
 });

@@ -1,17 +1,17 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { Cluster, primaryOf } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { has } from '../support/requirements.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 describe('one command starts a cluster', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
   let status: StatusDocument;
 
   beforeAll(async () => {
-    cluster = await Cluster.prepare();
+    cluster = await TestCluster.prepare();
     const outcome = await cluster.up();
     expect(outcome.stderr).not.toMatch(/^error:/m);
     expect(outcome.code).toBe(0);
@@ -59,11 +59,11 @@ describe('one command starts a cluster', () => {
     // Repeat, because a replica whose first response was slow is skipped for a few milliseconds, and the primary may serve reads right after a write.
     let areAllOnReplicas = false;
     while (ports.size < 2 || !areAllOnReplicas) {
-      const answers = await Promise.all(
+      const results = await Promise.all(
         Array.from({ length: 80 }, () => pool.query('select pg_is_in_recovery() as recovering, inet_server_port() as port')),
       );
-      areAllOnReplicas = answers.every(({ rows }) => rows[0].recovering === true);
-      for (const { rows } of answers) if (rows[0].recovering === true) ports.add(rows[0].port);
+      areAllOnReplicas = results.every(({ rows }) => rows[0].recovering === true);
+      for (const { rows } of results) if (rows[0].recovering === true) ports.add(rows[0].port);
     }
     await pool.end();
 
@@ -108,7 +108,7 @@ describe('one command starts a cluster', () => {
   it('is not reported as healthy until a killed router is listening again', async () => {
     const { pid } = (await cluster.status()).router;
     process.kill(pid!, 'SIGKILL');
-    await cluster.whenStatus('another router', ({ router, verdict }) => router.pid !== pid && verdict === 'healthy');
+    await cluster.waitForStatus('another router', ({ router, verdict }) => router.pid !== pid && verdict === 'healthy');
     const client = cluster.client();
     await client.connect();
     await client.end();
@@ -118,7 +118,7 @@ describe('one command starts a cluster', () => {
     const before = await cluster.status();
     process.kill(before.supervisorPid, 'SIGKILL');
     // A new supervisor takes over automatically.
-    const after = await cluster.whenStatus(
+    const after = await cluster.waitForStatus(
       'another supervisor',
       ({ supervisorPid, verdict }) => supervisorPid !== before.supervisorPid && verdict === 'healthy',
     );

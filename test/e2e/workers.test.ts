@@ -4,18 +4,18 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { Cluster } from '../support/cluster.ts';
-import { usePatientClusters } from '../support/patient.ts';
+import { TestCluster } from '../support/cluster.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
 /** The replica's apply delay. It is longer than any read in these tests waits. */
 const REPLAY_DELAY_MS = 5_000;
 const ROUNDS = 20;
 
 describe('several workers act as one proxy', () => {
-  let cluster: Cluster;
+  let cluster: TestCluster;
   /** One client on each worker. */
   let a: pg.Client;
   let b: pg.Client;
@@ -33,7 +33,7 @@ describe('several workers act as one proxy', () => {
   };
 
   /** Connects repeatedly until a connection lands on the given worker, because the kernel decides how connections are distributed. */
-  async function clientOf(worker: string): Promise<pg.Client> {
+  async function connectToWorker(worker: string): Promise<pg.Client> {
     for (let i = 0; ; i++) {
       const name = `of ${worker}, ${i}`;
       const client = new pg.Client({ connectionString: cluster.url, application_name: name });
@@ -45,11 +45,11 @@ describe('several workers act as one proxy', () => {
   }
 
   beforeAll(async () => {
-    cluster = await Cluster.prepare();
+    cluster = await TestCluster.prepare();
     configure({});
     const outcome = await cluster.up('--replicas', '1');
     if (outcome.code !== 0) throw new Error(outcome.stderr);
-    [a, b] = await Promise.all([clientOf('1'), clientOf('2')]);
+    [a, b] = await Promise.all([connectToWorker('1'), connectToWorker('2')]);
     await a.query('CREATE TABLE notes (i int)');
     await until('the end of those that came to the wrong worker', async () =>
       (await a.query('SHOW understudy.clients')).rows.length === 2 ? true : null,
@@ -65,7 +65,7 @@ describe('several workers act as one proxy', () => {
     const seen = await Promise.all([a, b].map(async c => (await c.query<Row>('SHOW understudy.clients')).rows.map(row => row.worker)));
     for (const workers of seen) expect(workers.sort()).toEqual(['1', '2']);
     for (let i = 0; i < 10; i++) for (const c of [a, b]) await c.query('INSERT INTO notes VALUES (0)');
-    await cluster.whenStatus('the writes of both', ({ router }) => router.writes >= before.writes + 20 && router.clients === 2);
+    await cluster.waitForStatus('the writes of both', ({ router }) => router.writes >= before.writes + 20 && router.clients === 2);
     for (const c of [a, b]) {
       const stats = (await c.query<{ name: string; value: string }>('SHOW understudy.stats')).rows;
       expect(Number(stats.find(row => row.name === 'writes')?.value)).toBeGreaterThanOrEqual(20);
@@ -126,18 +126,18 @@ describe('several workers act as one proxy', () => {
 
   it('reloads settings on a file change or SIGHUP without losing a client, and reports invalid ones without applying them', async () => {
     const events = async (): Promise<string[]> => {
-      const answer = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`);
-      return ((await answer.json()) as { events: { kind: string; message: string }[] }).events
+      const response = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=1000`);
+      return ((await response.json()) as { events: { kind: string; message: string }[] }).events
         .filter(({ kind }) => kind === 'settings-reloaded' || kind === 'router-warning')
         .map(({ message }) => message);
     };
-    const told = (text: string): Promise<true> =>
+    const waitForEvent = (text: string): Promise<true> =>
       until(text, async () => ((await events()).some(message => message.includes(text)) ? true : null));
     // Use an ordinary role, because a superuser would still get a reserved connection slot.
     await b.query("CREATE ROLE app LOGIN PASSWORD 'app-secret'");
     const asApp = new URL(cluster.url);
     [asApp.username, asApp.password] = ['app', 'app-secret'];
-    const refusalOfThird = (): Promise<unknown> => {
+    const tryThirdConnection = (): Promise<unknown> => {
       const third = new pg.Client({ connectionString: asApp.href });
       return third.connect().then(
         () => third.end().then(() => null),
@@ -147,17 +147,17 @@ describe('several workers act as one proxy', () => {
     await a.query('BEGIN');
 
     configure({ maxClients: 2, workers: 3 });
-    await told('takes on proxy.maxClients. Only a restart takes on proxy.workers.');
+    await waitForEvent('takes on proxy.maxClients. Only a restart takes on proxy.workers.');
     // Retry, because the event is emitted while the settings are still on their way to the workers.
-    expect(await until('a refusal', refusalOfThird)).toMatchObject({ code: '53300' });
+    expect(await until('a refusal', tryThirdConnection)).toMatchObject({ code: '53300' });
 
     configure({}, { cert: 'missing.crt', key: 'missing.key' });
-    await told('The router keeps its previous settings');
+    await waitForEvent('The router keeps its previous settings');
     const { supervisorPid } = await cluster.status();
     configure({ maxClients: 2, idleInTransactionTimeoutMs: 500 });
-    await told('takes on proxy.idleInTransactionTimeoutMs');
+    await waitForEvent('takes on proxy.idleInTransactionTimeoutMs');
     process.kill(supervisorPid, 'SIGHUP');
-    await told('reloaded its settings and certificates');
+    await waitForEvent('reloaded its settings and certificates');
 
     // The new timeout also applies to a transaction that was already open. The other client is not affected.
     await until('the transaction was ended', async () => {

@@ -1,20 +1,20 @@
 import { describe, afterAll, beforeAll, expect, it } from 'vitest';
-import { blockWith } from '../machines/page.ts';
-import { isPossible, newReader } from '../machines/reader.ts';
+import { findCodeBlock } from '../machines/page.ts';
+import { canSimulateMachines, createDocRunner } from '../machines/reader.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
-import { expectDone } from '../support/program.ts';
+import { expectSuccess } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
-describe.runIf(isPossible)('adopting servers on machines', () => {
-const { network, begin, type, typeOn, whenHealthy } = newReader();
+describe.runIf(canSimulateMachines)('adopting servers on machines', () => {
+const { network, begin, type, typeOn, whenHealthy } = createDocRunner();
 const [SERVERS, OTHERS] = [
   [1, 2, 3],
   [4, 5, 6, 7],
 ];
-const page = (words: string): string => blockWith('adopting.md', words);
+const docBlock = (words: string): string => findCodeBlock('adopting.md', words);
 /** Runs a documented command with the variables from step 4, and confirms any prompt with --yes. */
-const ask = (words: string): Promise<string> =>
-  typeOn(1, page('UNDERSTUDY_TOKEN') + page(words).replace(/(restart|release) --url/, '$1 --yes --url'));
+const runOperation = (words: string): Promise<string> =>
+  typeOn(1, docBlock('UNDERSTUDY_TOKEN') + docBlock(words).replace(/(restart|release) --url/, '$1 --yes --url'));
 const psql = async (n: number, sql: string): Promise<string> => (await typeOn(n, `cd /; runuser -u postgres -- psql -Atc "${sql}"`)).trim();
 let writer: DirectWriter;
 
@@ -42,32 +42,32 @@ afterAll(async () => {
 it('three running servers are adopted without a restart', async () => {
   const starts = (): Promise<string[]> => Promise.all(SERVERS.map(n => psql(n, 'select pg_postmaster_start_time()')));
   const before = await starts();
-  expectDone(await type(page('understudy init')));
+  expectSuccess(await type(docBlock('understudy init')));
   for (const n of [...SERVERS, ...OTHERS])
-    expectDone(await type(`scp -r understudy-machines/10.0.0.${n}/. root@10.0.0.${n}:/etc/understudy/`));
+    expectSuccess(await type(`scp -r understudy-machines/10.0.0.${n}/. root@10.0.0.${n}:/etc/understudy/`));
   for (const n of OTHERS) await typeOn(n, 'understudy machine join');
   for (const n of SERVERS) {
-    const lines = page('memberPort').replace('10.0.0.1', `10.0.0.${n}`).replace('/n1', `/n${n}`);
+    const lines = docBlock('memberPort').replace('10.0.0.1', `10.0.0.${n}`).replace('/n1', `/n${n}`);
     await typeOn(
       n,
       `cd /etc/understudy; sed -Ei '/^(${lines.match(/^\w+/gm)!.join('|')}):/d' member.yaml; cat >>member.yaml <<'END'\n${lines}END`,
     );
   }
-  for (const n of SERVERS) await typeOn(n, page('main --dry-run') + page('understudy machine join'));
+  for (const n of SERVERS) await typeOn(n, docBlock('main --dry-run') + docBlock('understudy machine join'));
   await whenHealthy(1);
-  expect(await typeOn(1, page('UNDERSTUDY_TOKEN'))).toContain('protected');
+  expect(await typeOn(1, docBlock('UNDERSTUDY_TOKEN'))).toContain('protected');
   expect(await starts()).toEqual(before);
 });
 
 it('the servers are restarted under write load, and released', async () => {
   writer = new DirectWriter({ host: network.address(7), user: 'app', password: 'app', database: 'postgres' }, [5432]);
   await writer.start();
-  await ask('understudy restart');
+  await runOperation('understudy restart');
   const primary = Number((await whenHealthy(1)).primary!.slice(1));
-  await writer.writes(20);
+  await writer.waitForWrites(20);
   await writer.stop();
-  expect([await writer.lostAt(5432), writer.errors]).toEqual([[], []]);
-  await ask('understudy release');
+  expect([await writer.findLostRows(5432), writer.errors]).toEqual([[], []]);
+  await runOperation('understudy release');
   await psql(primary, 'insert into ledger values (0)');
   for (const n of SERVERS) await until(`the row on machine ${n}`, async () => (await psql(n, 'select min(n) from ledger')) === '0' || null);
 });

@@ -1,37 +1,37 @@
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, afterEach, beforeEach, expect, it, vi } from 'vitest';
-import { Cluster } from '../support/cluster.ts';
-import { expectDone, run } from '../support/program.ts';
+import { TestCluster } from '../support/cluster.ts';
+import { expectSuccess, run } from '../support/program.ts';
 import { findPrograms, has } from '../support/requirements.ts';
 
 const PAGE = readFileSync(new URL('../../docs/operating/backup-tools.md', import.meta.url), 'utf8');
 const settingsOf = (tool: string): string => new RegExp(`^## ${tool}$[^]*?^\`{3}yaml$([^]*?)^\`{3}`, 'm').exec(PAGE)![1]!;
 
-let cluster: Cluster;
+let cluster: TestCluster;
 let home: string;
 let password: string;
 let ports: readonly number[];
 
-const program = (name: string, text: string): void => writeFileSync(join(home, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
+const writeScript = (name: string, text: string): void => writeFileSync(join(home, name), `#!/bin/sh\n${text}\n`, { mode: 0o755 });
 
 async function asPostgres(command: string): Promise<void> {
   const args = ['--reuid=postgres', '--regid=postgres', '--clear-groups', 'sh', '-c', command];
-  expectDone(await run('setpriv', args, { cwd: home, env: { PGPASSWORD: password, HOME: home } }));
+  expectSuccess(await run('setpriv', args, { cwd: home, env: { PGPASSWORD: password, HOME: home } }));
 }
 
 async function sql(text: string): Promise<void> {
-  expectDone(await run('psql', [cluster.url, '-c', text]));
+  expectSuccess(await run('psql', [cluster.url, '-c', text]));
 }
 
 describe.runIf(has('root', 'postgresql-15', 'psql', 'setpriv', 'pgbackrest', 'barman', 'barman-wal-archive', 'barman-wal-restore', 'rsync'))('external backup tools', () => {
 beforeEach(async () => {
-  cluster = await Cluster.prepare();
+  cluster = await TestCluster.prepare();
   home = join(cluster.parent, 'tool');
   mkdirSync(home);
-  expectDone(await run('chown', ['postgres', home]));
+  expectSuccess(await run('chown', ['postgres', home]));
   vi.stubEnv('PATH', `${home}:${process.env['PATH']}`);
-  expectDone(await cluster.up('--provider', 'system', '--replicas', '1'));
+  expectSuccess(await cluster.up('--provider', 'system', '--replicas', '1'));
   password = decodeURIComponent(new URL(cluster.url).password);
   ports = (await cluster.status()).members.map(({ port }) => port);
 });
@@ -41,22 +41,22 @@ afterEach(async () => {
 });
 
 async function restartWith(tool: string): Promise<void> {
-  expectDone(await cluster.command('down'));
+  expectSuccess(await cluster.command('down'));
   writeFileSync(join(cluster.parent, 'understudy.yaml'), settingsOf(tool));
-  expectDone(await cluster.up());
+  expectSuccess(await cluster.up());
 }
 
 /** Adds a replica from the tool's repository after a switchover. `collect` is the command that the tool would run periodically. */
 async function addReplicaAfterSwitchover(collect: string): Promise<void> {
   await sql('create table orders as select generate_series(1, 100000) as n');
-  expectDone(await cluster.command('switchover'));
-  await cluster.whenHealthy();
+  expectSuccess(await cluster.command('switchover'));
+  await cluster.waitUntilHealthy();
   await sql('insert into orders select * from orders');
   await asPostgres(collect);
-  expectDone(await cluster.command('replica', 'add'));
-  await cluster.whenStatus('n3 in the cohort', ({ durability }) => durability.cohort.includes('n3'));
+  expectSuccess(await cluster.command('replica', 'add'));
+  await cluster.waitForStatus('n3 in the cohort', ({ durability }) => durability.cohort.includes('n3'));
   expect((await cluster.command('events')).stdout).toContain('n3 was restored from the repository');
-  expectDone(await cluster.command('switchover', '--to', 'n3'));
+  expectSuccess(await cluster.command('switchover', '--to', 'n3'));
   const { stdout } = await run('psql', [cluster.url, '-Atc', 'select count(*) from orders']);
   expect(stdout).toBe('200000\n');
 }
@@ -66,9 +66,9 @@ it('pgBackRest', async () => {
     const [pg, member] = [`pg${i + 1}`, join(cluster.data, 'members', `n${i + 1}`)];
     return `${pg}-path=${member}/data\n${pg}-socket-path=${member}\n${pg}-port=${port}`;
   });
-  const places = ['repo1', 'lock', 'spool'].map(name => `${name}-path=${home}/${name}`);
-  writeFileSync(join(home, 'conf'), ['[global]', 'start-fast=y', 'log-level-file=off', ...places, '[main]', ...members].join('\n'));
-  program('pgbackrest', `exec ${findPrograms('pgbackrest')[0]} --config=${home}/conf "$@"`);
+  const pathSettings = ['repo1', 'lock', 'spool'].map(name => `${name}-path=${home}/${name}`);
+  writeFileSync(join(home, 'conf'), ['[global]', 'start-fast=y', 'log-level-file=off', ...pathSettings, '[main]', ...members].join('\n'));
+  writeScript('pgbackrest', `exec ${findPrograms('pgbackrest')[0]} --config=${home}/conf "$@"`);
   await asPostgres('pgbackrest --stanza=main stanza-create');
   await restartWith('pgBackRest');
   await asPostgres('pgbackrest --stanza=main backup');
@@ -77,11 +77,11 @@ it('pgBackRest', async () => {
 
 it('Barman', async () => {
   const conninfo = `host=127.0.0.1,127.0.0.1 port=${ports.join()} user=postgres dbname=postgres target_session_attrs=primary`;
-  const own = ['barman_user = postgres', `barman_home = ${home}`, `log_file = ${home}/log`];
+  const globalSettings = ['barman_user = postgres', `barman_home = ${home}`, `log_file = ${home}/log`];
   const main = [`conninfo = ${conninfo}`, 'archiver = on', 'backup_method = postgres', 'immediate_checkpoint = true'];
-  writeFileSync(join(home, 'conf'), ['[barman]', ...own, '[main]', ...main].join('\n'));
-  program('barman', `exec ${findPrograms('barman')[0]} -c ${home}/conf "$@"`);
-  program('ssh', 'while :; do case $1 in *" "*) break;; -o) shift 2;; -*|*@*|"") shift;; *) break;; esac; done; exec sh -c "$*"');
+  writeFileSync(join(home, 'conf'), ['[barman]', ...globalSettings, '[main]', ...main].join('\n'));
+  writeScript('barman', `exec ${findPrograms('barman')[0]} -c ${home}/conf "$@"`);
+  writeScript('ssh', 'while :; do case $1 in *" "*) break;; -o) shift 2;; -*|*@*|"") shift;; *) break;; esac; done; exec sh -c "$*"');
   await restartWith('Barman');
   const collect = 'barman switch-wal --force --archive main';
   await asPostgres(`${collect} && barman backup --wait main`);

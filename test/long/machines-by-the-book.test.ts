@@ -5,28 +5,28 @@ import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { copyBinaries } from '../../packages/server/src/postgres/binary-copy.ts';
 import { agentLogin, ROUTER_ROLE } from '../../packages/server/src/postgres/credentials.ts';
-import { isPasswordOf } from '../../packages/server/src/postgres/own-objects.ts';
+import { matchesVerifier } from '../../packages/server/src/postgres/own-objects.ts';
 import { REPLICATION_ROLE } from '../../packages/server/src/postgres/settings.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
-import { installLocked } from '../support/install.ts';
-import { expectDone, run } from '../support/program.ts';
+import { installFromLockFile } from '../support/install.ts';
+import { expectSuccess, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
-import { isPossible, newReader, PATIENT } from '../machines/reader.ts';
+import { canSimulateMachines, createDocRunner, RELAXED_FAILOVER_YAML } from '../machines/reader.ts';
 
 const [OLDER, NEWER] = ['../older-postgres', '../..'].map(path => fileURLToPath(new URL(path, import.meta.url))) as [string, string];
 /** A directory that all machines have mounted. */
 const SHARE = '/opt/installed';
-const LIMIT = 'postgres: { max_connections: 300 }';
-const OWN_LINES = `${PATIENT}\nbinDir: ${SHARE}/postgres/bin\nbackups: { to: ${SHARE}/archive }`;
+const CONNECTION_LIMIT = 'postgres: { max_connections: 300 }';
+const EXTRA_SETTINGS = `${RELAXED_FAILOVER_YAML}\nbinDir: ${SHARE}/postgres/bin\nbackups: { to: ${SHARE}/archive }`;
 
 /** Takes a cluster through its life cycle under one writer, using the commands from docs/operating/three-machines.md on machines that have only Debian, Node.js and the packages. Each test continues with the state that the previous test left. The first cluster has an upgradable PostgreSQL and an archive; the restored one uses the defaults. */
-describe.skipIf(!isPossible)('the three-machine guide', () => {
-  const reader = newReader();
+describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
+  const reader = createDocRunner();
   const { network, machines, layer, inSection, type, typeOn, operate, follow, whenStatus, whenHealthy, answerOf, secrets } = reader;
   const [write, copy] = inSection('2. Write the files');
   let writer: DirectWriter;
   /** The point in time to restore to, with the rows acknowledged before it and a row that was sent after it. */
-  let moment: { readonly at: Date; readonly before: readonly number[]; readonly later: number };
+  let recoveryTarget: { readonly at: Date; readonly before: readonly number[]; readonly later: number };
 
   async function installPostgres(project: string): Promise<void> {
     const programs = await copyBinaries(
@@ -38,12 +38,12 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
   }
 
   async function expectUndisturbed(): Promise<void> {
-    await writer.writes(5);
-    expect({ lost: await writer.lostAt(5432), errors: writer.errors.splice(0) }).toEqual({ lost: [], errors: [] });
+    await writer.waitForWrites(5);
+    expect({ lost: await writer.findLostRows(5432), errors: writer.errors.splice(0) }).toEqual({ lost: [], errors: [] });
   }
 
   beforeAll(async () => {
-    installLocked(OLDER);
+    installFromLockFile(OLDER);
     await Promise.all([reader.begin([1, 2, 3]), installPostgres(OLDER)]);
     mkdirSync(join(layer, 'archive'));
   });
@@ -55,10 +55,10 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
 
   it('creates a healthy cluster from scratch, whichever machine starts first', async () => {
     await follow('1. Install', [...machines.values()]);
-    expectDone(await type(`${write!.commands.trim()} --provider system`));
+    expectSuccess(await type(`${write!.commands.trim()} --provider system`));
     // The machine that joins later is not configured with this limit.
-    for (const n of [1, 2, 3]) reader.edit(n, `${OWN_LINES}\n${LIMIT}`);
-    expectDone(await type(copy!.commands));
+    for (const n of [1, 2, 3]) reader.edit(n, `${EXTRA_SETTINGS}\n${CONNECTION_LIMIT}`);
+    expectSuccess(await type(copy!.commands));
     // Each command must return even though the other machines are not running yet.
     await follow(
       '3. Start',
@@ -85,7 +85,7 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
     await follow('1. Install', [fresh]);
     const [files, replace] = inSection('A machine that is gone for good');
     expect(await type(files!.commands)).toMatchObject({ code: 0, stdout: expect.stringContaining('member.yaml  was edited and stays') });
-    await typeOn(4, `echo '${OWN_LINES}' >>/etc/understudy/member.yaml`);
+    await typeOn(4, `echo '${EXTRA_SETTINGS}' >>/etc/understudy/member.yaml`);
     // Ignore the exit code: `machine status` runs right afterwards, when the new node may not respond yet.
     expect((await fresh.run(replace!.commands)).stdout).toContain('Make e2 a node of the etcd that runs in the place of e2');
     reader.successors.set(2, 4);
@@ -97,7 +97,7 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
       return code === 0 ? (JSON.parse(stdout) as { url: string }[]) : null;
     });
     expect(nodes.map(({ url }) => url).toSorted()).toEqual([1, 3, 4].map(n => `https://${network.address(n)}:2379`));
-    await writer.writes(5);
+    await writer.waitForWrites(5);
     // The machine may have died before it reported the transaction ID of the last write. See docs/failover.md.
     expect(writer.errors.splice(0).join()).toMatch(/^$|^[^,]*outcome of the transaction is unknown$/);
     await expectUndisturbed();
@@ -105,7 +105,7 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
 
   it('a backup is taken from another machine', async () => {
     await whenHealthy(4);
-    expectDone(
+    expectSuccess(
       await type(
         `UNDERSTUDY_TOKEN=${secrets().token} understudy backup create --ca understudy-machines/ca/ca.crt --url https://10.0.0.4:8008`,
       ),
@@ -117,7 +117,7 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
     await follow('New secrets', []);
     const after = secrets();
     const isRotated = async ({ user, password }: { user: string; password: string }): Promise<true | null> =>
-      isPasswordOf(await answerOf(1, `select rolpassword from pg_authid where rolname = '${user}'`), password) || null;
+      matchesVerifier(await answerOf(1, `select rolpassword from pg_authid where rolname = '${user}'`), password) || null;
     const url = (token: string) =>
       type(`UNDERSTUDY_TOKEN=${token} understudy url --ca understudy-machines/ca/ca.crt --url https://10.0.0.1:8008`);
     // Do not poll by logging in, because the proxy backs off after each failed attempt.
@@ -147,10 +147,10 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
     // Record the recovery target now, so that the archive covers it by the time it is needed.
     await whenStatus(1, 'a base backup', ({ archive }) => archive?.oldestAtMs != null);
     const before = [...writer.acknowledged];
-    await writer.writes(2);
+    await writer.waitForWrites(2);
     const at = new Date();
-    await writer.writes(3);
-    moment = { at, before, later: writer.acknowledged.at(-1)! };
+    await writer.waitForWrites(3);
+    recoveryTarget = { at, before, later: writer.acknowledged.at(-1)! };
 
     const versions = async (): Promise<unknown[]> => [...new Set((await whenHealthy(1)).members.map(({ version }) => version))];
     expect(await versions()).toEqual(['18.4']);
@@ -163,8 +163,8 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
   it('the new certificates are in use without a service restart', async () => {
     for (const machine of machines.values()) {
       const issued = new X509Certificate(readFileSync(join(reader.trusted, 'understudy-machines', machine.address, 'machine.crt')));
-      const shown = () => run('openssl', ['s_client', '-connect', `${machine.address}:8008`]);
-      await until(`the certificate of ${machine.address}`, async () => (await shown()).stdout.includes(issued.toString()) || null);
+      const fetchCertificate = () => run('openssl', ['s_client', '-connect', `${machine.address}:8008`]);
+      await until(`the certificate of ${machine.address}`, async () => (await fetchCertificate()).stdout.includes(issued.toString()) || null);
     }
   });
 
@@ -173,37 +173,37 @@ describe.skipIf(!isPossible)('the three-machine guide', () => {
     expect(await follow('When etcd is lost', [...machines.values()])).toContain('Write the state of the cluster main into etcd');
     await whenHealthy(1);
     await answerOf(3, 'select 1');
-    expect(await writer.lostAt(5432)).toEqual([]);
+    expect(await writer.findLostRows(5432)).toEqual([]);
   });
 
   it('G12: the machines are restored to an earlier point in time', async () => {
-    await whenStatus(1, 'the moment in the archive', ({ archive }) => (archive?.newestAtMs ?? 0) > moment.at.getTime());
+    await whenStatus(1, 'the moment in the archive', ({ archive }) => (archive?.newestAtMs ?? 0) > recoveryTarget.at.getTime());
     expect(JSON.parse(readFileSync(join(layer, 'archive', 'state-copy.json'), 'utf8'))).toMatchObject({ name: 'main' });
     const [stop, setAside, init] = inSection('Going back to an earlier moment');
     await Promise.all([1, 3, 4].map(n => typeOn(n, stop!.commands)));
     await Promise.all([1, 3, 4].map(n => typeOn(n, setAside!.commands)));
-    expectDone(await type(init!.commands.replace('s3://backups/shop', `${SHARE}/archive`).replace(/'.*'/, moment.at.toISOString())));
-    for (const n of [1, 3, 4]) reader.edit(n, PATIENT);
-    expectDone(await type(copy!.commands));
+    expectSuccess(await type(init!.commands.replace('s3://backups/shop', `${SHARE}/archive`).replace(/'.*'/, recoveryTarget.at.toISOString())));
+    for (const n of [1, 3, 4]) reader.edit(n, RELAXED_FAILOVER_YAML);
+    expectSuccess(await type(copy!.commands));
     await follow('3. Start', [...machines.values()]);
     await whenHealthy(4);
-    const there = new Set((await answerOf(3, 'select n from ledger')).split('\n').map(Number));
-    expect(moment.before.filter(n => !there.has(n))).toEqual([]);
+    const restoredRows = new Set((await answerOf(3, 'select n from ledger')).split('\n').map(Number));
+    expect(recoveryTarget.before.filter(n => !restoredRows.has(n))).toEqual([]);
     // This logs in as the application, whose password is still valid.
-    expect(await writer.lostAt(5432)).toContain(moment.later);
+    expect(await writer.findLostRows(5432)).toContain(recoveryTarget.later);
   });
 
   it("a machine leaves with one command, even the primary's", async () => {
     const { primary, members } = await whenHealthy(4);
     const { host } = members.find(({ id }) => id === primary)!;
     const [leaving, ...others] = [...machines.values()].toSorted((a, b) => Number(b.address === host) - Number(a.address === host));
-    expectDone(await leaving!.run('understudy machine leave --yes', 120_000));
+    expectSuccess(await leaving!.run('understudy machine leave --yes', 120_000));
     expect(await leaving!.run('understudy machine leave --yes')).toMatchObject({ code: 0, stdout: 'Nothing had to be done.\n' });
-    const asked = Number(others[0]!.address.split('.').at(-1));
-    const left = await whenHealthy(asked, 2);
+    const survivor = Number(others[0]!.address.split('.').at(-1));
+    const left = await whenHealthy(survivor, 2);
     expect(left.members.map(each => each.host).toSorted()).toEqual(others.map(({ address }) => address).toSorted());
     expect(JSON.parse((await others[0]!.run('understudy machine status --json')).stdout)).toHaveLength(2);
     expect((await leaving!.run('ls /var/lib/understudy/*/members')).stdout.trim()).toBe('');
-    expect(await answerOf(asked, 'select n from kept')).toBe('7');
+    expect(await answerOf(survivor, 'select n from kept')).toBe('7');
   }, 180_000);
 });

@@ -2,8 +2,8 @@ import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { parseAllDocuments } from 'yaml';
-import { isPossible, newReader } from '../machines/reader.ts';
-import { expectDone, run } from '../support/program.ts';
+import { canSimulateMachines, createDocRunner } from '../machines/reader.ts';
+import { expectSuccess, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import { has } from '../support/requirements.ts';
 
@@ -29,15 +29,15 @@ const PODS = new Map([
 const MEMBERS = [1, 2, 3];
 
 /** No container engine is used. The Dockerfile's RUN lines prepare machines in namespaces, and the test plays the part of the kubelet for the manifests. */
-describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes manifests', () => {
-  const reader = newReader();
+describe.skipIf(!canSimulateMachines || !has('micromamba'))('the image and the Kubernetes manifests', () => {
+  const reader = createDocRunner();
   const { network, machines, trusted, layer, typeOn } = reader;
   const machine = (n: number) => machines.get(network.address(n))!;
-  const made = (...path: string[]): string => join(trusted, 'machines-of-pods', ...path);
+  const generated = (...path: string[]): string => join(trusted, 'machines-of-pods', ...path);
 
   async function prepare(n: number): Promise<void> {
     const { name, hosts } = PODS.get(n)!;
-    const [own, etcd] = hosts.split(' ');
+    const [podHost, etcd] = hosts.split(' ');
     const names = [...PODS].map(([number, pod]) => `10.0.0.${number} ${pod.hosts}`).join('\n');
     // The base image has neither Debian's PostgreSQL nor a user or group with ID 999.
     await typeOn(
@@ -51,11 +51,11 @@ describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes
     const secret = {
       'ca.crt': 'ca/ca.crt',
       'secrets.json': 'ca/secrets.json',
-      [`${name}.crt`]: `${own}/machine.crt`,
-      [`${name}.key`]: `${own}/machine.key`,
+      [`${name}.crt`]: `${podHost}/machine.crt`,
+      [`${name}.key`]: `${podHost}/machine.key`,
     };
-    for (const [file, from] of Object.entries(secret)) cpSync(made(from), machine(n).path(`/etc/understudy-secret/${file}`));
-    if (etcd) cpSync(made(etcd), machine(n).path('/srv/etcd'), { recursive: true });
+    for (const [file, from] of Object.entries(secret)) cpSync(generated(from), machine(n).path(`/etc/understudy-secret/${file}`));
+    if (etcd) cpSync(generated(etcd), machine(n).path('/srv/etcd'), { recursive: true });
   }
 
   /** Starts a pod. Its volumes get the `fsGroup` permissions at every start, as with storage drivers that ignore the change policy. */
@@ -76,35 +76,35 @@ describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes
     const { path } = podSpec('member').containers[0][`${which}Probe`].httpGet;
     return (await machine(n).run(`curl -fsk --max-time 5 https://${network.address(n)}:8008${path}`)).code === 0;
   };
-  const whenProbed = (n: number, which: 'liveness' | 'readiness'): Promise<true> =>
+  const waitForProbe = (n: number, which: 'liveness' | 'readiness'): Promise<true> =>
     until(`the ${which} of pod ${n}`, async () => ((await probe(n, which)) ? true : null));
 
   const client = (command: string): Promise<string> =>
     typeOn(
       4,
-      `PGHOST=10.0.0.4 PGUSER=postgres PGPASSWORD='${JSON.parse(readFileSync(made('ca', 'secrets.json'), 'utf8')).superuser}' ${command}`,
+      `PGHOST=10.0.0.4 PGUSER=postgres PGPASSWORD='${JSON.parse(readFileSync(generated('ca', 'secrets.json'), 'utf8')).superuser}' ${command}`,
     );
 
   beforeAll(async () => {
     await reader.begin([...PODS.keys()]);
-    expectDone(await run('sh', ['-c', MAKE_TOOLS.replaceAll('/opt/postgresql', join(layer, 'tools'))], { limitMs: 300_000 }));
+    expectSuccess(await run('sh', ['-c', MAKE_TOOLS.replaceAll('/opt/postgresql', join(layer, 'tools'))], { timeoutMs: 300_000 }));
     const [names, init] = MANIFESTS.split('\n').flatMap(line => (line.startsWith('#   ') ? [line.slice(1)] : []));
-    mkdirSync(made());
-    expectDone(await reader.type(`${names}\n${init!.replace('--out machines', `--out ${made()} --data-dir /srv/etcd-data`)}`));
+    mkdirSync(generated());
+    expectSuccess(await reader.type(`${names}\n${init!.replace('--out machines', `--out ${generated()} --data-dir /srv/etcd-data`)}`));
     await Promise.all([...PODS.keys()].map(prepare));
   });
   afterAll(() => network.remove());
 
   it('members are live but not ready while etcd is down', async () => {
     await Promise.all([...PODS.keys()].map(start));
-    for (const n of MEMBERS) await whenProbed(n, 'liveness');
+    for (const n of MEMBERS) await waitForProbe(n, 'liveness');
     expect(await probe(1, 'readiness')).toBe(false);
   });
 
   it('the pods form a cluster using their DNS names', async () => {
     for (const n of MEMBERS)
       await typeOn(n, 'systemd-run --unit understudy-own-etcd --working-directory /srv/etcd etcd --config-file etcd.yaml');
-    for (const n of MEMBERS) await whenProbed(n, 'readiness');
+    for (const n of MEMBERS) await waitForProbe(n, 'readiness');
     await until('the proxy', () => client("psql -c 'select 1'").catch(() => null));
     expect(await client("psql -c 'create table kept(n int)'")).toContain('CREATE TABLE');
   });
@@ -114,7 +114,7 @@ describe.skipIf(!isPossible || !has('micromamba'))('the image and the Kubernetes
       await typeOn(n, 'systemctl stop understudy-pod');
       await client(`psql -c 'insert into kept values (${n})'`);
       await start(n);
-      await whenProbed(n, 'readiness');
+      await waitForProbe(n, 'readiness');
     }
     expect(await client('pg_dump --table kept')).toContain('FROM stdin;\n3\n2\n1\n');
   });

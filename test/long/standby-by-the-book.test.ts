@@ -1,13 +1,13 @@
 import { describe, afterAll, beforeAll, expect, it } from 'vitest';
-import { blockWith } from '../machines/page.ts';
-import { isPossible, newReader } from '../machines/reader.ts';
-import { expectDone } from '../support/program.ts';
+import { findCodeBlock } from '../machines/page.ts';
+import { canSimulateMachines, createDocRunner } from '../machines/reader.ts';
+import { expectSuccess } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
-describe.runIf(isPossible)('a standby cluster on machines', () => {
-const { network, machines, begin, boot, type, typeOn, operate, follow, whenHealthy, answerOf } = newReader();
-const page = (words: string): string => blockWith('standby-cluster.md', words);
-const whenSum = (n: number, sum: string): Promise<true> =>
+describe.runIf(canSimulateMachines)('a standby cluster on machines', () => {
+const { network, machines, begin, boot, type, typeOn, operate, follow, whenHealthy, answerOf } = createDocRunner();
+const docBlock = (words: string): string => findCodeBlock('standby-cluster.md', words);
+const waitForSum = (n: number, sum: string): Promise<true> =>
   until(
     `the sum ${sum} on machine ${n}`,
     async () => (await answerOf(n, '/* understudy:consistency=eventual */ select sum(n) from kept')) === sum || null,
@@ -23,32 +23,32 @@ afterAll(() => network.remove());
 
 it('one machine follows a three-machine cluster, using a certificate of that cluster', async () => {
   await follow('1. Install', [await boot(11)]);
-  expectDone(await type('scp -r understudy-machines root@10.2.0.1:/srv/'));
-  const up = page('understudy up')
-    .replace(/--standby-of ".*"/, page('sslmode=verify-ca').trim())
+  expectSuccess(await type('scp -r understudy-machines root@10.2.0.1:/srv/'));
+  const up = docBlock('understudy up')
+    .replace(/--standby-of ".*"/, docBlock('sslmode=verify-ca').trim())
     .trim();
-  await typeOn(11, `cd /srv\n${page('install -d')}cp understudy-machines/ca/secrets.json source-secrets.json\n${up} --detach`);
-  expect(await typeOn(11, `cd /srv\n${page('understudy status')}`)).toContain('HEALTHY');
+  await typeOn(11, `cd /srv\n${docBlock('install -d')}cp understudy-machines/ca/secrets.json source-secrets.json\n${up} --detach`);
+  expect(await typeOn(11, `cd /srv\n${docBlock('understudy status')}`)).toContain('HEALTHY');
   expect(await typeOn(11, "understudy psql --data /srv/west -- -Atc 'table kept'")).toBe('1\n');
-  await expect(typeOn(11, `cd /srv\n${page('--accept-data-loss').trim()} --yes`)).rejects.toThrow('ended with 6');
+  await expect(typeOn(11, `cd /srv\n${docBlock('--accept-data-loss').trim()} --yes`)).rejects.toThrow('ended with 6');
   await typeOn(11, 'understudy down --data /srv/west');
 });
 
 it('three machines follow three others, and the regions swap roles without data loss', async () => {
   await follow('1. Install', await Promise.all([12, 13].map(boot)));
-  expectDone(await type(`mkdir west-machines; cp -a understudy-machines/ca west-machines/\n${page('--cluster west')}`));
+  expectSuccess(await type(`mkdir west-machines; cp -a understudy-machines/ca west-machines/\n${docBlock('--cluster west')}`));
   for (const n of [11, 12, 13]) {
-    expectDone(await type(`scp -r west-machines/10.0.0.${n}/. root@10.0.0.${n}:/etc/understudy/`));
-    const append = (file: string, words: string): string => `cat >>/etc/understudy/${file} <<'END'\n${page(words)}END\n`;
+    expectSuccess(await type(`scp -r west-machines/10.0.0.${n}/. root@10.0.0.${n}:/etc/understudy/`));
+    const append = (file: string, words: string): string => `cat >>/etc/understudy/${file} <<'END'\n${docBlock(words)}END\n`;
     await typeOn(n, `${append('member.yaml', 'standby:')}${append('proxy.yaml', 'consistency:')}understudy machine join`);
   }
   await whenHealthy(12);
-  await whenSum(13, '1');
+  await waitForSum(13, '1');
   await answerOf(1, 'insert into kept values (2)');
-  await operate(1, `${page('understudy demote').replace('understudy demote --data ./east', 'demote').trim()} --yes`);
+  await operate(1, `${docBlock('understudy demote').replace('understudy demote --data ./east', 'demote').trim()} --yes`);
   await operate(11, 'promote --yes');
   await answerOf(12, 'insert into kept values (4)');
-  await whenSum(13, '7');
-  await whenSum(2, '7');
+  await waitForSum(13, '7');
+  await waitForSum(2, '7');
 });
 });

@@ -21,7 +21,7 @@ export class Clocks {
   }
 
   /** True if this system has the compiler and the PostgreSQL binaries. */
-  static get canBe(): boolean {
+  static get isSupported(): boolean {
     return existsSync(POSTGRES) && spawnSync('cc', ['--version']).status === 0;
   }
 

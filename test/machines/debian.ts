@@ -4,7 +4,7 @@ import type { ChildProcess } from 'node:child_process';
 import { chmodSync, copyFileSync, cpSync, openSync, readFileSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { type Outcome, run } from '../support/program.ts';
+import { type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import type { Network } from './network.ts';
 
@@ -55,12 +55,12 @@ export class DebianMachine {
   }
 
   /** Runs a shell script as root on the machine. */
-  run(script: string, limitMs = 60_000): Promise<Outcome> {
+  run(script: string, timeoutMs = 60_000): Promise<ProcessResult> {
     const pid = this.#init;
     if (pid === null) return Promise.resolve({ code: null, stdout: '', stderr: 'it does not run yet' });
     const shell = ['env', '-i', `PATH=${PATH}`, 'HOME=/root', 'bash', '-c', `cd /root\n${script}`];
     const target = ['--target', pid, '--mount', '--uts', '--ipc', '--net', '--pid', '--cgroup'];
-    return run('nsenter', [...target, ...shell], { limitMs });
+    return run('nsenter', [...target, ...shell], { timeoutMs });
   }
 
   /** Returns the host path of a file on the machine. */

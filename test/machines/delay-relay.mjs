@@ -6,14 +6,14 @@ const LIMIT_BYTES = 4 * 1024 * 1024;
 
 const [delay, localAddress, ...routes] = process.argv.slice(2);
 
-function pass(from, to) {
-  let underWay = 0;
+function forward(from, to) {
+  let bufferedBytes = 0;
   const later = deliver => setTimeout(deliver, Number(delay));
   from.on('data', bytes => {
-    underWay += bytes.length;
-    if (underWay > LIMIT_BYTES) from.pause();
+    bufferedBytes += bytes.length;
+    if (bufferedBytes > LIMIT_BYTES) from.pause();
     later(() => {
-      underWay -= bytes.length;
+      bufferedBytes -= bytes.length;
       if (!to.destroyed) to.write(bytes);
       from.resume();
     });
@@ -27,8 +27,8 @@ const listening = routes.map(route => {
   const [, port, host, remotePort] = /^(\d+)=([\d.]+):(\d+)$/.exec(route);
   const server = createServer({ noDelay: true, allowHalfOpen: true }, client => {
     const upstream = connect({ host, port: Number(remotePort), localAddress, noDelay: true, allowHalfOpen: true });
-    pass(client, upstream);
-    pass(upstream, client);
+    forward(client, upstream);
+    forward(upstream, client);
   });
   return new Promise(resolve => server.listen(Number(port), '127.0.0.1', resolve));
 });

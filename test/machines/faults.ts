@@ -4,7 +4,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 import type { Machines } from './machines.ts';
 
 /** The addresses of the primary and the replicas when the fault starts. */
-interface Scene {
+interface FaultTargets {
   readonly primary: string;
   readonly replicas: readonly string[];
 }
@@ -13,54 +13,54 @@ export interface NetworkFault {
   /** Whether a failover is expected. None is while the primary still has its replicas. With random delays or packet loss, one may happen. */
   readonly demotes: 'yes' | 'no' | 'perhaps';
   /** Long enough for every member to notice the fault, and for any wrong reaction to occur. */
-  readonly lastsMs: number;
+  readonly durationMs: number;
   /** What the fault needs besides the network. */
   readonly needs: 'nothing' | 'own-clocks';
-  begin(machines: Machines, scene: Scene): void | Promise<void>;
-  end(machines: Machines, scene: Scene): void | Promise<void>;
+  begin(machines: Machines, targets: FaultTargets): void | Promise<void>;
+  end(machines: Machines, targets: FaultTargets): void | Promise<void>;
 }
 
-const LASTS_MS = 12_000;
+const FAULT_DURATION_MS = 12_000;
 const HOUR_MS = 3_600_000;
 const POSTGRES_PORT = 5433;
 const ETCD_PORT = 2379;
 
 type Demotes = NetworkFault['demotes'];
 
-function cutting(demotes: Demotes, cut: (machines: Machines, scene: Scene) => void): NetworkFault {
+function partitionFault(demotes: Demotes, cut: (machines: Machines, targets: FaultTargets) => void): NetworkFault {
   const end: NetworkFault['end'] = ({ network, etcd, members, proxies }) => {
     for (const address of [...etcd, ...members, ...proxies]) network.heal(address);
   };
-  return { demotes, lastsMs: LASTS_MS, needs: 'nothing', begin: cut, end };
+  return { demotes, durationMs: FAULT_DURATION_MS, needs: 'nothing', begin: cut, end };
 }
 
-const losing = (which: (machines: Machines, scene: Scene) => readonly string[], demotes: Demotes): NetworkFault => ({
+const machineLossFault = (which: (machines: Machines, targets: FaultTargets) => readonly string[], demotes: Demotes): NetworkFault => ({
   demotes,
-  lastsMs: LASTS_MS,
+  durationMs: FAULT_DURATION_MS,
   needs: 'nothing',
-  begin: (machines, scene) => {
-    for (const address of which(machines, scene)) machines.lose(address);
+  begin: (machines, targets) => {
+    for (const address of which(machines, targets)) machines.lose(address);
   },
-  end: (machines, scene) => {
-    for (const address of which(machines, scene)) machines.bringBack(address);
+  end: (machines, targets) => {
+    for (const address of which(machines, targets)) machines.revive(address);
   },
 });
 
 /** Adds delay and packet loss in both directions between the members, and between them and etcd. */
-function slowing(demotes: Demotes, delayMs: number, lossPercent: number): NetworkFault {
+function latencyFault(demotes: Demotes, delayMs: number, lossPercent: number): NetworkFault {
   return {
     demotes,
-    lastsMs: LASTS_MS,
+    durationMs: FAULT_DURATION_MS,
     needs: 'nothing',
     begin: async ({ network, members, etcd }) => {
       for (const member of members) {
         await network.delay(member, [...members, ...etcd], [POSTGRES_PORT, ETCD_PORT], delayMs);
-        network.lose(member, lossPercent);
+        network.dropPackets(member, lossPercent);
       }
     },
     end: async ({ network, members }) => {
       for (const member of members) {
-        await network.undelay(member);
+        await network.removeDelay(member);
         network.heal(member);
       }
     },
@@ -68,39 +68,39 @@ function slowing(demotes: Demotes, delayMs: number, lossPercent: number): Networ
 }
 
 /** Shifts the clocks of some machines by a number of hours, and resets them at the end. */
-function setting(
+function clockFault(
   demotes: Demotes,
-  hours: (scene: Scene) => Readonly<Record<string, number>>,
+  hours: (targets: FaultTargets) => Readonly<Record<string, number>>,
   also: NetworkFault | null = null,
 ): NetworkFault {
-  const set = ({ clocks }: Machines, scene: Scene, share: 0 | 1): void => {
-    for (const [address, ahead] of Object.entries(hours(scene))) clocks?.set(address, ahead * share * HOUR_MS);
+  const set = ({ clocks }: Machines, targets: FaultTargets, share: 0 | 1): void => {
+    for (const [address, ahead] of Object.entries(hours(targets))) clocks?.set(address, ahead * share * HOUR_MS);
   };
   return {
     demotes,
-    lastsMs: LASTS_MS,
+    durationMs: FAULT_DURATION_MS,
     needs: 'own-clocks',
-    begin: async (machines, scene) => {
-      set(machines, scene, 1);
-      await also?.begin(machines, scene);
+    begin: async (machines, targets) => {
+      set(machines, targets, 1);
+      await also?.begin(machines, targets);
     },
-    end: async (machines, scene) => {
-      set(machines, scene, 0);
-      await also?.end(machines, scene);
+    end: async (machines, targets) => {
+      set(machines, targets, 0);
+      await also?.end(machines, targets);
     },
   };
 }
 
-const PRIMARY_LOST = losing((_, { primary }) => [primary], 'yes');
+const PRIMARY_LOST = machineLossFault((_, { primary }) => [primary], 'yes');
 
 const STARVED_MS = 120_000;
 
 /** Stops each machine most of the time, at different rhythms, so that every watch on the store falls behind. The loss of the primary must still be detected afterwards. */
-function starvingThenLosing(): NetworkFault {
+function starvationThenLossFault(): NetworkFault {
   let lost = '';
   return {
     demotes: 'yes',
-    lastsMs: LASTS_MS,
+    durationMs: FAULT_DURATION_MS,
     needs: 'nothing',
     begin: async machines => {
       const endMs = performance.now() + STARVED_MS;
@@ -118,37 +118,37 @@ function starvingThenLosing(): NetworkFault {
       machines.lose(lost);
       await machines.whenStatus('another primary', status => status.term > term && status.primary !== null);
     },
-    end: machines => machines.bringBack(lost),
+    end: machines => machines.revive(lost),
   };
 }
 
 /** All faults, by name. */
 export const FAULTS = {
   'primary-lost': PRIMARY_LOST,
-  'starved-then-primary-lost': starvingThenLosing(),
-  'primary-cut-off': cutting('yes', ({ network }, { primary }) => network.cut(primary, 'all')),
-  'primary-cut-from-etcd': cutting('no', ({ network, etcd }, { primary }) => network.cut(primary, etcd)),
+  'starved-then-primary-lost': starvationThenLossFault(),
+  'primary-cut-off': partitionFault('yes', ({ network }, { primary }) => network.cut(primary, 'all')),
+  'primary-cut-from-etcd': partitionFault('no', ({ network, etcd }, { primary }) => network.cut(primary, etcd)),
   // All members still reach the store, and the replicas reach each other.
-  'primary-cut-from-replicas': cutting('yes', ({ network }, { primary, replicas }) => network.cut(primary, replicas)),
+  'primary-cut-from-replicas': partitionFault('yes', ({ network }, { primary, replicas }) => network.cut(primary, replicas)),
   // The primary still reaches the store, so it drops the replicas from its cohort and continues alone (whenAlone: continue).
-  'members-cut-from-each-other': cutting('no', ({ network }, { primary, replicas }) => {
+  'members-cut-from-each-other': partitionFault('no', ({ network }, { primary, replicas }) => {
     network.cut(primary, replicas);
     network.cut(replicas[0]!, replicas.slice(1));
   }),
-  'primary-cannot-send': cutting('yes', ({ network }, { primary }) => network.cut(primary, 'all', 'out')),
-  'primary-cannot-hear': cutting('yes', ({ network }, { primary }) => network.cut(primary, 'all', 'in')),
-  'replica-cut-off': cutting('no', ({ network }, { replicas }) => network.cut(replicas[0]!, 'all')),
-  'etcd-minority-lost': losing(({ etcd }) => etcd.slice(0, 1), 'no'),
-  'etcd-majority-lost': losing(({ etcd }) => etcd.slice(0, 2), 'no'),
-  'etcd-split': cutting('no', ({ network, etcd }) => network.cut(etcd[0]!, etcd.slice(1))),
-  'five-percent-lost': cutting('perhaps', ({ network, members }) => {
-    for (const member of members) network.lose(member, 5);
+  'primary-cannot-send': partitionFault('yes', ({ network }, { primary }) => network.cut(primary, 'all', 'out')),
+  'primary-cannot-hear': partitionFault('yes', ({ network }, { primary }) => network.cut(primary, 'all', 'in')),
+  'replica-cut-off': partitionFault('no', ({ network }, { replicas }) => network.cut(replicas[0]!, 'all')),
+  'etcd-minority-lost': machineLossFault(({ etcd }) => etcd.slice(0, 1), 'no'),
+  'etcd-majority-lost': machineLossFault(({ etcd }) => etcd.slice(0, 2), 'no'),
+  'etcd-split': partitionFault('no', ({ network, etcd }) => network.cut(etcd[0]!, etcd.slice(1))),
+  'five-percent-lost': partitionFault('perhaps', ({ network, members }) => {
+    for (const member of members) network.dropPackets(member, 5);
   }),
-  'slow-and-lossy': slowing('perhaps', 100, 5),
-  'clock-of-primary-forward': setting('no', ({ primary }) => ({ [primary]: 1 })),
-  'clock-of-primary-back': setting('no', ({ primary }) => ({ [primary]: -1 })),
-  'clocks-of-replicas-apart': setting('no', ({ replicas }) => ({ [replicas[0]!]: 1, [replicas[1]!]: -1 })),
-  'primary-lost-as-clocks-go-back': setting('yes', ({ replicas }) => Object.fromEntries(replicas.map(each => [each, -1])), PRIMARY_LOST),
+  'slow-and-lossy': latencyFault('perhaps', 100, 5),
+  'clock-of-primary-forward': clockFault('no', ({ primary }) => ({ [primary]: 1 })),
+  'clock-of-primary-back': clockFault('no', ({ primary }) => ({ [primary]: -1 })),
+  'clocks-of-replicas-apart': clockFault('no', ({ replicas }) => ({ [replicas[0]!]: 1, [replicas[1]!]: -1 })),
+  'primary-lost-as-clocks-go-back': clockFault('yes', ({ replicas }) => Object.fromEntries(replicas.map(each => [each, -1])), PRIMARY_LOST),
 } as const satisfies Record<string, NetworkFault>;
 
 export type FaultName = keyof typeof FAULTS;

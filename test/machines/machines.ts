@@ -4,19 +4,19 @@ import type { ChildProcess } from 'node:child_process';
 import { mkdirSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
-import type { HistoryAnswer, StatusDocument } from '../../packages/server/src/api/types.ts';
-import { fetchTrusting } from '../../packages/server/src/cli/https-fetch.ts';
-import { BIN } from '../support/cluster.ts';
-import { type Outcome, outcomeOf, run } from '../support/program.ts';
+import type { HistoryResponse, StatusDocument } from '../../packages/server/src/api/types.ts';
+import { createFetch } from '../../packages/server/src/cli/https-fetch.ts';
+import { UNDERSTUDY_BIN } from '../support/cluster.ts';
+import { type ProcessResult, waitForExit, run } from '../support/program.ts';
 import { untilStatus } from '../support/wait.ts';
 import { Clocks } from './clocks.ts';
 import { etcdLeader } from './etcd-leader.ts';
 import { Network } from './network.ts';
 
 /** Eight machines start at once, and two of them clone all data. */
-const START_LIMIT_MS = 240_000;
+const START_TIMEOUT_MS = 240_000;
 
-type ClocksOf = 'one-clock' | 'own-clocks';
+type ClockMode = 'one-clock' | 'own-clocks';
 
 /** A cluster as set up in docs/operating/three-machines.md: three etcd nodes, three members and two proxies, each on its own machine. */
 export class Machines {
@@ -34,7 +34,7 @@ export class Machines {
   #token = '';
   #password = '';
 
-  private constructor(environment: NodeJS.ProcessEnv, clocks: ClocksOf, bin: string) {
+  private constructor(environment: NodeJS.ProcessEnv, clocks: ClockMode, bin: string) {
     this.#bin = bin;
     this.#environment = environment;
     this.network = new Network();
@@ -46,7 +46,7 @@ export class Machines {
   }
 
   /** `environment` holds settings for all services. With `own-clocks`, the members run Debian's PostgreSQL, each with an adjustable clock. */
-  static async start(environment: NodeJS.ProcessEnv = {}, clocks: ClocksOf = 'one-clock', bin: string = BIN): Promise<Machines> {
+  static async start(environment: NodeJS.ProcessEnv = {}, clocks: ClockMode = 'one-clock', bin: string = UNDERSTUDY_BIN): Promise<Machines> {
     const machines = new Machines(environment, clocks, bin);
     try {
       await machines.#start();
@@ -82,36 +82,36 @@ export class Machines {
   command(member: number, ...args: string[]): ReturnType<typeof run> {
     const ca = join(this.#files(this.members[member]!), 'ca.crt');
     const env = { UNDERSTUDY_TOKEN: this.#token, UNDERSTUDY_CA: ca, NODE_EXTRA_CA_CERTS: ca, NO_COLOR: '1' };
-    return run(process.execPath, [this.#bin, ...args, '--url', this.#api(member)], { env, limitMs: 120_000 });
+    return run(process.execPath, [this.#bin, ...args, '--url', this.#api(member)], { env, timeoutMs: 120_000 });
   }
 
   /** Returns the status that this member reports, or null if it responds with an error. */
   async status(member: number): Promise<StatusDocument | null> {
-    const answer = await this.#get(member, '/status', 1000);
-    return answer.ok ? ((await answer.json()) as StatusDocument) : null;
+    const response = await this.#get(member, '/status', 1000);
+    return response.ok ? ((await response.json()) as StatusDocument) : null;
   }
 
   /** Returns the events in this member's log. */
   async events(member: number): Promise<readonly ClusterEvent[]> {
-    const answer = await this.#get(member, '/events?limit=1000', 5000);
-    return ((await answer.json()) as { events: readonly ClusterEvent[] }).events;
+    const response = await this.#get(member, '/events?limit=1000', 5000);
+    return ((await response.json()) as { events: readonly ClusterEvent[] }).events;
   }
 
   /** Returns the term history from the first member that responds. */
-  async history(): Promise<HistoryAnswer['terms']> {
+  async history(): Promise<HistoryResponse['terms']> {
     const asked = [0, 1, 2].map(member => this.#get(member, '/history', 5000));
-    const answer = await Promise.any(asked);
-    return ((await answer.json()) as HistoryAnswer).terms;
+    const response = await Promise.any(asked);
+    return ((await response.json()) as HistoryResponse).terms;
   }
 
   /** Runs one statement with psql on a proxy's machine, through that proxy. Times out after three seconds. */
-  psqlOn(proxy: string, sql: string, pgOptions: string): Promise<Outcome> {
+  psqlOn(proxy: string, sql: string, pgOptions: string): Promise<ProcessResult> {
     const child = this.network.spawn(proxy, ['psql', '-X', '-At', '-h', proxy, '-U', 'postgres', '-c', sql, 'postgres'], {
       cwd: this.network.directory,
       log: 'pipe',
       env: { PGPASSWORD: this.#password, PGOPTIONS: pgOptions, PGCONNECT_TIMEOUT: '3' },
     });
-    return outcomeOf(child, undefined, 3000);
+    return waitForExit(child, undefined, 3000);
   }
 
   /** Returns the address of the etcd leader. */
@@ -122,23 +122,23 @@ export class Machines {
   /** Waits until one of the members reports a status that satisfies the predicate. */
   whenStatus(
     what: string,
-    fits: (status: StatusDocument) => boolean,
-    limitMs?: number,
+    predicate: (status: StatusDocument) => boolean,
+    timeoutMs?: number,
     asked: readonly number[] = [0, 1, 2],
   ): Promise<StatusDocument> {
     const each = asked.map(member => () => this.status(member));
-    return untilStatus(what, fits, each, limitMs);
+    return untilStatus(what, predicate, each, timeoutMs);
   }
 
   /** Waits until all three members report a healthy cluster in the same term. A member that was cut off keeps reporting its old healthy status for a while. */
-  async whenHealthy(limitMs?: number): Promise<StatusDocument> {
+  async whenHealthy(timeoutMs?: number): Promise<StatusDocument> {
     const isHealthy = ({ verdict, members }: StatusDocument): boolean => verdict === 'healthy' && members.length === 3;
     for (let term = 0; ; ) {
-      const told: StatusDocument[] = [];
+      const statuses: StatusDocument[] = [];
       for (const member of [0, 1, 2])
-        told.push(await this.whenStatus(`a healthy status at member ${member}`, s => isHealthy(s) && s.term >= term, limitMs, [member]));
-      term = Math.max(...told.map(s => s.term));
-      if (told.every(s => s.term === term)) return told.at(-1)!;
+        statuses.push(await this.whenStatus(`a healthy status at member ${member}`, s => isHealthy(s) && s.term >= term, timeoutMs, [member]));
+      term = Math.max(...statuses.map(s => s.term));
+      if (statuses.every(s => s.term === term)) return statuses.at(-1)!;
     }
   }
 
@@ -149,7 +149,7 @@ export class Machines {
     const clock = this.members.includes(address) ? this.clocks?.environment(address) : {};
     this.#services.set(
       address,
-      this.network.spawn(address, this.#commandOf(address), { cwd, log, env: { ...this.#environment, ...clock } }),
+      this.network.spawn(address, this.#serviceCommand(address), { cwd, log, env: { ...this.#environment, ...clock } }),
     );
   }
 
@@ -178,7 +178,7 @@ export class Machines {
   }
 
   /** Brings a lost machine back. */
-  bringBack(address: string): void {
+  revive(address: string): void {
     this.network.heal(address);
     this.startService(address);
   }
@@ -187,7 +187,7 @@ export class Machines {
     const { directory } = this.network;
     const files = [...this.members, ...this.proxies].map(address => `${address}.log`);
     const data = ['n1', 'n2', 'n3'].flatMap(id => [`data/${id}/events.jsonl`, `data/${id}/log/${id}.log`]);
-    return [...files, ...data].map(file => `--- ${file}\n${tailOf(join(directory, file))}`).join('\n');
+    return [...files, ...data].map(file => `--- ${file}\n${readTail(join(directory, file))}`).join('\n');
   }
 
   async stop(): Promise<void> {
@@ -222,11 +222,11 @@ export class Machines {
       this.network.add(address);
       this.startService(address);
     }
-    await this.whenHealthy(START_LIMIT_MS);
+    await this.whenHealthy(START_TIMEOUT_MS);
     await this.whenStatus('both proxies', status => status.endpoints.router.includes(this.proxies[0]!));
   }
 
-  #commandOf(address: string): readonly string[] {
+  #serviceCommand(address: string): readonly string[] {
     if (this.etcd.includes(address)) return ['etcd', '--config-file', 'etcd.yaml'];
     const kind = this.proxies.includes(address) ? 'proxy' : 'member';
     return [process.execPath, this.#bin, kind, '--config', `${kind}.yaml`];
@@ -237,7 +237,7 @@ export class Machines {
   }
 
   #get(member: number, path: string, timeoutMs: number): Promise<Response> {
-    return fetchTrusting(this.authority)(`${this.#api(member)}${path}`, { headers: {}, signal: AbortSignal.timeout(timeoutMs) });
+    return createFetch(this.authority)(`${this.#api(member)}${path}`, { headers: {}, signal: AbortSignal.timeout(timeoutMs) });
   }
 
   #api(member: number): string {
@@ -245,7 +245,7 @@ export class Machines {
   }
 }
 
-function tailOf(file: string): string {
+function readTail(file: string): string {
   try {
     return readFileSync(file, 'utf8').split('\n').slice(-12).join('\n');
   } catch {

@@ -14,7 +14,7 @@ const named: readonly FaultName[] = (values.only?.split(',') ?? Object.keys(FAUL
   return name;
 });
 const needClocks = (fault: FaultName): boolean => FAULTS[fault].needs === 'own-clocks';
-const faults = Clocks.canBe ? named : named.filter(fault => !needClocks(fault));
+const faults = Clocks.isSupported ? named : named.filter(fault => !needClocks(fault));
 if (faults.length < named.length)
   process.stderr.write('without the faults of clocks: they need a C compiler and the Debian package postgresql-15\n');
 
@@ -24,7 +24,7 @@ try {
   await run.begin();
   for (let round = 1; round <= Number(values.rounds); round++) {
     for (const fault of faults) {
-      await run.inflict(fault);
+      await run.inject(fault);
       process.stderr.write(`round ${round}: ${fault}: healthy again\n`);
     }
   }

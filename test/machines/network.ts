@@ -10,7 +10,7 @@ import { fileURLToPath } from 'node:url';
 const RELAY = fileURLToPath(new URL('delay-relay.mjs', import.meta.url));
 const FIRST_RELAY_PORT = 20_001;
 /** Added to the last byte of a machine's address to get the address of its relay. */
-const RELAYS_FROM = 100;
+const RELAY_ADDRESS_OFFSET = 100;
 
 /** The direction in which packets are dropped, as seen from the affected machine. */
 export type Direction = 'both' | 'out' | 'in';
@@ -91,32 +91,32 @@ export class Network {
   }
 
   /** Drops this percentage of the packets that leave the machine. */
-  lose(address: string, percent: number): void {
+  dropPackets(address: string, percent: number): void {
     this.#nft(address, [`add rule inet cut out oifname eth0 numgen random mod 100 < ${percent} drop`]);
   }
 
   /** Delays this machine's traffic to those ports of the others, in both directions, and resets open connections. The traffic goes through a relay on the machine, so the kernel does not need netem. */
   async delay(address: string, others: readonly string[], ports: readonly number[], delayMs: number): Promise<void> {
-    const own = this.#relayAddress(address);
+    const relayAddress = this.#relayAddress(address);
     const routes = others.filter(other => other !== address).flatMap(host => ports.map(port => ({ host, port })));
     const at = (index: number): number => FIRST_RELAY_PORT + index;
     const command = routes.map(({ host, port }, i) => `${at(i)}=${host}:${port}`);
-    ip('-n', this.#namespace(address), 'addr', 'add', `${own}/24`, 'dev', 'eth0');
-    const relay = this.spawn(address, [process.execPath, RELAY, String(delayMs), own, ...command], { cwd: this.directory, log: 'pipe' });
+    ip('-n', this.#namespace(address), 'addr', 'add', `${relayAddress}/24`, 'dev', 'eth0');
+    const relay = this.spawn(address, [process.execPath, RELAY, String(delayMs), relayAddress, ...command], { cwd: this.directory, log: 'pipe' });
     await once(relay.stdout!, 'data');
     this.#relays.set(address, relay);
     this.#nft(address, [
       'add table ip delay',
       'add chain ip delay out { type nat hook output priority -100; }',
       ...routes.flatMap(({ host, port }, i) => [
-        `add rule ip delay out ip saddr != ${own} ip daddr ${host} tcp dport ${port} redirect to :${at(i)}`,
-        `add rule inet cut out ip saddr != ${own} ip daddr ${host} tcp dport ${port} reject with tcp reset`,
+        `add rule ip delay out ip saddr != ${relayAddress} ip daddr ${host} tcp dport ${port} redirect to :${at(i)}`,
+        `add rule inet cut out ip saddr != ${relayAddress} ip daddr ${host} tcp dport ${port} reject with tcp reset`,
       ]),
     ]);
   }
 
   /** Removes this machine's delay, which closes the connections that went through the relay. */
-  async undelay(address: string): Promise<void> {
+  async removeDelay(address: string): Promise<void> {
     const relay = this.#relays.get(address);
     if (!relay) return;
     this.#relays.delete(address);
@@ -128,7 +128,7 @@ export class Network {
   }
 
   #relayAddress(address: string): string {
-    return this.address(RELAYS_FROM + Number(address.split('.').at(-1)));
+    return this.address(RELAY_ADDRESS_OFFSET + Number(address.split('.').at(-1)));
   }
 
   /** Starts a program on a machine. */

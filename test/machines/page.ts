@@ -3,7 +3,7 @@
 import { readFileSync } from 'node:fs';
 
 /** The phrases that say, in the text before a block, on which machine its commands are run. */
-const PLACES = {
+const LOCATION_PHRASES = {
   checkout: /in a checkout/i,
   each: /on each machine/i,
   trusted: /machine that you trust|from there/i,
@@ -11,23 +11,23 @@ const PLACES = {
   new: /on the new machine/i,
 } as const;
 
-export interface Block {
+export interface CommandBlock {
   readonly section: string;
-  readonly place: keyof typeof PLACES;
+  readonly place: keyof typeof LOCATION_PHRASES;
   readonly commands: string;
 }
 
 /** Returns a page's shell blocks in order. Throws if the page does not say where one is to be run. */
-export function blocksOf(page: string): readonly Block[] {
+export function readCommandBlocks(page: string): readonly CommandBlock[] {
   const text = readFileSync(new URL(`../../docs/operating/${page}`, import.meta.url), 'utf8');
-  const blocks: Block[] = [];
+  const blocks: CommandBlock[] = [];
   let section = '';
   let before = '';
   for (const [, heading, code, prose] of text.matchAll(/^## (.+)$|^```sh\n([\s\S]*?)^```$|^(.*)$/gm)) {
     if (heading !== undefined) [section, before] = [heading, ''];
     else if (code === undefined) before += `${prose ?? ''}\n`;
     else {
-      blocks.push({ section, place: placeOf(before, section), commands: code });
+      blocks.push({ section, place: findLocation(before, section), commands: code });
       before = '';
     }
   }
@@ -35,11 +35,11 @@ export function blocksOf(page: string): readonly Block[] {
 }
 
 /** Returns the location that the text mentions last. */
-function placeOf(before: string, section: string): Block['place'] {
-  const found = Object.entries(PLACES).map(([place, words]) => [place, lastIndexOf(before, words)] as const);
+function findLocation(before: string, section: string): CommandBlock['place'] {
+  const found = Object.entries(LOCATION_PHRASES).map(([place, words]) => [place, lastIndexOf(before, words)] as const);
   const [place, at] = found.toSorted((a, b) => b[1] - a[1])[0]!;
   if (at === -1) throw new Error(`"${section}" does not say where a block of commands is typed`);
-  return place as Block['place'];
+  return place as CommandBlock['place'];
 }
 
 function lastIndexOf(text: string, words: RegExp): number {
@@ -47,7 +47,7 @@ function lastIndexOf(text: string, words: RegExp): number {
 }
 
 /** Returns the first code block of a page, in any language, that contains this text. Throws if there is none. */
-export function blockWith(page: string, words: string): string {
+export function findCodeBlock(page: string, words: string): string {
   const text = readFileSync(new URL(`../../docs/operating/${page}`, import.meta.url), 'utf8');
   const found = [...text.matchAll(/^```\w+\n([\s\S]*?)^```$/gm)].find(([, block]) => block!.includes(words));
   if (!found) throw new Error(`${page} has no block with "${words}"`);

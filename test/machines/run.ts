@@ -2,8 +2,8 @@
 
 import pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
-import type { HistoryAnswer, StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type Append, check, type History, longestGapMs, type Verdict } from '../chaos/checker.ts';
+import type { HistoryResponse, StatusDocument } from '../../packages/server/src/api/types.ts';
+import { type Append, checkHistory, type History, longestGapMs, type Violations } from '../chaos/checker.ts';
 import { Workload } from '../chaos/workload.ts';
 import { primaryOf } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
@@ -13,10 +13,10 @@ import type { Machines } from './machines.ts';
 export interface MachinesReport {
   readonly faults: readonly { readonly fault: FaultName; readonly termsPassed: number; readonly outageMs: number }[];
   /** The cause of each term, and the wall-clock times of its phases. */
-  readonly terms: HistoryAnswer['terms'];
+  readonly terms: HistoryResponse['terms'];
   readonly acknowledged: number;
   readonly reads: number;
-  readonly verdict: Verdict;
+  readonly verdict: Violations;
   readonly surprises: readonly string[];
 }
 
@@ -27,7 +27,7 @@ type Pace = 'brief' | 'whole';
 export interface RestartReport {
   readonly exitCode: number | null;
   readonly termsPassed: number;
-  readonly triggers: readonly HistoryAnswer['terms'][number]['trigger'][];
+  readonly triggers: readonly HistoryResponse['terms'][number]['trigger'][];
   /** The appends that failed with an error. */
   readonly unacknowledged: History['appends'];
 }
@@ -53,18 +53,18 @@ export class MachinesRun {
   }
 
   /** Injects a fault into a healthy cluster, and waits until the cluster is healthy again. */
-  async inflict(fault: FaultName): Promise<void> {
+  async inject(fault: FaultName): Promise<void> {
     const machines = this.#machines;
     const before = await machines.whenHealthy(120_000);
-    const { begin, end, lastsMs, demotes }: NetworkFault = FAULTS[fault];
-    const scene = sceneOf(machines, before);
+    const { begin, end, durationMs, demotes }: NetworkFault = FAULTS[fault];
+    const targets = findFaultTargets(machines, before);
     const atMs = performance.now();
-    await begin(machines, scene);
+    await begin(machines, targets);
     let reached = before.term;
-    if (this.#pace === 'brief' && demotes === 'yes') reached = await this.#whenReplaced(before.term);
-    else await new Promise(resolve => setTimeout(resolve, lastsMs));
+    if (this.#pace === 'brief' && demotes === 'yes') reached = await this.#waitForNewPrimary(before.term);
+    else await new Promise(resolve => setTimeout(resolve, durationMs));
     const endedAtMs = performance.now();
-    await end(machines, scene);
+    await end(machines, targets);
     // A member that was cut off may not have caught up with the new term yet.
     const after = await machines.whenStatus(
       'a healthy cluster again',
@@ -75,7 +75,7 @@ export class MachinesRun {
   }
 
   /** Waits until a new primary accepts writes, and returns its term. */
-  async #whenReplaced(term: number): Promise<number> {
+  async #waitForNewPrimary(term: number): Promise<number> {
     const { term: next } = await this.#machines.whenStatus('another primary', status => status.term > term && status.primary !== null);
     const count = this.#workload.appends.length;
     await until(`a write in term ${next}`, async () => (this.#workload.appends.slice(count).some(isAcknowledged) ? true : null));
@@ -114,7 +114,7 @@ export class MachinesRun {
       terms: await this.#machines.history(),
       acknowledged: appends.filter(isAcknowledged).length,
       reads: reads.length,
-      verdict: check(history),
+      verdict: checkHistory(history),
       surprises,
     };
   }
@@ -143,7 +143,7 @@ function isAcknowledged({ outcome }: Append): boolean {
   return outcome === 'acknowledged';
 }
 
-function sceneOf(machines: Machines, status: StatusDocument): Parameters<(typeof FAULTS)['primary-lost']['begin']>[1] {
+function findFaultTargets(machines: Machines, status: StatusDocument): Parameters<(typeof FAULTS)['primary-lost']['begin']>[1] {
   const replicas = status.members.filter(({ role }) => role === 'replica').map(({ id }) => machines.addressOf(id));
   return { primary: machines.addressOf(primaryOf(status).id), replicas };
 }

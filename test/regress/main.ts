@@ -7,7 +7,7 @@
 import { chmodSync, mkdirSync, readdirSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
-import { Cluster } from '../support/cluster.ts';
+import { TestCluster } from '../support/cluster.ts';
 import { run } from '../support/program.ts';
 import { MAY_DIFFER } from './may-differ.ts';
 import { runSuite } from './run.ts';
@@ -26,7 +26,7 @@ chmodSync(directory, 0o755);
 const suite = await getSuite(join(directory, 'suite'));
 const [direct, router] = [join(directory, 'direct'), join(directory, 'router')];
 
-const cluster = await Cluster.start('--provider', 'system', '--bin-dir', BIN_DIRECTORY);
+const cluster = await TestCluster.start('--provider', 'system', '--bin-dir', BIN_DIRECTORY);
 try {
   const primary = new URL((await cluster.command('url', '--role', 'primary')).stdout.trim());
   await runSuite(suite, positionals, directory, primary, direct);
@@ -35,7 +35,7 @@ try {
   await cluster.destroy();
 }
 
-let faults = 0;
+let failures = 0;
 const files = readdirSync(join(direct, 'results')).filter(name => name.endsWith('.out'));
 for (const name of files) {
   const { code, stdout } = await run('diff', ['-U2', join(direct, 'results', name), join(router, 'results', name)]);
@@ -45,9 +45,9 @@ for (const name of files) {
   const reason = isAsExpected
     ? 'the router answered as PostgreSQL expects, and the direct run did not'
     : MAY_DIFFER.get(name.replace('.out', ''));
-  if (reason === undefined) faults += 1;
+  if (reason === undefined) failures += 1;
   process.stdout.write(`${reason === undefined ? 'DIFFERS' : 'may differ'} ${name}: ${reason ?? ''}\n`);
   if (reason === undefined) process.stdout.write(`${stdout.split('\n').slice(2, SHOWN_LINES).join('\n')}\n`);
 }
-process.stdout.write(`${files.length} files, ${faults} of them answered differently without a known reason\n`);
-process.exitCode = faults === 0 && files.length > 0 ? 0 : 1;
+process.stdout.write(`${files.length} files, ${failures} of them answered differently without a known reason\n`);
+process.exitCode = failures === 0 && files.length > 0 ? 0 : 1;

@@ -4,11 +4,11 @@ import { chmodSync, cpSync, mkdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { run } from '../support/program.ts';
-import { BIN_DIRECTORY, PG_REGRESS, type Suite } from './suite.ts';
+import { BIN_DIRECTORY, PG_REGRESS, type RegressionSuite } from './suite.ts';
 
 const DATABASE = 'regression';
 /** The full suite takes minutes on a busy machine. */
-const LIMIT_MS = 1_800_000;
+const TIMEOUT_MS = 1_800_000;
 
 /** The settings that pg_regress applies when it creates the database itself. */
 const SETTINGS: Readonly<Record<string, string>> = {
@@ -21,17 +21,17 @@ const SETTINGS: Readonly<Record<string, string>> = {
 };
 
 /** Runs the suite in a new database and moves the output to `outputDirectory`. */
-export async function runSuite(suite: Suite, tests: readonly string[], directory: string, address: URL, keep: string): Promise<void> {
-  await renewDatabase(address);
+export async function runSuite(suite: RegressionSuite, tests: readonly string[], directory: string, address: URL, outputDirectory: string): Promise<void> {
+  await recreateDatabase(address);
   // The output contains this path, so it must be the same for every run.
-  const place = join(directory, 'run');
-  rmSync(place, { recursive: true, force: true });
-  rmSync(keep, { recursive: true, force: true });
-  cpSync(suite.inputs, place, { recursive: true });
-  mkdirSync(join(place, 'results'));
+  const runDirectory = join(directory, 'run');
+  rmSync(runDirectory, { recursive: true, force: true });
+  rmSync(outputDirectory, { recursive: true, force: true });
+  cpSync(suite.inputs, runDirectory, { recursive: true });
+  mkdirSync(join(runDirectory, 'results'));
   // The server also writes files to this directory.
-  chmodSync(join(place, 'results'), 0o777);
-  const what = tests.length === 0 ? [`--schedule=${join(place, 'parallel_schedule')}`] : tests;
+  chmodSync(join(runDirectory, 'results'), 0o777);
+  const selection = tests.length === 0 ? [`--schedule=${join(runDirectory, 'parallel_schedule')}`] : tests;
   const options = [
     '--use-existing',
     `--host=${address.hostname}`,
@@ -40,17 +40,17 @@ export async function runSuite(suite: Suite, tests: readonly string[], directory
     `--dbname=${DATABASE}`,
     `--bindir=${BIN_DIRECTORY}`,
     `--dlpath=${suite.libraries}`,
-    `--inputdir=${place}`,
-    `--outputdir=${place}`,
+    `--inputdir=${runDirectory}`,
+    `--outputdir=${runDirectory}`,
   ];
   const env = { PGPASSWORD: decodeURIComponent(address.password) };
-  const { stdout } = await run(PG_REGRESS, [...options, ...what], { cwd: place, env, limitMs: LIMIT_MS });
+  const { stdout } = await run(PG_REGRESS, [...options, ...selection], { cwd: runDirectory, env, timeoutMs: TIMEOUT_MS });
   process.stderr.write(`${stdout.trim().split('\n').slice(-6).join('\n')}\n`);
-  renameSync(place, keep);
+  renameSync(runDirectory, outputDirectory);
 }
 
 /** Drops the database and roles of an earlier run, and creates the database again. */
-async function renewDatabase(address: URL): Promise<void> {
+async function recreateDatabase(address: URL): Promise<void> {
   const client = new pg.Client({ connectionString: address.href });
   await client.connect();
   await client.query(`drop database if exists ${DATABASE} with (force)`);

@@ -2,7 +2,7 @@
 
 import { chmodSync, copyFileSync, existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { expectDone, type Outcome, run } from '../support/program.ts';
+import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 
 export const BIN_DIRECTORY = '/usr/lib/postgresql/15/bin';
 const LIBRARIES = '/usr/lib/postgresql/15/lib';
@@ -10,7 +10,7 @@ const LIBRARIES = '/usr/lib/postgresql/15/lib';
 export const PG_REGRESS: string = join(LIBRARIES, 'pgxs/src/test/regress/pg_regress');
 
 /** The local copy of the regression suite. */
-export interface Suite {
+export interface RegressionSuite {
   /** The directory with the SQL, expected output, data and schedule (src/test/regress in the source). */
   readonly inputs: string;
   /** The directory with the C libraries that the tests load. */
@@ -18,19 +18,19 @@ export interface Suite {
 }
 
 /** Returns the suite, downloading it from the machine's package archive on first use. The tests come from PostgreSQL's source package, and their C functions are built against the development headers. */
-export async function getSuite(directory: string): Promise<Suite> {
+export async function getSuite(directory: string): Promise<RegressionSuite> {
   const suite = { inputs: join(directory, 'regress'), libraries: join(directory, 'libraries') };
   if (existsSync(join(suite.libraries, 'regress.so'))) return suite;
   mkdirSync(join(directory, 'lists/partial'), { recursive: true });
   mkdirSync(suite.inputs, { recursive: true });
   mkdirSync(suite.libraries, { recursive: true });
   chmodSync(directory, 0o755);
-  const apt = sourcesOnly(directory);
+  const apt = aptSourceOptions(directory);
   // Ignore errors here, because other configured archives may have no sources. A missing PostgreSQL source fails below.
   await run('apt-get', [...apt, 'update']);
   await downloadSource(directory, apt);
   const archive = readdirSync(directory).find(name => /^postgresql-15_.*\.orig\.tar/.test(name)) ?? '';
-  expectDone(
+  expectSuccess(
     await run('tar', ['-xf', join(directory, archive), '-C', suite.inputs, '--strip-components=4', '--wildcards', '*/src/test/regress/*']),
   );
   await build(directory, suite);
@@ -38,7 +38,7 @@ export async function getSuite(directory: string): Promise<Suite> {
 }
 
 /** Returns apt options that use the source archives of the configured repositories, without touching the system's apt state. */
-function sourcesOnly(directory: string): string[] {
+function aptSourceOptions(directory: string): string[] {
   const parts = join(directory, 'sources');
   mkdirSync(parts, { recursive: true });
   const [configured, main] = ['/etc/apt/sources.list.d', '/etc/apt/sources.list'];
@@ -58,20 +58,20 @@ function sourcesOnly(directory: string): string[] {
 /** Downloads the newest version whose source is available. Security archives do not keep all versions. */
 async function downloadSource(directory: string, apt: readonly string[]): Promise<void> {
   const { stdout } = await run('apt-cache', [...apt, 'showsrc', 'postgresql-15']);
-  let last: Outcome = { code: 1, stdout: '', stderr: 'no archive has the source of postgresql-15' };
+  let last: ProcessResult = { code: 1, stdout: '', stderr: 'no archive has the source of postgresql-15' };
   for (const [, version] of stdout.matchAll(/^Version: (.+)$/gm)) {
     last = await run('apt-get', [...apt, 'source', '--download-only', `postgresql-15=${version}`], { cwd: directory });
     if (last.code === 0) return;
   }
-  expectDone(last);
+  expectSuccess(last);
 }
 
-async function build(directory: string, { inputs, libraries }: Suite): Promise<void> {
-  expectDone(await run('apt-get', ['download', 'postgresql-server-dev-15'], { cwd: directory }));
+async function build(directory: string, { inputs, libraries }: RegressionSuite): Promise<void> {
+  expectSuccess(await run('apt-get', ['download', 'postgresql-server-dev-15'], { cwd: directory }));
   const headers = readdirSync(directory).find(name => name.startsWith('postgresql-server-dev-15')) ?? '';
-  expectDone(await run('dpkg-deb', ['-x', join(directory, headers), join(directory, 'headers')]));
+  expectSuccess(await run('dpkg-deb', ['-x', join(directory, headers), join(directory, 'headers')]));
   const include = join(directory, 'headers/usr/include/postgresql/15/server');
   const [from, to] = [join(inputs, 'regress.c'), join(libraries, 'regress.so')];
-  expectDone(await run('cc', ['-O1', '-fPIC', '-shared', '-w', '-I', include, '-I', inputs, '-o', to, from]));
+  expectSuccess(await run('cc', ['-O1', '-fPIC', '-shared', '-w', '-I', include, '-I', inputs, '-o', to, from]));
   for (const name of ['refint.so', 'autoinc.so']) copyFileSync(join(LIBRARIES, name), join(libraries, name));
 }

@@ -6,7 +6,7 @@ import pg from 'pg';
 export type Random = () => number;
 
 /** A problem that a client detected. The run continues, so that one report lists all problems. */
-export interface Finding {
+export interface SoakProblem {
   readonly client: number;
   readonly what: string;
 }
@@ -26,18 +26,18 @@ export class SoakClient {
   readonly #id: number;
   readonly #url: string;
   readonly #random: Random;
-  readonly #find: (finding: Finding) => void;
+  readonly #onProblem: (problem: SoakProblem) => void;
   #client: pg.Client | null = null;
   /** Number of acknowledged rows. */
   #rows = 0;
   #operations = 0;
   #counted = 0;
 
-  constructor(id: number, url: string, random: Random, find: (finding: Finding) => void) {
+  constructor(id: number, url: string, random: Random, onProblem: (problem: SoakProblem) => void) {
     this.#id = id;
     this.#url = url;
     this.#random = random;
-    this.#find = find;
+    this.#onProblem = onProblem;
   }
 
   get operations(): number {
@@ -62,24 +62,24 @@ export class SoakClient {
         this.#operations += 1;
       } catch (error) {
         const { code = '', message } = error as { code?: string; message: string };
-        this.#found(`${code} ${message}`);
-        await this.#leave();
+        this.#reportProblem(`${code} ${message}`);
+        await this.#disconnect();
       }
       await pause(this.#random() * 2 * thinkMs);
     }
-    await this.#leave();
+    await this.#disconnect();
   }
 
   async #connect(): Promise<pg.Client> {
     const client = new pg.Client({ connectionString: this.#url, application_name: `soak ${this.#id}` });
-    client.on('error', error => this.#found(`the connection ended: ${error.message}`));
+    client.on('error', error => this.#reportProblem(`the connection ended: ${error.message}`));
     await client.connect();
     await client.query(`SET work_mem = '${this.#workMem}'`);
     await client.query("SELECT set_config('soak.owner', $1, false)", [String(this.#id)]);
     return client;
   }
 
-  async #leave(): Promise<void> {
+  async #disconnect(): Promise<void> {
     const client = this.#client;
     this.#client = null;
     await client?.end().catch(() => undefined);
@@ -89,37 +89,37 @@ export class SoakClient {
     return `${1024 + this.#id}kB`;
   }
 
-  #found(what: string): void {
-    this.#find({ client: this.#id, what });
+  #reportProblem(what: string): void {
+    this.#onProblem({ client: this.#id, what });
   }
 
-  #check(what: string, seen: unknown, wanted: unknown): void {
-    if (JSON.stringify(seen) !== JSON.stringify(wanted)) this.#found(`${what}: ${JSON.stringify(seen)}, not ${JSON.stringify(wanted)}`);
+  #check(what: string, actual: unknown, expected: unknown): void {
+    if (JSON.stringify(actual) !== JSON.stringify(expected)) this.#reportProblem(`${what}: ${JSON.stringify(actual)}, not ${JSON.stringify(expected)}`);
   }
 
   async #step(client: pg.Client): Promise<void> {
-    const dice = this.#random();
-    if (dice < 0.35) return this.#readSettings(client);
-    if (dice < 0.6) return this.#prepared(client);
-    if (dice < 0.75) return this.#writeAndRead(client);
-    if (dice < 0.83) return this.#transaction(client);
-    if (dice < 0.9) return this.#count(client);
-    if (dice < 0.94) return this.#fail(client);
-    if (dice < 0.98) return this.#lock(client);
-    if (dice < 0.985) return this.#temporary(client);
-    if (dice < 0.99) return this.#sqlPrepared(client);
-    await this.#leave();
+    const roll = this.#random();
+    if (roll < 0.35) return this.#readSettings(client);
+    if (roll < 0.6) return this.#checkPreparedStatement(client);
+    if (roll < 0.75) return this.#writeAndRead(client);
+    if (roll < 0.83) return this.#checkRollback(client);
+    if (roll < 0.9) return this.#incrementCounter(client);
+    if (roll < 0.94) return this.#checkErrors(client);
+    if (roll < 0.98) return this.#checkAdvisoryLock(client);
+    if (roll < 0.985) return this.#checkTemporaryTable(client);
+    if (roll < 0.99) return this.#checkSqlPrepare(client);
+    await this.#disconnect();
   }
 
   async #readSettings(client: pg.Client): Promise<void> {
     const { rows } = await client.query(
       "SELECT current_setting('work_mem') AS mem, current_setting('soak.owner') AS owner, current_setting('application_name') AS name",
     );
-    this.#check('settings', rows, [{ mem: memory(1024 + this.#id), owner: String(this.#id), name: `soak ${this.#id}` }]);
+    this.#check('settings', rows, [{ mem: formatMemorySetting(1024 + this.#id), owner: String(this.#id), name: `soak ${this.#id}` }]);
   }
 
   /** All clients use the same statement name for different SQL. */
-  async #prepared(client: pg.Client): Promise<void> {
+  async #checkPreparedStatement(client: pg.Client): Promise<void> {
     const n = Math.floor(this.#random() * 1000);
     const { rows } = await client.query({ name: 'mine', text: `SELECT ${this.#id} AS owner, $1::int AS n`, values: [n] });
     this.#check('prepared statement', rows, [{ owner: this.#id, n }]);
@@ -132,7 +132,7 @@ export class SoakClient {
     this.#check('own rows', rows, [{ n: this.#rows, last: this.#rows - 1 }]);
   }
 
-  async #transaction(client: pg.Client): Promise<void> {
+  async #checkRollback(client: pg.Client): Promise<void> {
     await client.query('BEGIN');
     await client.query("SET LOCAL work_mem = '99MB'");
     await client.query("SET soak.owner = 'nobody'");
@@ -143,7 +143,7 @@ export class SoakClient {
   }
 
   /** Increments a counter with a separate read and write under an advisory lock. If the lock fails to exclude other clients, updates are lost. */
-  async #count(client: pg.Client): Promise<void> {
+  async #incrementCounter(client: pg.Client): Promise<void> {
     await client.query('BEGIN');
     await client.query('SELECT pg_advisory_xact_lock(1000000 + $1)', [this.counter]);
     const { rows } = await client.query('SELECT value FROM soak_counters WHERE id = $1', [this.counter]);
@@ -152,7 +152,7 @@ export class SoakClient {
     this.#counted += 1;
   }
 
-  async #fail(client: pg.Client): Promise<void> {
+  async #checkErrors(client: pg.Client): Promise<void> {
     const code = await client.query('SELECT 1 / $1::int', [0]).then(
       () => 'no error',
       (error: { code: string }) => error.code,
@@ -166,20 +166,20 @@ export class SoakClient {
     );
   }
 
-  async #lock(client: pg.Client): Promise<void> {
+  async #checkAdvisoryLock(client: pg.Client): Promise<void> {
     const got = await client.query('SELECT pg_try_advisory_lock($1) AS got', [this.#id]);
     this.#check('own lock', got.rows, [{ got: true }]);
     const released = await client.query('SELECT pg_advisory_unlock($1) AS released', [this.#id]);
     this.#check('own unlock', released.rows, [{ released: true }]);
   }
 
-  async #temporary(client: pg.Client): Promise<void> {
+  async #checkTemporaryTable(client: pg.Client): Promise<void> {
     await client.query(`CREATE TEMP TABLE mine AS SELECT ${this.#id} AS owner`);
     this.#check('temporary table', (await client.query('SELECT owner FROM mine')).rows, [{ owner: this.#id }]);
     await client.query('DISCARD TEMP');
   }
 
-  async #sqlPrepared(client: pg.Client): Promise<void> {
+  async #checkSqlPrepare(client: pg.Client): Promise<void> {
     await client.query(`PREPARE own AS SELECT ${this.#id} AS owner`);
     this.#check('EXECUTE', (await client.query('EXECUTE own')).rows, [{ owner: this.#id }]);
     await client.query('DEALLOCATE own');
@@ -187,6 +187,6 @@ export class SoakClient {
 }
 
 /** Formats a size in kB the way PostgreSQL shows a memory setting. */
-function memory(kilobytes: number): string {
+function formatMemorySetting(kilobytes: number): string {
   return kilobytes % 1024 === 0 ? `${kilobytes / 1024}MB` : `${kilobytes}kB`;
 }

@@ -4,10 +4,10 @@
 
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
-import { Cluster } from '../support/cluster.ts';
+import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
-import { COUNTERS, type Finding, SCHEMA, SoakClient } from './client.ts';
-import { slowReader } from './slow-reader.ts';
+import { COUNTERS, type SoakProblem, SCHEMA, SoakClient } from './client.ts';
+import { runSlowReader } from './slow-reader.ts';
 
 const { values } = parseArgs({
   options: {
@@ -29,13 +29,13 @@ const [minutes, count, poolSize, thinkMs, seed] = [
 /** The proxy's memory may grow this much between the second and last third of the run. Less than this is normal heap variation rather than a leak. */
 const ALLOWED_GROWTH_BYTES = 48 * 1024 * 1024;
 const SAMPLE_MS = 2_000;
-const SHOWN_FINDINGS = 20;
+const MAX_SHOWN_PROBLEMS = 20;
 
-const say = (text: string): void => void process.stdout.write(`${text}\n`);
+const print = (text: string): void => void process.stdout.write(`${text}\n`);
 const megabytes = (bytes: number): string => `${(bytes / 1_048_576).toFixed(1)} MB`;
 
 /** The mulberry32 generator. */
-function generator(start: number): () => number {
+function seededRandom(start: number): () => number {
   let a = start;
   return () => {
     a = (a + 0x6d2b79f5) | 0;
@@ -46,7 +46,7 @@ function generator(start: number): () => number {
 }
 
 /** Returns a process's anonymous resident memory in bytes, which excludes shared pages. */
-function memoryOf(pid: number): number {
+function readPrivateMemory(pid: number): number {
   const [, kilobytes] = /RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, 'utf8')) ?? [];
   return Number(kilobytes) * 1024;
 }
@@ -55,9 +55,9 @@ const median = (numbers: readonly number[]): number => [...numbers].sort((a, b) 
 
 async function main(): Promise<boolean> {
   process.env['UNDERSTUDY_PROXY_POOL_SIZE'] = String(poolSize);
-  const cluster = await Cluster.start('--replicas', '2');
+  const cluster = await TestCluster.start('--replicas', '2');
   try {
-    const findings: Finding[] = [];
+    const problems: SoakProblem[] = [];
     const admin = cluster.client();
     await admin.connect();
     await admin.query(SCHEMA);
@@ -65,51 +65,51 @@ async function main(): Promise<boolean> {
     if (proxy === null) throw new Error('no proxy runs');
     const clients = Array.from(
       { length: count },
-      (_, i) => new SoakClient(i, cluster.url, generator(seed * 100_003 + i), f => findings.push(f)),
+      (_, i) => new SoakClient(i, cluster.url, seededRandom(seed * 100_003 + i), f => problems.push(f)),
     );
-    say(`${count} clients, at most ${poolSize} connections to each server, ${minutes} minutes, seed ${seed}`);
+    print(`${count} clients, at most ${poolSize} connections to each server, ${minutes} minutes, seed ${seed}`);
     const endMs = performance.now() + minutes * 60_000;
     const samples: number[] = [];
-    const sampling = setInterval(() => samples.push(memoryOf(proxy)), SAMPLE_MS);
+    const sampling = setInterval(() => samples.push(readPrivateMemory(proxy)), SAMPLE_MS);
     await Promise.all(clients.map(client => client.run(endMs, thinkMs)));
     clearInterval(sampling);
     const operations = clients.reduce((sum, client) => sum + client.operations, 0);
-    await audit(cluster, clients, findings);
+    await checkFinalState(cluster, clients, problems);
 
     const third = Math.floor(samples.length / 3);
     const [early, late] = [median(samples.slice(third, 2 * third)), median(samples.slice(-third))];
-    const slow = await slowReader(cluster.url, () => memoryOf(proxy));
-    say(`operations: ${operations}, findings: ${findings.length}`);
-    for (const finding of findings.slice(0, SHOWN_FINDINGS)) say(`  client ${finding.client}: ${finding.what}`);
-    say(`memory of the proxy, second third of the run to last third: ${megabytes(early)} to ${megabytes(late)}`);
-    say(
+    const slow = await runSlowReader(cluster.url, () => readPrivateMemory(proxy));
+    print(`operations: ${operations}, findings: ${problems.length}`);
+    for (const problem of problems.slice(0, MAX_SHOWN_PROBLEMS)) print(`  client ${problem.client}: ${problem.what}`);
+    print(`memory of the proxy, second third of the run to last third: ${megabytes(early)} to ${megabytes(late)}`);
+    print(
       `a reader that stops in a result of ${megabytes(slow.resultBytes)} costs ${megabytes(slow.costBytes)}, and then got all of it: ${slow.complete}`,
     );
     await admin.end();
-    return findings.length === 0 && late - early < ALLOWED_GROWTH_BYTES && slow.costBytes < 10 * 1024 * 1024 && slow.complete;
+    return problems.length === 0 && late - early < ALLOWED_GROWTH_BYTES && slow.costBytes < 10 * 1024 * 1024 && slow.complete;
   } finally {
     await cluster.destroy();
   }
 }
 
 /** Checks the counters, and that no lock or open transaction remains after all clients have disconnected. */
-async function audit(cluster: Cluster, clients: readonly SoakClient[], findings: Finding[]): Promise<void> {
+async function checkFinalState(cluster: TestCluster, clients: readonly SoakClient[], problems: SoakProblem[]): Promise<void> {
   const admin = cluster.client();
   await admin.connect();
-  const check = (what: string, seen: unknown, wanted: unknown): void => {
-    if (JSON.stringify(seen) !== JSON.stringify(wanted)) findings.push({ client: -1, what: `${what}: ${JSON.stringify(seen)}` });
+  const check = (what: string, actual: unknown, expected: unknown): void => {
+    if (JSON.stringify(actual) !== JSON.stringify(expected)) problems.push({ client: -1, what: `${what}: ${JSON.stringify(actual)}` });
   };
-  const wanted = Array.from({ length: COUNTERS }, (_, id) => clients.filter(c => c.counter === id).reduce((sum, c) => sum + c.counted, 0));
+  const expected = Array.from({ length: COUNTERS }, (_, id) => clients.filter(c => c.counter === id).reduce((sum, c) => sum + c.counted, 0));
   const { rows } = await admin.query('SELECT value::int FROM soak_counters ORDER BY id');
   check(
     'counters',
     rows.map(row => row.value),
-    wanted,
+    expected,
   );
   await until('the last locks go', async () => {
     const locks = await admin.query("/* understudy:primary */ SELECT 1 FROM pg_locks WHERE locktype = 'advisory'");
     return locks.rows.length === 0 ? true : null;
-  }).catch((error: Error) => findings.push({ client: -1, what: error.message }));
+  }).catch((error: Error) => problems.push({ client: -1, what: error.message }));
   const left = await admin.query(
     "/* understudy:primary */ SELECT count(*)::int AS n FROM pg_stat_activity WHERE state LIKE 'idle in transaction%' AND usename = 'postgres'",
   );

@@ -7,7 +7,7 @@ const ROWS = 1_000;
 /** How long the client stops reading. */
 const STOPPED_MS = 10_000;
 
-export interface SlowReading {
+export interface SlowReaderResult {
   readonly resultBytes: number;
   /** The proxy's peak memory growth while the client was not reading. */
   readonly costBytes: number;
@@ -17,7 +17,7 @@ export interface SlowReading {
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
 /** Queries a large result, stops reading for a while, and then reads the rest. */
-export async function slowReader(url: string, memory: () => number): Promise<SlowReading> {
+export async function runSlowReader(url: string, memory: () => number): Promise<SlowReaderResult> {
   const client = new pg.Client({ connectionString: url });
   await client.connect();
   await client.query('SELECT 1');
@@ -36,13 +36,13 @@ export async function slowReader(url: string, memory: () => number): Promise<Slo
   client.query(query);
   await pause(50);
   stream.pause();
-  let most = before;
+  let peak = before;
   for (let waited = 0; waited < STOPPED_MS; waited += 250) {
     await pause(250);
-    most = Math.max(most, memory());
+    peak = Math.max(peak, memory());
   }
   stream.resume();
   await done;
   await client.end();
-  return { resultBytes: ROW_BYTES * ROWS, costBytes: most - before, complete: bytes === ROW_BYTES * ROWS };
+  return { resultBytes: ROW_BYTES * ROWS, costBytes: peak - before, complete: bytes === ROW_BYTES * ROWS };
 }

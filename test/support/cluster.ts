@@ -7,22 +7,22 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type Outcome, run } from './program.ts';
+import { type ProcessResult, run } from './program.ts';
 import { untilStatus } from './wait.ts';
 import { freePort } from './free-port.ts';
 import { reportMissing } from './requirements.ts';
 
-export const BIN: string = fileURLToPath(new URL('../../packages/server/bin/understudy.mjs', import.meta.url));
+export const UNDERSTUDY_BIN: string = fileURLToPath(new URL('../../packages/server/bin/understudy.mjs', import.meta.url));
 
 /** A cluster that is operated as a user would operate it: through the command line, with its own data directory and free ports. */
-export class Cluster {
+export class TestCluster {
   readonly parent: string;
   readonly data: string;
   readonly port: number;
   readonly httpPort: number;
   readonly memberPort: number;
   /** Path of the command. A benchmark may point this at another checkout. */
-  bin: string = BIN;
+  bin: string = UNDERSTUDY_BIN;
   #url = '';
   #isMounted = false;
 
@@ -35,12 +35,12 @@ export class Cluster {
   }
 
   /** Creates the temporary directory and picks ports, without starting anything. */
-  static async prepare(): Promise<Cluster> {
-    return new Cluster([await freePort(), await freePort(), await freePort()]);
+  static async prepare(): Promise<TestCluster> {
+    return new TestCluster([await freePort(), await freePort(), await freePort()]);
   }
 
-  static async start(...options: string[]): Promise<Cluster> {
-    const cluster = await Cluster.prepare();
+  static async start(...options: string[]): Promise<TestCluster> {
+    const cluster = await TestCluster.prepare();
     const outcome = await cluster.up(...options);
     if (outcome.code !== 0) throw new Error(`up ended with ${outcome.code}: ${outcome.stderr}`);
     return cluster;
@@ -60,13 +60,13 @@ export class Cluster {
   }
 
   /** Runs `understudy <args> --data …`. Arguments after `--` stay at the end. */
-  command(...args: string[]): Promise<Outcome> {
+  command(...args: string[]): Promise<ProcessResult> {
     const end = args.includes('--') ? args.indexOf('--') : args.length;
     const all = [this.bin, ...args.slice(0, end), '--data', this.data, ...args.slice(end)];
     return run(process.execPath, all, { cwd: this.parent, env: this.#environment(args) });
   }
 
-  async up(...options: string[]): Promise<Outcome> {
+  async up(...options: string[]): Promise<ProcessResult> {
     const outcome = await this.command(
       'up',
       '--detach',
@@ -87,12 +87,12 @@ export class Cluster {
   }
 
   /** Waits for a status that satisfies `matches`, and returns it. */
-  async whenStatus(what: string, fits: (status: StatusDocument) => boolean, limitMs?: number): Promise<StatusDocument> {
-    return untilStatus(what, fits, [() => this.status()], limitMs);
+  async waitForStatus(description: string, matches: (status: StatusDocument) => boolean, timeoutMs?: number): Promise<StatusDocument> {
+    return untilStatus(description, matches, [() => this.status()], timeoutMs);
   }
 
-  whenHealthy(limitMs?: number): Promise<StatusDocument> {
-    return this.whenStatus('a healthy status', status => status.verdict === 'healthy', limitMs);
+  waitUntilHealthy(timeoutMs?: number): Promise<StatusDocument> {
+    return this.waitForStatus('a healthy status', status => status.verdict === 'healthy', timeoutMs);
   }
 
   client(): pg.Client {

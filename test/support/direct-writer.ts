@@ -24,7 +24,7 @@ export class DirectWriter {
 
   /** Creates the table, then starts writing. */
   async start(): Promise<void> {
-    await this.#on(this.#ports[0]!, client => client.query('create table ledger(n int primary key)'));
+    await this.#withClient(this.#ports[0]!, client => client.query('create table ledger(n int primary key)'));
     this.#done = this.#run();
   }
 
@@ -34,20 +34,20 @@ export class DirectWriter {
   }
 
   /** Waits until `count` more rows have been acknowledged. */
-  async writes(count: number): Promise<void> {
+  async waitForWrites(count: number): Promise<void> {
     const goal = this.acknowledged.length + count;
     await until(`${count} rows more`, () => (this.acknowledged.length >= goal ? true : null), 60_000);
   }
 
   /** Returns the acknowledged rows that are missing on the server at this port. */
-  async lostAt(port: number): Promise<number[]> {
+  async findLostRows(port: number): Promise<number[]> {
     const acknowledged = [...this.acknowledged];
-    const { rows } = await this.#on(port, client => client.query<{ n: number }>('select n from ledger'));
-    const there = new Set(rows.map(({ n }) => n));
-    return acknowledged.filter(n => !there.has(n));
+    const { rows } = await this.#withClient(port, client => client.query<{ n: number }>('select n from ledger'));
+    const stored = new Set(rows.map(({ n }) => n));
+    return acknowledged.filter(n => !stored.has(n));
   }
 
-  async #on<T>(port: number, use: (client: pg.Client) => Promise<T>): Promise<T> {
+  async #withClient<T>(port: number, use: (client: pg.Client) => Promise<T>): Promise<T> {
     const client = new pg.Client({ ...this.#login, port });
     client.on('error', () => undefined);
     try {
@@ -60,7 +60,7 @@ export class DirectWriter {
 
   async #run(): Promise<void> {
     for (let turn = 0; !this.#stopped; turn++) {
-      await this.#on(this.#ports[turn % this.#ports.length]!, client => this.#write(client)).catch((error: Error) =>
+      await this.#withClient(this.#ports[turn % this.#ports.length]!, client => this.#write(client)).catch((error: Error) =>
         this.errors.push(error.message),
       );
       await pause(PACE_MS);

@@ -9,15 +9,15 @@ const END = 32_000;
 const STRIDE = 8;
 
 /** Reservations are held until this process exits. */
-const held: Server[] = [];
+const reservations: Server[] = [];
 
 /** Returns a free port. It and the seven ports after it are reserved against other tests for the lifetime of this process. Throws if none is free. */
 export async function freePort(): Promise<number> {
-  const places = (END - FIRST) / STRIDE;
-  for (let i = 0; i < places; i++) {
-    const port = FIRST + ((process.pid + i) % places) * STRIDE;
+  const slots = (END - FIRST) / STRIDE;
+  for (let i = 0; i < slots; i++) {
+    const port = FIRST + ((process.pid + i) % slots) * STRIDE;
     if (!(await reserve(port))) continue;
-    const probe = await listening({ port, host: '127.0.0.1' });
+    const probe = await tryListen({ port, host: '127.0.0.1' });
     if (probe === null) continue;
     await new Promise(resolve => probe.close(resolve));
     return port;
@@ -28,16 +28,16 @@ export async function freePort(): Promise<number> {
 /** Reserves a port with a socket in Linux's abstract namespace, which disappears when the process exits. On other systems nothing is reserved, and only the port itself is checked. */
 async function reserve(port: number): Promise<boolean> {
   if (process.platform !== 'linux') return true;
-  const place = await listening({ path: `\0understudy-test-port-${port}` });
-  if (place === null) return false;
-  held.push(place.unref());
+  const reservation = await tryListen({ path: `\0understudy-test-port-${port}` });
+  if (reservation === null) return false;
+  reservations.push(reservation.unref());
   return true;
 }
 
-function listening(at: { port: number; host: string } | { path: string }): Promise<Server | null> {
+function tryListen(address: { port: number; host: string } | { path: string }): Promise<Server | null> {
   return new Promise(resolve => {
     const server = createServer();
     server.once('error', () => resolve(null));
-    server.listen(at, () => resolve(server));
+    server.listen(address, () => resolve(server));
   });
 }

@@ -12,7 +12,7 @@ import { DEBIAN_BIN } from './requirements.ts';
 export const PASSWORD = 'chosen by the operator';
 
 /** A server set up the way a DBA would: with initdb or pg_basebackup, edited configuration files, and pg_ctl. */
-export interface HandMadeServer {
+export interface UnmanagedServer {
   readonly name: string;
   readonly port: number;
   readonly data: string;
@@ -27,7 +27,7 @@ host  replication copier 127.0.0.1/32 scram-sha-256
 `;
 
 /** A primary with streaming replicas that Understudy does not manage. */
-export class HandMadeCluster {
+export class UnmanagedCluster {
   readonly directory: string;
   readonly #account: Account | null;
 
@@ -37,12 +37,12 @@ export class HandMadeCluster {
     chmodSync(this.directory, 0o755);
   }
 
-  static async prepare(): Promise<HandMadeCluster> {
-    return new HandMadeCluster(await chooseAccount());
+  static async prepare(): Promise<UnmanagedCluster> {
+    return new UnmanagedCluster(await chooseAccount());
   }
 
-  async primary(name: string, layout: 'debian' | 'plain' = 'debian'): Promise<HandMadeServer> {
-    const server = await this.#place(name, layout);
+  async primary(name: string, layout: 'debian' | 'plain' = 'debian'): Promise<UnmanagedServer> {
+    const server = await this.#allocate(name, layout);
     this.#run(
       'initdb',
       '-D',
@@ -68,8 +68,8 @@ export class HandMadeCluster {
   }
 
   /** Clones and starts a replica, with its own replication slot on the primary. */
-  async replica(name: string, primary: HandMadeServer, layout: 'debian' | 'plain'): Promise<HandMadeServer> {
-    const server = await this.#place(name, layout);
+  async replica(name: string, primary: UnmanagedServer, layout: 'debian' | 'plain'): Promise<UnmanagedServer> {
+    const server = await this.#allocate(name, layout);
     await this.asSuperuser(primary, client => client.query('select pg_create_physical_replication_slot($1)', [name]));
     const source = `host=127.0.0.1 port=${primary.port} user=copier password='${PASSWORD}' application_name=${name}`;
     this.#run('pg_basebackup', '-D', server.data, '-d', source, '-R', '--slot', name, '--checkpoint=fast', '--no-sync');
@@ -78,17 +78,17 @@ export class HandMadeCluster {
     return server;
   }
 
-  start({ data, config, port }: HandMadeServer): void {
+  start({ data, config, port }: UnmanagedServer): void {
     const options = `-c config_file=${join(config, 'postgresql.conf')} -p ${port}`;
     this.#run('pg_ctl', 'start', '-w', '-D', data, '-o', options, '-l', `${data}.log`);
   }
 
-  stop({ data }: HandMadeServer): void {
+  stop({ data }: UnmanagedServer): void {
     this.#run('pg_ctl', 'stop', '-w', '-m', 'fast', '-D', data);
   }
 
   /** Connects with peer authentication, as the operating system user postgres. */
-  async asSuperuser<T>({ config, port }: HandMadeServer, use: (client: pg.Client) => Promise<T>): Promise<T> {
+  async asSuperuser<T>({ config, port }: UnmanagedServer, use: (client: pg.Client) => Promise<T>): Promise<T> {
     const gid = process.getegid!();
     const client = new pg.Client({ host: dirname(config), port, user: 'postgres', database: 'postgres' });
     if (this.#account) {
@@ -109,7 +109,7 @@ export class HandMadeCluster {
     }
   }
 
-  pid({ data }: HandMadeServer): number {
+  pid({ data }: UnmanagedServer): number {
     return Number(readFileSync(join(data, 'postmaster.pid'), 'utf8').split('\n')[0]);
   }
 
@@ -117,44 +117,44 @@ export class HandMadeCluster {
     rmSync(this.directory, { recursive: true, force: true });
   }
 
-  async #place(name: string, layout: 'debian' | 'plain'): Promise<HandMadeServer> {
+  async #allocate(name: string, layout: 'debian' | 'plain'): Promise<UnmanagedServer> {
     const home = join(this.directory, name);
     const data = join(home, 'data');
     const config = layout === 'debian' ? join(home, 'etc') : data;
     mkdirSync(home);
-    this.#give(home);
+    this.#chown(home);
     return { name, port: await freePort(), data, config };
   }
 
-  #configure({ data, config }: HandMadeServer, settings: string): void {
-    const isApart = config !== data;
-    if (isApart) {
+  #configure({ data, config }: UnmanagedServer, settings: string): void {
+    const isSeparate = config !== data;
+    if (isSeparate) {
       mkdirSync(config);
-      this.#give(config);
+      this.#chown(config);
       rmSync(join(data, 'pg_hba.conf'), { force: true });
       this.#write(join(config, 'start.conf'), '# auto, manual or disabled\nauto\n');
     }
-    const files = isApart ? `data_directory = '${data}'\nhba_file = '${config}/pg_hba.conf'\nident_file = '${config}/pg_ident.conf'\n` : '';
+    const files = isSeparate ? `data_directory = '${data}'\nhba_file = '${config}/pg_hba.conf'\nident_file = '${config}/pg_ident.conf'\n` : '';
     const common = `listen_addresses = 'localhost, 127.0.0.1'\nunix_socket_directories = '${dirname(config)}'\nwal_level = replica\n`;
     this.#write(join(config, 'postgresql.conf'), `${files}${common}${settings}`);
     this.#write(join(config, 'pg_hba.conf'), HBA);
     this.#write(join(config, 'pg_ident.conf'), '');
-    if (isApart) rmSync(join(data, 'postgresql.conf'), { force: true });
+    if (isSeparate) rmSync(join(data, 'postgresql.conf'), { force: true });
   }
 
   #write(path: string, text: string): void {
     writeFileSync(`${path}.new`, text, { mode: 0o640 });
-    this.#give(`${path}.new`);
+    this.#chown(`${path}.new`);
     renameSync(`${path}.new`, path);
   }
 
-  #give(path: string): void {
+  #chown(path: string): void {
     if (this.#account) chownSync(path, this.#account.uid, this.#account.gid);
   }
 
   #run(program: string, ...args: string[]): void {
-    const as = this.#account ? { uid: this.#account.uid, gid: this.#account.gid } : {};
-    const done = spawnSync(join(DEBIAN_BIN, program), args, { ...as, cwd: '/', encoding: 'utf8', stdio: ['ignore', 'ignore', 'pipe'] });
-    if (done.status !== 0) throw new Error(`${program} ended with ${done.status}: ${done.stderr}`);
+    const credentials = this.#account ? { uid: this.#account.uid, gid: this.#account.gid } : {};
+    const result = spawnSync(join(DEBIAN_BIN, program), args, { ...credentials, cwd: '/', encoding: 'utf8', stdio: ['ignore', 'ignore', 'pipe'] });
+    if (result.status !== 0) throw new Error(`${program} ended with ${result.status}: ${result.stderr}`);
   }
 }

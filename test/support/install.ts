@@ -5,10 +5,10 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 /** Runs `npm ci` in a directory that has its own lock file. Does nothing if that lock file is already installed. */
-export function installLocked(directory: string): void {
+export function installFromLockFile(directory: string): void {
   const lock = readFileSync(join(directory, 'package-lock.json'), 'utf8');
-  const mark = join(directory, 'node_modules', '.understudy-lock');
-  if (existsSync(mark) && readFileSync(mark, 'utf8') === lock) return;
+  const marker = join(directory, 'node_modules', '.understudy-lock');
+  if (existsSync(marker) && readFileSync(marker, 'utf8') === lock) return;
   execFileSync('npm', ['ci', '--ignore-scripts', '--no-audit', '--no-fund', '--prefer-offline'], { cwd: directory, stdio: 'pipe' });
-  writeFileSync(mark, lock);
+  writeFileSync(marker, lock);
 }

@@ -6,9 +6,9 @@ import { join } from 'node:path';
 import { stringify } from 'yaml';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { createAuthority, issueMachineCertificate } from '../../packages/server/src/certificates/authority.ts';
-import { createSecrets, type Secrets } from '../../packages/server/src/supervisor/secrets.ts';
-import { BIN } from './cluster.ts';
-import { type Outcome, outcomeOf, run } from './program.ts';
+import { createSecrets, type ClusterSecrets } from '../../packages/server/src/supervisor/secrets.ts';
+import { UNDERSTUDY_BIN } from './cluster.ts';
+import { type ProcessResult, waitForExit, run } from './program.ts';
 import { untilStatus } from './wait.ts';
 import { freePort } from './free-port.ts';
 
@@ -19,11 +19,11 @@ export class MemberService {
   readonly data: string;
   readonly port: number;
   readonly #httpPort: number;
-  readonly #secrets: Secrets;
+  readonly #secrets: ClusterSecrets;
   #service: ChildProcess | null = null;
-  #ended: Promise<Outcome> | null = null;
+  #ended: Promise<ProcessResult> | null = null;
 
-  constructor(options: { name: string; file: string; data: string; port: number; httpPort: number; secrets: Secrets }) {
+  constructor(options: { name: string; file: string; data: string; port: number; httpPort: number; secrets: ClusterSecrets }) {
     this.name = options.name;
     this.file = options.file;
     this.data = options.data;
@@ -33,28 +33,28 @@ export class MemberService {
   }
 
   /** The cluster's secrets, including the superuser password and the API token. */
-  get secrets(): Secrets {
+  get secrets(): ClusterSecrets {
     return this.#secrets;
   }
 
-  get ended(): Promise<Outcome> | null {
+  get ended(): Promise<ProcessResult> | null {
     return this.#ended;
   }
 
-  adopt(args: readonly string[] = [], env: NodeJS.ProcessEnv = {}): Promise<Outcome> {
-    return run(process.execPath, this.#adoption(args), { env: { NO_COLOR: '1', ...env } });
+  adopt(args: readonly string[] = [], env: NodeJS.ProcessEnv = {}): Promise<ProcessResult> {
+    return run(process.execPath, this.#adoptArgs(args), { env: { NO_COLOR: '1', ...env } });
   }
 
   /** Starts an adoption and kills it as soon as it prints its first output. */
-  async adoptCutOff(): Promise<void> {
-    const child = spawn(process.execPath, this.#adoption([]));
+  async adoptInterrupted(): Promise<void> {
+    const child = spawn(process.execPath, this.#adoptArgs([]));
     child.stderr.once('data', () => child.kill('SIGKILL'));
-    await outcomeOf(child, '', 60_000);
+    await waitForExit(child, '', 60_000);
   }
 
   start(): void {
-    this.#service = spawn(process.execPath, [BIN, 'member', '--config', this.file], { env: { ...process.env, NO_COLOR: '1' } });
-    this.#ended = outcomeOf(this.#service, '', 600_000);
+    this.#service = spawn(process.execPath, [UNDERSTUDY_BIN, 'member', '--config', this.file], { env: { ...process.env, NO_COLOR: '1' } });
+    this.#ended = waitForExit(this.#service, '', 600_000);
   }
 
   async stop(): Promise<void> {
@@ -64,34 +64,34 @@ export class MemberService {
   }
 
   /** Runs a command against this member's HTTP API. */
-  operate(...args: string[]): Promise<Outcome> {
+  operate(...args: string[]): Promise<ProcessResult> {
     const env = { NO_COLOR: '1', UNDERSTUDY_TOKEN: this.#secrets.token };
-    return run(process.execPath, [BIN, ...args, '--url', `http://127.0.0.1:${this.#httpPort}`], { env });
+    return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--url', `http://127.0.0.1:${this.#httpPort}`], { env });
   }
 
   /** Waits until the status that this member reports satisfies `matches`. */
-  whenStatus(what: string, fits: (status: StatusDocument) => boolean): Promise<StatusDocument> {
-    const ask = async (): Promise<StatusDocument> => {
-      const answer = await fetch(`http://127.0.0.1:${this.#httpPort}/status`);
-      if (!answer.ok) throw new Error(`the status was answered with ${answer.status}`);
-      return (await answer.json()) as StatusDocument;
+  waitForStatus(description: string, matches: (status: StatusDocument) => boolean): Promise<StatusDocument> {
+    const fetchStatus = async (): Promise<StatusDocument> => {
+      const response = await fetch(`http://127.0.0.1:${this.#httpPort}/status`);
+      if (!response.ok) throw new Error(`the status was answered with ${response.status}`);
+      return (await response.json()) as StatusDocument;
     };
-    return untilStatus(what, fits, [ask]);
+    return untilStatus(description, matches, [fetchStatus]);
   }
 
-  #adoption(args: readonly string[]): string[] {
-    return [BIN, 'adopt', '--config', this.file, '--pgdata', this.data, ...args];
+  #adoptArgs(args: readonly string[]): string[] {
+    return [UNDERSTUDY_BIN, 'adopt', '--config', this.file, '--pgdata', this.data, ...args];
   }
 }
 
 type Programs = { readonly provider: 'embedded' } | { readonly provider: 'system'; readonly binDir: string };
 
 /** Writes configuration files for members that all run on this machine. They resemble those of `understudy init`, by default without certificates. */
-export class MemberServices {
+export class MemberServiceFactory {
   readonly #directory: string;
   readonly #etcd: readonly string[];
   readonly #programs: Programs;
-  readonly #secrets: Secrets;
+  readonly #secrets: ClusterSecrets;
 
   #machineTls: object | null = null;
 
@@ -115,7 +115,7 @@ export class MemberServices {
   }
 
   /** Writes a member's configuration file. `server` is an existing server to adopt, or null if Understudy should create one. `overrides` adds to or replaces the default settings. */
-  async write(name: string, server: { readonly data: string; readonly port: number } | null, more: object = {}): Promise<MemberService> {
+  async write(name: string, server: { readonly data: string; readonly port: number } | null, overrides: object = {}): Promise<MemberService> {
     const home = join(this.#directory, name);
     mkdirSync(home, { mode: 0o755 });
     const [httpPort, port] = [await freePort(), server?.port ?? (await freePort())];
@@ -133,7 +133,7 @@ export class MemberServices {
       ...this.#programs,
       ...(this.#machineTls ? { machineTls: this.#machineTls } : {}),
       postgres: { work_mem: '5MB' },
-      ...more,
+      ...overrides,
     };
     writeFileSync(file, stringify(settings));
     return new MemberService({ name, file, data, port, httpPort, secrets: this.#secrets });

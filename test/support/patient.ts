@@ -2,18 +2,18 @@
 
 import { afterAll, beforeAll, vi } from 'vitest';
 import type { FailoverConfig } from '../../packages/core/src/cluster/config.ts';
-import { environmentName } from '../../packages/server/src/settings/environment.ts';
+import { toEnvironmentVariable } from '../../packages/server/src/settings/environment.ts';
 
-const PATIENT: Partial<FailoverConfig> = { leaseMs: 4000, hangTimeoutMs: 10_000, streamVetoMs: 4000, electionTimeoutMs: 6000 };
+const RELAXED_TIMEOUTS: Partial<FailoverConfig> = { leaseMs: 4000, hangTimeoutMs: 10_000, streamVetoMs: 4000, electionTimeoutMs: 6000 };
 
 /**
  * Makes the clusters of the calling test file tolerate a process that stalls for a second or two, as happens on a busy machine. With the default timeouts such a stall can start a new term, make a primary without replicas stop itself, or get a killed primary restarted instead of replaced. A server that exits is still detected immediately.
  *
  * The timeouts are set in the environment, which overrides understudy.yaml. Call this before the hook that starts a cluster.
  */
-export function usePatientClusters(own: Partial<FailoverConfig> = {}): void {
+export function useRelaxedTimeouts(overrides: Partial<FailoverConfig> = {}): void {
   beforeAll(() => {
-    for (const [key, value] of Object.entries({ ...PATIENT, ...own })) vi.stubEnv(environmentName(`failover.${key}`), String(value));
+    for (const [key, value] of Object.entries({ ...RELAXED_TIMEOUTS, ...overrides })) vi.stubEnv(toEnvironmentVariable(`failover.${key}`), String(value));
   });
   afterAll(() => {
     vi.unstubAllEnvs();

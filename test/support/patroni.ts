@@ -6,14 +6,14 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { PATRONI_DEFAULTS, patroniConfig, type PatroniNode } from '../../bench/failover/patroni-config.ts';
 import { type Account, chooseAccount } from '../../packages/server/src/postgres/account.ts';
-import { serverProcesses } from '../../packages/server/src/postgres/processes.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
 import { signalAll } from './freeze.ts';
-import { type Outcome, run } from './program.ts';
+import { type ProcessResult, run } from './program.ts';
 import { until } from './wait.ts';
 import { freePort } from './free-port.ts';
 
 /** A short loop makes Patroni react quickly. The default lock timeout stays, so that a busy machine does not make it fail over. */
-const TIMES = { ...PATRONI_DEFAULTS, loopWait: 1 };
+const TIMINGS = { ...PATRONI_DEFAULTS, loopWait: 1 };
 
 interface Node extends PatroniNode {
   agent: ChildProcess;
@@ -29,7 +29,7 @@ export class PatroniCluster {
   private constructor(account: Account | null) {
     this.directory = mkdtempSync(join(tmpdir(), 'understudy-patroni-'));
     this.#account = account;
-    this.#give(this.directory);
+    this.#chown(this.directory);
   }
 
   /** Starts the nodes in order, and returns when the last one is running or streaming. `etcd` is host:port. */
@@ -37,19 +37,19 @@ export class PatroniCluster {
     const cluster = new PatroniCluster(await chooseAccount());
     for (const name of names) {
       await cluster.#add(etcd, name);
-      await cluster.whenState(name, /^(running|streaming)$/);
+      await cluster.waitForState(name, /^(running|streaming)$/);
     }
     return cluster;
   }
 
   /** Waits until the member's REST API reports a state that matches. */
-  async whenState(name: string, state: RegExp): Promise<void> {
+  async waitForState(name: string, state: RegExp): Promise<void> {
     const node = this.nodes.find(each => each.name === name)!;
     await until(
       `${name} in ${state}`,
       async () => {
-        const answer = await fetch(`http://127.0.0.1:${node.restPort}/cluster`).catch(() => null);
-        const { members } = answer?.ok ? ((await answer.json()) as { members: { name: string; state: string }[] }) : { members: [] };
+        const response = await fetch(`http://127.0.0.1:${node.restPort}/cluster`).catch(() => null);
+        const { members } = response?.ok ? ((await response.json()) as { members: { name: string; state: string }[] }) : { members: [] };
         return state.test(members.find(member => member.name === name)?.state ?? '') ? true : null;
       },
       60_000,
@@ -57,7 +57,7 @@ export class PatroniCluster {
   }
 
   /** Runs patronictl with the configuration of the first node. */
-  control(...args: string[]): Promise<Outcome> {
+  patronictl(...args: string[]): Promise<ProcessResult> {
     return run('patronictl', ['-c', this.nodes[0]!.file, ...args], { env: { LC_ALL: 'C.UTF-8' } });
   }
 
@@ -76,7 +76,7 @@ export class PatroniCluster {
   async remove(): Promise<void> {
     for (const { agent, directory } of this.nodes) {
       agent.kill('SIGKILL');
-      for (const { pid } of await serverProcesses(join(directory, 'data'))) signalAll([pid], 'SIGKILL');
+      for (const { pid } of await listServerProcesses(join(directory, 'data'))) signalAll([pid], 'SIGKILL');
     }
     rmSync(this.directory, { recursive: true, force: true, maxRetries: 5 });
   }
@@ -84,18 +84,18 @@ export class PatroniCluster {
   async #add(etcd: string, name: string): Promise<void> {
     const directory = join(this.directory, name);
     mkdirSync(directory);
-    this.#give(directory);
+    this.#chown(directory);
     const node = { name, host: '127.0.0.1', port: await freePort(), restPort: await freePort(), directory };
     const file = join(directory, 'patroni.json');
-    writeFileSync(file, JSON.stringify(patroniConfig(node, [etcd], TIMES)));
+    writeFileSync(file, JSON.stringify(patroniConfig(node, [etcd], TIMINGS)));
     const log = openSync(join(directory, 'patroni.log'), 'a');
-    const as = this.#account ? { uid: this.#account.uid, gid: this.#account.gid } : {};
-    const agent = spawn('patroni', [file], { ...as, cwd: directory, stdio: ['ignore', log, log] });
+    const credentials = this.#account ? { uid: this.#account.uid, gid: this.#account.gid } : {};
+    const agent = spawn('patroni', [file], { ...credentials, cwd: directory, stdio: ['ignore', log, log] });
     closeSync(log);
     this.nodes.push({ ...node, file, agent });
   }
 
-  #give(path: string): void {
+  #chown(path: string): void {
     if (this.#account) chownSync(path, this.#account.uid, this.#account.gid);
   }
 }

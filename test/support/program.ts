@@ -1,13 +1,13 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 
-export interface Outcome {
+export interface ProcessResult {
   readonly code: number | null;
   readonly stdout: string;
   readonly stderr: string;
 }
 
 /** Throws an error with the program's output unless it exited with code 0. */
-export function expectDone({ code, stdout, stderr }: Outcome): void {
+export function expectSuccess({ code, stdout, stderr }: ProcessResult): void {
   if (code !== 0) throw new Error(`it ended with ${code}: ${stdout}${stderr}`);
 }
 
@@ -15,23 +15,23 @@ export function expectDone({ code, stdout, stderr }: Outcome): void {
 export function run(
   command: string,
   args: readonly string[],
-  options: { env?: NodeJS.ProcessEnv; cwd?: string; input?: string; limitMs?: number } = {},
-): Promise<Outcome> {
-  return outcomeOf(
+  options: { env?: NodeJS.ProcessEnv; cwd?: string; input?: string; timeoutMs?: number } = {},
+): Promise<ProcessResult> {
+  return waitForExit(
     spawn(command, args, { ...(options.cwd ? { cwd: options.cwd } : {}), env: { ...process.env, ...options.env } }),
     options.input,
-    options.limitMs ?? 120_000,
+    options.timeoutMs ?? 120_000,
   );
 }
 
 /** Collects a child's output until it exits, and kills it after `timeoutMs`. If `input` is null, stdin stays open for the caller to write to. */
-export function outcomeOf(child: ChildProcess, input: string | null | undefined, limitMs: number): Promise<Outcome> {
+export function waitForExit(child: ChildProcess, input: string | null | undefined, timeoutMs: number): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     let stdout = '';
     let stderr = '';
     child.stdout?.on('data', (data: Buffer) => (stdout += data.toString()));
     child.stderr?.on('data', (data: Buffer) => (stderr += data.toString()));
-    const timer = setTimeout(() => child.kill('SIGKILL'), limitMs);
+    const timer = setTimeout(() => child.kill('SIGKILL'), timeoutMs);
     child.once('error', reject);
     child.once('close', code => {
       clearTimeout(timer);

@@ -3,19 +3,19 @@
 import { Backend, backend, HEADER_BYTES, MessageReader } from '@understudy/wire';
 
 /** OIDs from this value on are assigned as objects are created, so they differ between the two sides. */
-const FIRST_OWN_OID = 16_384;
+const FIRST_NORMAL_OID = 16_384;
 
 /** The error and notice fields for source file, line and routine. Errors that the router generates itself do not have them. */
-const OF_SOURCE = 'FLR';
+const SOURCE_LOCATION_FIELDS = 'FLR';
 
 /** The name of an exported snapshot, which consists of server-specific numbers. */
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/g;
 
 /** The schema of a function in an error context. Whether it appears depends on the function's first call on the connection, which may have come from another client. */
-const FUNCTION = /(?<=function )[\w$#]+\.(?=[\w$#]+\()/g;
+const FUNCTION_SCHEMA = /(?<=function )[\w$#]+\.(?=[\w$#]+\()/g;
 
 /** A tuple ID in an error context. */
-const PLACE = /\(\d+,\d+\)/g;
+const TUPLE_ID = /\(\d+,\d+\)/g;
 
 /** The time that log_duration reports. */
 const DURATION = /(?<=^duration: )[\d.]+/;
@@ -24,12 +24,12 @@ const DURATION = /(?<=^duration: )[\d.]+/;
 const NUMBER = /\d{5,}|(?<=pg_temp_|PID )\d+/g;
 
 /** A message as comparable text, with the OIDs that it contained. */
-interface Told {
+interface NormalizedMessage {
   readonly text: string;
   readonly oids: readonly number[];
 }
 
-function tell(frame: Buffer): Told {
+function normalizeMessage(frame: Buffer): NormalizedMessage {
   const type = String.fromCharCode(frame[0] as number);
   const r = new MessageReader(frame, HEADER_BYTES, frame.length);
   switch (frame[0]) {
@@ -40,13 +40,13 @@ function tell(frame: Buffer): Told {
         const table = r.int32();
         const [attribute, column, size, modifier, format] = [r.int16(), r.int32(), r.int16(), r.int32(), r.int16()];
         oids.push(table, column);
-        return `${name}(${column < FIRST_OWN_OID ? column : 'own'} ${attribute} ${size} ${modifier} ${format})`;
+        return `${name}(${column < FIRST_NORMAL_OID ? column : 'own'} ${attribute} ${size} ${modifier} ${format})`;
       });
       return { text: `${type} ${columns.join(' ')}`, oids };
     }
     case Backend.parameterDescription: {
       const oids = Array.from({ length: r.int16() }, () => r.int32());
-      return { text: `${type} ${oids.map(oid => (oid < FIRST_OWN_OID ? oid : 'own')).join(' ')}`, oids };
+      return { text: `${type} ${oids.map(oid => (oid < FIRST_NORMAL_OID ? oid : 'own')).join(' ')}`, oids };
     }
     case Backend.dataRow: {
       const values = backend.readDataRow(frame).map(value => JSON.stringify(value?.replace(SNAPSHOT, 'a snapshot') ?? null));
@@ -58,7 +58,7 @@ function tell(frame: Buffer): Told {
       for (let field = r.byte(); field !== 0; field = r.byte()) {
         const value = r.cstring();
         const letter = String.fromCharCode(field);
-        if (!OF_SOURCE.includes(letter) && letter !== 'S') fields.push(`${letter}:${letter === 'C' ? value : wordsOf(letter, value)}`);
+        if (!SOURCE_LOCATION_FIELDS.includes(letter) && letter !== 'S') fields.push(`${letter}:${letter === 'C' ? value : maskErrorField(letter, value)}`);
       }
       return { text: `${type} ${fields.join(' ')}`, oids: [] };
     }
@@ -73,31 +73,31 @@ function tell(frame: Buffer): Told {
   }
 }
 
-function wordsOf(field: string, value: string): string {
-  const words = value.replace(SNAPSHOT, 'a snapshot').replace(NUMBER, '#').replace(PLACE, '(#)').replace(DURATION, '#');
-  return field === 'W' ? words.replace(FUNCTION, '') : words;
+function maskErrorField(field: string, value: string): string {
+  const masked = value.replace(SNAPSHOT, 'a snapshot').replace(NUMBER, '#').replace(TUPLE_ID, '(#)').replace(DURATION, '#');
+  return field === 'W' ? masked.replace(FUNCTION_SCHEMA, '') : masked;
 }
 
 /** Formats messages as readable lines. */
-export const show = (frames: readonly Buffer[]): string[] => frames.map(frame => tell(frame).text);
+export const formatMessages = (frames: readonly Buffer[]): string[] => frames.map(frame => normalizeMessage(frame).text);
 
 /** Compares the responses of both sides message by message. It maps OIDs between the sides and requires that mapping to stay consistent for the whole run. */
-export class Comparison {
+export class ResponseComparator {
   readonly #toRouter = new Map<number, number>();
   readonly #toPlain = new Map<number, number>();
 
   same(plain: readonly Buffer[], router: readonly Buffer[]): boolean {
-    const [ours, theirs] = [inAnyOrder(plain.filter(isOfClient)), inAnyOrder(router.filter(isOfClient))];
-    if (ours.length !== theirs.length) return false;
-    return ours.every((frame, i) => frame.equals(theirs[i]!) || this.#sameMessage(tell(frame), tell(theirs[i]!)));
+    const [plainFrames, routerFrames] = [sortUnorderedRuns(plain.filter(isComparable)), sortUnorderedRuns(router.filter(isComparable))];
+    if (plainFrames.length !== routerFrames.length) return false;
+    return plainFrames.every((frame, i) => frame.equals(routerFrames[i]!) || this.#sameMessage(normalizeMessage(frame), normalizeMessage(routerFrames[i]!)));
   }
 
-  #sameMessage(plain: Told, router: Told): boolean {
+  #sameMessage(plain: NormalizedMessage, router: NormalizedMessage): boolean {
     return plain.text === router.text && plain.oids.every((oid, i) => this.#sameObject(oid, router.oids[i]!));
   }
 
   #sameObject(plain: number, router: number): boolean {
-    if (plain < FIRST_OWN_OID || router < FIRST_OWN_OID) return plain === router;
+    if (plain < FIRST_NORMAL_OID || router < FIRST_NORMAL_OID) return plain === router;
     const [known, back] = [this.#toRouter.get(plain), this.#toPlain.get(router)];
     if (known === undefined && back === undefined) {
       this.#toRouter.set(plain, router);
@@ -109,10 +109,10 @@ export class Comparison {
 }
 
 /** Excludes DEBUG notices, which describe the backend's caches and so depend on its earlier clients. */
-const isOfClient = (frame: Buffer): boolean => frame[0] !== Backend.noticeResponse || !/\0V(?:DEBUG\d?)\0/.test(frame.toString('latin1'));
+const isComparable = (frame: Buffer): boolean => frame[0] !== Backend.noticeResponse || !/\0V(?:DEBUG\d?)\0/.test(frame.toString('latin1'));
 
 /** Sorts consecutive DataRow messages, since a query without ORDER BY guarantees no order. Consecutive ParameterStatus messages are sorted too. */
-function inAnyOrder(frames: readonly Buffer[]): readonly Buffer[] {
+function sortUnorderedRuns(frames: readonly Buffer[]): readonly Buffer[] {
   const isAlike = (a: Buffer | undefined, b: Buffer | undefined): boolean =>
     (a?.[0] === Backend.dataRow || a?.[0] === Backend.parameterStatus) && a[0] === b?.[0];
   if (!frames.some((frame, i) => isAlike(frame, frames[i + 1]))) return frames;

@@ -14,13 +14,13 @@
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import { featuresOf } from './generate/features.ts';
-import { generate } from './generate/index.ts';
-import { fileName, report, tell } from './report.ts';
+import { selectFeatures } from './generate/features.ts';
+import { generateScenario } from './generate/index.ts';
+import { reportFileName, formatDifferenceReport, formatDifference } from './report.ts';
 import type { Difference, Scenario } from './scenario.ts';
-import { CAREFUL_SCRIPTS, readScripts, SCRIPTS } from './scripts.ts';
+import { ISOLATED_SCRIPT_FILES, readScripts, SCRIPT_FILES } from './scripts.ts';
 import { TwinServers } from './servers.ts';
-import { kindOf, shrink } from './shrink.ts';
+import { classifyDifference, shrinkScenario } from './shrink.ts';
 import { Twin } from './twin.ts';
 
 const { values } = parseArgs({
@@ -42,13 +42,13 @@ const { values } = parseArgs({
 });
 
 const batch = Number(values.batch);
-const say = (line: string): void => void process.stderr.write(`${line}\n`);
+const log = (line: string): void => void process.stderr.write(`${line}\n`);
 
 /** Maximum number of differences of one kind to print. */
-const MOST_TOLD = 20;
+const MAX_LOGGED_PER_KIND = 20;
 
 /** The seeds that produced each kind of difference. */
-const found = new Map<string, number[]>();
+const seedsByKind = new Map<string, number[]>();
 
 function save(name: string, text: string): void {
   if (values.findings === undefined) return;
@@ -56,37 +56,37 @@ function save(name: string, text: string): void {
   writeFileSync(join(values.findings, name), text);
 }
 
-async function note(twin: Twin, scenario: Scenario, difference: Difference): Promise<void> {
-  const kind = kindOf(difference);
-  const seeds = found.get(kind) ?? [];
-  found.set(kind, [...seeds, scenario.seed]);
-  if (seeds.length < MOST_TOLD) say(`\nseed ${scenario.seed}: ${kind}\n${tell(difference)}\n`);
+async function recordDifference(twin: Twin, scenario: Scenario, difference: Difference): Promise<void> {
+  const kind = classifyDifference(difference);
+  const seeds = seedsByKind.get(kind) ?? [];
+  seedsByKind.set(kind, [...seeds, scenario.seed]);
+  if (seeds.length < MAX_LOGGED_PER_KIND) log(`\nseed ${scenario.seed}: ${kind}\n${formatDifference(difference)}\n`);
   if (seeds.length >= Number(values.shrink)) return;
-  const small = await shrink(scenario, difference, each => twin.tryAll(each));
-  const [again] = await twin.tryAll([small]);
-  const text = report(kind, small, again ?? difference, again !== null);
-  say(text);
-  save(fileName(kind, scenario.seed), text);
+  const minimized = await shrinkScenario(scenario, difference, each => twin.runAll(each));
+  const [again] = await twin.runAll([minimized]);
+  const text = formatDifferenceReport(kind, minimized, again ?? difference, again !== null);
+  log(text);
+  save(reportFileName(kind, scenario.seed), text);
 }
 
 async function runSeeds(twin: Twin): Promise<void> {
-  const features = featuresOf(values.only, values.without);
+  const features = selectFeatures(values.only, values.without);
   let [statements, ms] = [0, 0];
   for (let seed = Number(values.seed); statements < Number(values.statements); seed += batch) {
-    const scenarios = Array.from({ length: batch }, (_, i) => generate(seed + i, features));
+    const scenarios = Array.from({ length: batch }, (_, i) => generateScenario(seed + i, features));
     const before = { statements: twin.statements, ms: performance.now() };
-    const differences = await twin.tryAll(scenarios);
+    const differences = await twin.runAll(scenarios);
     statements += twin.statements - before.statements;
     ms += performance.now() - before.ms;
-    for (const [i, difference] of differences.entries()) if (difference !== null) await note(twin, scenarios[i]!, difference);
+    for (const [i, difference] of differences.entries()) if (difference !== null) await recordDifference(twin, scenarios[i]!, difference);
     const perSecond = Math.round((statements / ms) * 1000);
-    say(
-      `up to seed ${seed + batch - 1}: ${statements} statements, ${perSecond} a second, ${[...found.values()].flat().length} differences`,
+    log(
+      `up to seed ${seed + batch - 1}: ${statements} statements, ${perSecond} a second, ${[...seedsByKind.values()].flat().length} differences`,
     );
   }
-  say(`it took ${twin.times()}`);
-  for (const [what, times] of [...twin.allowed].sort(([, a], [, b]) => b - a)) say(`allowed ${times} times: ${what}`);
-  for (const [kind, seeds] of [...found].sort(([, a], [, b]) => b.length - a.length))
+  log(`it took ${twin.formatTimings()}`);
+  for (const [what, times] of [...twin.allowed].sort(([, a], [, b]) => b - a)) log(`allowed ${times} times: ${what}`);
+  for (const [kind, seeds] of [...seedsByKind].sort(([, a], [, b]) => b.length - a.length))
     process.stdout.write(`${String(seeds.length).padStart(6)}  ${kind}  (seeds ${seeds.slice(0, 5).join(', ')})\n`);
 }
 
@@ -95,16 +95,16 @@ async function runScripts(twin: Twin, files: readonly string[]): Promise<void> {
   const scripts = files.flatMap(readScripts).filter(({ name }) => name.includes(values.named));
   const differences: (Difference | null)[] = [];
   for (let at = 0; at < scripts.length; at += batch)
-    differences.push(...(await twin.tryAll(scripts.slice(at, at + batch).map(({ scenario }) => scenario))));
+    differences.push(...(await twin.runAll(scripts.slice(at, at + batch).map(({ scenario }) => scenario))));
   for (const [i, { name, isOpen, scenario }] of scripts.entries()) {
     const difference = differences[i]!;
     if (difference === null) {
       process.stdout.write(`same   ${name}${isOpen ? ' (was open: take the word away)' : ''}\n`);
       continue;
     }
-    process.stdout.write(`DIFFER ${name}\n${tell(difference)}\n`);
-    found.set(name, [0]);
-    save(fileName(name, 0), report(name, scenario, difference, true));
+    process.stdout.write(`DIFFER ${name}\n${formatDifference(difference)}\n`);
+    seedsByKind.set(name, [0]);
+    save(reportFileName(name, 0), formatDifferenceReport(name, scenario, difference, true));
   }
 }
 
@@ -112,12 +112,12 @@ const servers = await TwinServers.start(values.data);
 try {
   const twin = new Twin(servers, values.against === 'primary' ? 'primary' : 'router');
   if (values.scripts) {
-    await runScripts(twin, SCRIPTS);
-    for (const file of CAREFUL_SCRIPTS) {
+    await runScripts(twin, SCRIPT_FILES);
+    for (const file of ISOLATED_SCRIPT_FILES) {
       await runScripts(twin, [file]);
     }
   } else await (values.script === undefined ? runSeeds(twin) : runScripts(twin, values.script));
 } finally {
-  await (values.keep ? servers.letGo() : servers.stop());
+  await (values.keep ? servers.detach() : servers.stop());
 }
-process.exitCode = found.size === 0 ? 0 : 1;
+process.exitCode = seedsByKind.size === 0 ? 0 : 1;

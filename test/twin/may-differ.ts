@@ -1,17 +1,17 @@
 // The complete list of allowed differences between a plain PostgreSQL server and the router. The differential test accepts only these, and `npm run reference` generates part of docs/compatibility.md from them.
 
 /** One allowed difference, with its documentation and the predicate that recognizes it. */
-export interface Exception {
+export interface AllowedDifference {
   /** The affected feature, in Markdown. */
   readonly what: string;
   readonly how: string;
   readonly why: string;
   /** Null if the differential test never produces this difference. */
-  readonly allows: ((seen: Seen) => boolean) | null;
+  readonly allows: ((observed: ObservedDifference) => boolean) | null;
 }
 
 /** A step whose responses differed. Messages are in the text form that compare.ts produces. */
-export interface Seen {
+export interface ObservedDifference {
   /** The step that was sent, and the scenario's setup. */
   readonly step: string;
   readonly setup: string;
@@ -31,37 +31,37 @@ const hasError = (lines: readonly string[], code: string): boolean =>
   lines.some(line => line.startsWith('E ') && line.includes(`C:${code} `));
 
 /** Returns true if the responses differ only in extra matching rows from the router, and in the row counts. */
-function sameWithout(row: RegExp, plain: readonly string[], router: readonly string[]): boolean {
+function isSameExceptExtraRows(row: RegExp, plain: readonly string[], router: readonly string[]): boolean {
   const rest = (lines: readonly string[]): string => lines.filter(line => !row.test(line) && !/^(?:C SELECT \d+|s)$/.test(line)).join('\n');
   return router.length > plain.length && rest(plain) === rest(router);
 }
 
 /** Returns a predicate that accepts one of `routerCodes` wherever the plain server returned one of `plainCodes`. */
-const sameBut =
-  (these: readonly string[], those: readonly string[]) =>
-  ({ plain, router }: Seen): boolean =>
+const isSameExceptErrors =
+  (plainCodes: readonly string[], routerCodes: readonly string[]) =>
+  ({ plain, router }: ObservedDifference): boolean =>
     router.length === plain.length &&
     router.every(
-      (line, i) => line === plain[i] || (those.some(code => hasError([line], code)) && these.some(code => hasError([plain[i]!], code))),
+      (line, i) => line === plain[i] || (routerCodes.some(code => hasError([line], code)) && plainCodes.some(code => hasError([plain[i]!], code))),
     );
 
-const withoutPlaceOfLock = (line: string): string => (hasError([line], '55P03') ? line.replace(/ P:\d+$/, '') : line);
+const withoutLockErrorPosition = (line: string): string => (hasError([line], '55P03') ? line.replace(/ P:\d+$/, '') : line);
 
 const withoutRows = (lines: readonly string[]): string => lines.filter(line => !/^(?:[Dd] |C (?:SELECT|FETCH|COPY) |s$)/.test(line)).join();
 
-const OF_LOGIN = /^D "(search_path|TimeZone|DateStyle|application_name|transaction_\w+)" /;
+const LOGIN_SETTING_ROW = /^D "(search_path|TimeZone|DateStyle|application_name|transaction_\w+)" /;
 
 const withoutSources = (lines: readonly string[]): readonly string[] =>
   lines.filter(line => !/^(?:D "transaction_(?:isolation|read_only|deferrable)" |C SELECT |s$)/.test(line));
 
 /** Accepts differences in pg_settings.source. One response may combine those for transaction modes, login settings and old role defaults. */
-function sameButSources({ plain, router, step, altered = [] }: Seen): boolean {
-  const more = new RegExp([OF_LOGIN.source, ...altered.map(name => `^D "${name}" `)].join('|'));
+function isSameExceptSettingSources({ plain, router, step, altered = [] }: ObservedDifference): boolean {
+  const more = new RegExp([LOGIN_SETTING_ROW.source, ...altered.map(name => `^D "${name}" `)].join('|'));
   const [ours, theirs] = [withoutSources(plain), withoutSources(router)];
   if (!step.includes("source = 'session'")) return false;
   // With a row limit, an extra row displaces another one.
   if (router.includes('s') && router.some(line => more.test(line)) && withoutRows(plain) === withoutRows(router)) return true;
-  return ours.join() === theirs.join() || sameWithout(more, ours, theirs);
+  return ours.join() === theirs.join() || isSameExceptExtraRows(more, ours, theirs);
 }
 
 const ANSWERED_BY_ROUTER = /^C (BEGIN|START TRANSACTION|COMMIT|ROLLBACK|SET)$/;
@@ -70,25 +70,25 @@ const isLog = (line: string): boolean => line.startsWith('N V:LOG ');
 
 /** Removes the log messages next to the command tag of a statement that the router answers, or next to its Parse and Bind responses. */
 const withoutLogOfControl = (lines: readonly string[]): string => {
-  const nextAnswer = (i: number): string => lines.slice(i).find(line => !isLog(line) && !/^[12nt] ?$/.test(line)) ?? '';
+  const nextResponse = (i: number): string => lines.slice(i).find(line => !isLog(line) && !/^[12nt] ?$/.test(line)) ?? '';
   return lines
-    .filter((line, i) => !(isLog(line) && [lines[i - 1] ?? '', nextAnswer(i)].some(near => ANSWERED_BY_ROUTER.test(near))))
+    .filter((line, i) => !(isLog(line) && [lines[i - 1] ?? '', nextResponse(i)].some(near => ANSWERED_BY_ROUTER.test(near))))
     .join();
 };
 
 const emptyForNull = (line: string): string => (line === 'D null' ? 'D ""' : line);
 
 /** Returns true for the same notification with a sender process ID that no client was given. */
-const isOfAnother = (router: string, plain: string): boolean =>
+const isFromUnknownSender = (router: string, plain: string): boolean =>
   router.startsWith('A from somebody:') &&
   !plain.startsWith('A from itself:') &&
   router.replace(/^A from somebody/, '') === plain.replace(/^A from \w+/, '');
 
 /** Returns true if all the plain server's notifications appear among the router's, in order. */
-const isAmong = (plain: readonly string[], router: readonly string[]): boolean =>
-  router.reduce((at, line) => at + Number(at < plain.length && (line === plain[at] || isOfAnother(line, plain[at]!))), 0) === plain.length;
+const isSubsequence = (plain: readonly string[], router: readonly string[]): boolean =>
+  router.reduce((at, line) => at + Number(at < plain.length && (line === plain[at] || isFromUnknownSender(line, plain[at]!))), 0) === plain.length;
 
-export const MAY_DIFFER: readonly Exception[] = [
+export const MAY_DIFFER: readonly AllowedDifference[] = [
   {
     what: '`pg_backend_pid()`, `inet_server_addr()`, `inet_client_addr()`, `inet_client_port()`, `pg_is_in_recovery()`, `pg_stat_activity`',
     how: 'They describe the server connection that runs the statement. The next statement may use a different one.',
@@ -123,13 +123,13 @@ export const MAY_DIFFER: readonly Exception[] = [
     what: 'Login state',
     how: '`pg_settings.source` shows `session` for startup parameters. `RESET` may report a setting that has not changed. `pg_stat_database.sessions` counts server connections. The temporary schema may exist before a client creates its first temporary object.',
     why: "A client's settings are applied to a connection that is already logged in.",
-    allows: ({ plain, router }) => sameWithout(OF_LOGIN, plain, router),
+    allows: ({ plain, router }) => isSameExceptExtraRows(LOGIN_SETTING_ROW, plain, router),
   },
   {
     what: '`pg_settings.source` of `transaction_isolation`, `transaction_read_only` and `transaction_deferrable`',
     how: 'It may not show `session` after an earlier transaction has set the mode. The values are the same.',
     why: 'A server remembers that for the connection, and the earlier transaction may have run on another one.',
-    allows: sameButSources,
+    allows: isSameExceptSettingSources,
   },
   {
     what: 'Statements of a client that disconnects without waiting for their answers',
@@ -147,7 +147,7 @@ export const MAY_DIFFER: readonly Exception[] = [
     what: '`ALTER ROLE … SET` and connected clients',
     how: 'Clients keep the defaults they logged in with, as on a server. For superuser-only settings, they get the new defaults with a new server connection. `pg_settings.source` may show `session` for an old default.',
     why: 'A server connection gets its defaults at login. The router applies the old defaults to connections opened later.',
-    allows: seen => (seen.altered ?? []).length > 0 && sameButSources(seen),
+    allows: observed => (observed.altered ?? []).length > 0 && isSameExceptSettingSources(observed),
   },
   {
     what: 'A role that is dropped, changes its password, or loses the right to log in while its clients are connected',
@@ -250,14 +250,14 @@ export const MAY_DIFFER: readonly Exception[] = [
     how: "A client's own notifications carry the process ID that it knows. Notifications from other clients carry server process IDs, which no client was given.",
     why: 'By the time a notification arrives, another client may be using the connection that sent it.',
     allows: ({ plain, router }) =>
-      router.length === plain.length && router.every((line, i) => line === plain[i] || isOfAnother(line, plain[i]!)),
+      router.length === plain.length && router.every((line, i) => line === plain[i] || isFromUnknownSender(line, plain[i]!)),
   },
   {
     what: '`UNLISTEN` in a transaction',
     how: 'A notification that was sent between BEGIN and the first statement still arrives when the transaction ends. A server drops it.',
     why: 'The server hears of BEGIN with the first statement, and has delivered the notification by then.',
     allows: ({ plain, router, step, hasUnlistened = false }) =>
-      hasUnlistened && step === '' && router.length > plain.length && isAmong(plain, router),
+      hasUnlistened && step === '' && router.length > plain.length && isSubsequence(plain, router),
   },
   {
     what: 'Error context',
@@ -289,7 +289,7 @@ export const MAY_DIFFER: readonly Exception[] = [
     what: 'A malformed Bind of a prepared statement that a migration has invalidated',
     how: 'It may be rejected because the statement is invalid. A server would report the wrong number of parameters first (08P01).',
     why: 'The statement has to be prepared on this connection first, and that fails.',
-    allows: sameBut(['08P01'], ['0A000', '42P01', '42703', '42804', '42883']),
+    allows: isSameExceptErrors(['08P01'], ['0A000', '42P01', '42703', '42804', '42883']),
   },
   {
     what: 'Describe of a prepared statement that a migration has made invalid',
@@ -329,13 +329,13 @@ export const MAY_DIFFER: readonly Exception[] = [
     what: 'A prepared statement that times out waiting for a table lock',
     how: 'The error may have a position in the query text where a server gives none, or the other way round.',
     why: 'Only a statement that is being parsed has a position, and each connection parses it for itself.',
-    allows: ({ plain, router }) => plain.map(withoutPlaceOfLock).join() === router.map(withoutPlaceOfLock).join(),
+    allows: ({ plain, router }) => plain.map(withoutLockErrorPosition).join() === router.map(withoutLockErrorPosition).join(),
   },
   {
     what: 'A malformed Bind in a failed transaction',
     how: 'It may be rejected because the transaction has failed (25P02). A server would report the wrong number of parameters first (08P01).',
     why: 'The statement may not be prepared on this connection yet, and nothing can be prepared in a failed transaction.',
-    allows: sameBut(['08P01'], ['25P02']),
+    allows: isSameExceptErrors(['08P01'], ['25P02']),
   },
   {
     what: 'Schema changes that bypass the router, or are made by a function or procedure',
@@ -473,22 +473,22 @@ export const MAY_DIFFER: readonly Exception[] = [
 ];
 
 /** Returns the entry that allows this difference, or null if none does. */
-export const exceptionFor = (seen: Seen): Exception | null => MAY_DIFFER.find(({ allows }) => allows?.(seen)) ?? null;
+export const findAllowedDifference = (observed: ObservedDifference): AllowedDifference | null => MAY_DIFFER.find(({ allows }) => allows?.(observed)) ?? null;
 
 /** Like {@link findAllowedDifference}, for a step with several groups that may each differ for their own reason. Returns null if any difference is not allowed. */
-export function exceptionsFor(seen: Seen): readonly Exception[] | null {
-  const ofAll = exceptionFor(seen);
-  if (ofAll !== null) return [ofAll];
-  const [plain, router] = [groupsOf(seen.plain), groupsOf(seen.router)];
+export function findAllowedDifferences(observed: ObservedDifference): readonly AllowedDifference[] | null {
+  const forWholeStep = findAllowedDifference(observed);
+  if (forWholeStep !== null) return [forWholeStep];
+  const [plain, router] = [splitIntoGroups(observed.plain), splitIntoGroups(observed.router)];
   if (plain.length !== router.length) return null;
   const each = plain.flatMap((lines, i) =>
-    lines.join() === router[i]!.join() ? [] : [exceptionFor({ ...seen, plain: lines, router: router[i]! })],
+    lines.join() === router[i]!.join() ? [] : [findAllowedDifference({ ...observed, plain: lines, router: router[i]! })],
   );
   return each.length > 1 && each.every(exception => exception !== null) ? each : null;
 }
 
 /** Splits a response after each ReadyForQuery. */
-function groupsOf(lines: readonly string[]): string[][] {
+function splitIntoGroups(lines: readonly string[]): string[][] {
   const groups: string[][] = [[]];
   for (const line of lines) {
     groups.at(-1)!.push(line);

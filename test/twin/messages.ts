@@ -1,11 +1,11 @@
 // Encodes the messages of a scenario in PostgreSQL's wire protocol.
 
 import { Frontend, frontend, MessageWriter } from '@understudy/wire';
-import { type Message, type Names, named } from './scenario.ts';
+import { type Message, type Placeholders, fillPlaceholders } from './scenario.ts';
 
 /** Returns the bytes of a message, with its placeholders replaced. */
-export function encode(message: Message, names: Names): Buffer {
-  const text = (template: string): string => named(template, names);
+export function encodeMessage(message: Message, names: Placeholders): Buffer {
+  const text = (template: string): string => fillPlaceholders(template, names);
   switch (message.type) {
     case 'Q':
       return frontend.query(text(message.sql));
@@ -51,4 +51,4 @@ function bind(portal: string, statement: string, values: readonly (string | null
 }
 
 /** Returns the number of ReadyForQuery messages that these messages produce. */
-export const readyCount = (messages: readonly Message[]): number => messages.filter(({ type }) => type === 'Q' || type === 'S').length;
+export const countExpectedReady = (messages: readonly Message[]): number => messages.filter(({ type }) => type === 'Q' || type === 'S').length;

@@ -5,24 +5,24 @@ import { connect, type Socket } from 'node:net';
 import { Backend, backend, type FrameHandler, FrameScanner, frontend, SCRAM_SHA_256, ScramClient, startupMessage } from '@understudy/wire';
 
 /** The address and credentials of one side of the test. */
-export interface Door {
+export interface TwinEndpoint {
   readonly port: number;
   readonly database: string;
   passwordOf(user: string): string;
 }
 
 /** A response that takes longer than this is treated as missing. */
-const ANSWER_MS = 10_000;
+const RESPONSE_TIMEOUT_MS = 10_000;
 
 /** A client of one side. It sends exactly the bytes it is given and records every message it receives. */
-export class Peer implements FrameHandler {
+export class WireClient implements FrameHandler {
   readonly #socket: Socket;
   readonly #scanner: FrameScanner = new FrameScanner(this, { streamed: new Set(), streamedFromBytes: 0, maxAssembledBytes: 1 << 28 });
   #frames: Buffer[] = [];
   #notifications: Buffer[] = [];
   #ready = 0;
-  #asked = false;
-  #wanted: 'login' | 'data' | number = 'login';
+  #copyInStarted = false;
+  #waitingFor: 'login' | 'data' | number = 'login';
   #done: () => void = () => undefined;
   /** The process ID from BackendKeyData, used to identify the sender of a notification. */
   processId = 0;
@@ -39,25 +39,25 @@ export class Peer implements FrameHandler {
   }
 
   /** Logs in. Resolves with the client and the messages received until it was ready or rejected. */
-  static async login(door: Door, user: string, settings: Readonly<Record<string, string>>): Promise<{ peer: Peer; frames: Buffer[] }> {
-    const socket = connect({ host: '127.0.0.1', port: door.port, noDelay: true });
+  static async login(endpoint: TwinEndpoint, user: string, settings: Readonly<Record<string, string>>): Promise<{ peer: WireClient; frames: Buffer[] }> {
+    const socket = connect({ host: '127.0.0.1', port: endpoint.port, noDelay: true });
     await once(socket, 'connect');
-    const peer = new Peer(socket);
-    const scram = new ScramClient({ kind: 'password', password: door.passwordOf(user) }, 'nonce-of-the-twin-client');
-    socket.write(startupMessage(new Map(Object.entries({ user, database: door.database, ...settings }))));
-    const told: Buffer[] = [];
+    const peer = new WireClient(socket);
+    const scram = new ScramClient({ kind: 'password', password: endpoint.passwordOf(user) }, 'nonce-of-the-twin-client');
+    socket.write(startupMessage(new Map(Object.entries({ user, database: endpoint.database, ...settings }))));
+    const received: Buffer[] = [];
     for (;;) {
       const frames = await peer.#until('login');
       for (const frame of frames) {
         if (frame[0] !== Backend.authentication) {
-          if (frame[0] !== Backend.backendKeyData) told.push(frame);
+          if (frame[0] !== Backend.backendKeyData) received.push(frame);
           continue;
         }
         const request = backend.readAuthentication(frame);
         if (request.kind === 'sasl') socket.write(frontend.saslInitialResponse(SCRAM_SHA_256, scram.first()));
         if (request.kind === 'saslContinue') socket.write(frontend.saslResponse(scram.respond(request.data)));
       }
-      if (peer.closed || frames.at(-1)?.[0] === Backend.readyForQuery) return { peer, frames: told };
+      if (peer.closed || frames.at(-1)?.[0] === Backend.readyForQuery) return { peer, frames: received };
     }
   }
 
@@ -70,7 +70,7 @@ export class Peer implements FrameHandler {
     if (type === Backend.backendKeyData) this.processId = backend.readBackendKeyData(frame).processId;
     this.#frames.push(frame);
     if (type === Backend.readyForQuery) this.#ready += 1;
-    if (type === Backend.copyInResponse) this.#asked = true;
+    if (type === Backend.copyInResponse) this.#copyInStarted = true;
     if (this.#isDone(type)) this.#done();
   }
 
@@ -79,11 +79,11 @@ export class Peer implements FrameHandler {
   }
 
   /** Sends the groups in order, each after the server has requested COPY data or rejected the previous one. Resolves with the responses once `ready` ReadyForQuery messages have arrived. */
-  async say(groups: readonly Buffer[], ready: number): Promise<Buffer[]> {
+  async send(groups: readonly Buffer[], ready: number): Promise<Buffer[]> {
     const all: Buffer[] = [];
     this.#ready = 0;
     for (const [i, group] of groups.entries()) {
-      this.#asked = false;
+      this.#copyInStarted = false;
       this.#socket.write(group);
       all.push(...(await this.#until(i < groups.length - 1 ? 'data' : ready)));
     }
@@ -97,34 +97,34 @@ export class Peer implements FrameHandler {
     return taken;
   }
 
-  get notified(): number {
+  get notificationCount(): number {
     return this.#notifications.length;
   }
 
-  leave(): void {
+  disconnect(): void {
     if (!this.closed) this.#socket.end(frontend.TERMINATE);
   }
 
   #isDone(last: number): boolean {
-    switch (this.#wanted) {
+    switch (this.#waitingFor) {
       case 'login':
         return last === Backend.authentication ? this.#frames.at(-1)!.readInt32BE(5) !== 0 : last === Backend.readyForQuery;
       case 'data':
-        return this.#asked || this.#ready > 0;
+        return this.#copyInStarted || this.#ready > 0;
       default:
-        return this.#ready >= this.#wanted;
+        return this.#ready >= this.#waitingFor;
     }
   }
 
-  async #until(wanted: 'login' | 'data' | number): Promise<Buffer[]> {
-    this.#wanted = wanted;
-    const isThere = wanted === 'data' ? this.#asked || this.#ready > 0 : wanted !== 'login' && this.#ready >= wanted;
-    if (!isThere && !this.closed) {
+  async #until(waitingFor: 'login' | 'data' | number): Promise<Buffer[]> {
+    this.#waitingFor = waitingFor;
+    const hasArrived = waitingFor === 'data' ? this.#copyInStarted || this.#ready > 0 : waitingFor !== 'login' && this.#ready >= waitingFor;
+    if (!hasArrived && !this.closed) {
       await new Promise<void>(resolve => {
         const timer = setTimeout(() => {
-          this.#frames.push(NO_ANSWER);
+          this.#frames.push(TIMED_OUT);
           this.#socket.destroy();
-        }, ANSWER_MS);
+        }, RESPONSE_TIMEOUT_MS);
         this.#done = () => {
           clearTimeout(timer);
           resolve();
@@ -140,4 +140,4 @@ export class Peer implements FrameHandler {
 
 /** Synthetic messages whose types do not exist in the protocol. */
 const CLOSED = Buffer.from('!\0\0\0\u0004');
-const NO_ANSWER = Buffer.from('?\0\0\0\u0004');
+const TIMED_OUT = Buffer.from('?\0\0\0\u0004');

@@ -2,22 +2,22 @@
 
 import { setTimeout as pause } from 'node:timers/promises';
 import { Backend, backend, frontend } from '@understudy/wire';
-import { Comparison, show } from './compare.ts';
-import { exceptionFor, exceptionsFor } from './may-differ.ts';
-import { encode, readyCount } from './messages.ts';
-import { type Door, Peer } from './peer.ts';
-import { type Difference, type Message, type Names, named, printStep, type Scenario, type Step } from './scenario.ts';
+import { ResponseComparator, formatMessages } from './compare.ts';
+import { findAllowedDifference, findAllowedDifferences } from './may-differ.ts';
+import { encodeMessage, countExpectedReady } from './messages.ts';
+import { type TwinEndpoint, WireClient } from './peer.ts';
+import { type Difference, type Message, type Placeholders, fillPlaceholders, printStep, type Scenario, type Step } from './scenario.ts';
 import type { TwinServers } from './servers.ts';
 
-export interface Outcome {
+export interface TwinRunResult {
   /** Number of statements that the clients ran. */
   readonly statements: number;
   readonly difference: Difference | null;
 }
 
-interface Pair {
-  readonly plain: Peer;
-  readonly router: Peer;
+interface SessionPair {
+  readonly plain: WireClient;
+  readonly router: WireClient;
   /** Tracks a REPEATABLE READ transaction: `asked` once requested, `moved` once it has changed servers, and `over` if it then ended in the last step. */
   snapshot?: 'asked' | 'moved' | 'over';
   inTransaction?: boolean;
@@ -26,12 +26,12 @@ interface Pair {
 }
 
 type Side = 'plain' | 'router';
-type Answers = readonly [plain: readonly Buffer[], router: readonly Buffer[]];
+type Responses = readonly [plain: readonly Buffer[], router: readonly Buffer[]];
 
 /** Notifications arrive within this time. */
-const NOTIFIED_MS = 2000;
-const ENDED_MS = 1000;
-const HELD_MS = 1000;
+const NOTIFICATION_TIMEOUT_MS = 2000;
+const CLOSE_TIMEOUT_MS = 1000;
+const MAX_HOLD_MS = 1000;
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/;
 
 /** Runs a scenario on a plain server and through a router, step by step, until a response differs. */
@@ -39,69 +39,69 @@ export class TwinRun {
   /** For each allowed difference that occurred, the entry that allowed it. */
   readonly allowed: string[] = [];
   readonly #servers: TwinServers;
-  readonly #other: Door;
-  readonly #names: Names;
-  readonly #sessions = new Map<string, Pair>();
-  readonly #comparison = new Comparison();
+  readonly #other: TwinEndpoint;
+  readonly #names: Placeholders;
+  readonly #sessions = new Map<string, SessionPair>();
+  readonly #comparison = new ResponseComparator();
   /** The name of the last exported snapshot on each side. */
   readonly #snapshots: Record<Side, string> = { plain: '', router: '' };
-  #job: Pair | null = null;
+  #job: SessionPair | null = null;
   #statements = 0;
   #setup = '';
   #isExact = false;
   readonly #altered: string[] = [];
 
   /** @param other The endpoint to compare with the plain server. */
-  constructor(servers: TwinServers, other: Door, names: Names) {
+  constructor(servers: TwinServers, other: TwinEndpoint, names: Placeholders) {
     this.#servers = servers;
     this.#other = other;
     this.#names = names;
   }
 
-  async run(scenario: Scenario): Promise<Outcome> {
+  async run(scenario: Scenario): Promise<TwinRunResult> {
     this.#setup = scenario.setup.join('\n');
     this.#isExact = scenario.isExact ?? false;
     await this.#servers.endServerConnections();
     try {
       for (const [at, step] of scenario.steps.entries()) {
         for (const [, name] of printStep(step).matchAll(/alter role \S+ set (\S+) =/g)) this.#altered.push(name!);
-        const answers = await this.#take(step);
-        if (answers === null || this.#comparison.same(...answers)) continue;
-        const verdict = await this.#judge(at, step, answers);
+        const responses = await this.#runStep(step);
+        if (responses === null || this.#comparison.same(...responses)) continue;
+        const verdict = await this.#evaluateDifference(at, step, responses);
         if (verdict !== 'goes on') return { statements: this.#statements, difference: verdict };
       }
       const at = scenario.steps.length;
-      return { statements: this.#statements, difference: (await this.#compareNotifications(at)) ?? (await this.#compareEnds(at)) };
+      return { statements: this.#statements, difference: (await this.#compareNotifications(at)) ?? (await this.#compareConnectionStates(at)) };
     } finally {
-      this.#servers.release();
-      for (const session of this.#sessions.keys()) this.#leave(session);
-      this.#job?.plain.leave();
-      this.#job?.router.leave();
+      this.#servers.resumeReplay();
+      for (const session of this.#sessions.keys()) this.#disconnect(session);
+      this.#job?.plain.disconnect();
+      this.#job?.router.disconnect();
     }
   }
 
-  async #take(step: Step): Promise<Answers | null> {
+  async #runStep(step: Step): Promise<Responses | null> {
     switch (step.kind) {
       case 'hold':
-        this.#servers.hold();
+        this.#servers.pauseReplay();
         return null;
       case 'release':
-        this.#servers.release();
+        this.#servers.resumeReplay();
         return null;
       case 'cut':
         await this.#whenSettled();
         await this.#servers.endServerConnections('idle');
         return null;
       case 'past':
-        await this.#writePast(step.sql);
+        await this.#writeDirectly(step.sql);
         return null;
       case 'leave':
-        this.#leave(step.session);
+        this.#disconnect(step.session);
         return null;
       case 'connect':
         return await this.#connect(step);
       case 'say':
-        return await this.#say(step.session, step.messages);
+        return await this.#send(step.session, step.messages);
       default:
         return step satisfies never;
     }
@@ -110,118 +110,118 @@ export class TwinRun {
   /** Waits until the router has finished auditing each idle session's connection, which can continue after the response. A Sync queues behind the audit. */
   async #whenSettled(): Promise<void> {
     for (const { router, inTransaction } of this.#sessions.values())
-      if (inTransaction === false && !router.closed) await router.say([frontend.SYNC], 1);
+      if (inTransaction === false && !router.closed) await router.send([frontend.SYNC], 1);
   }
 
-  async #connect({ session, user, settings }: Step & { kind: 'connect' }): Promise<Answers> {
-    this.#leave(session);
-    const given = Object.fromEntries(Object.entries(settings).map(([name, value]) => [name, named(value, this.#names)]));
-    const [plain, router] = await this.#login(this.#other, named(user, this.#names), given);
+  async #connect({ session, user, settings }: Step & { kind: 'connect' }): Promise<Responses> {
+    this.#disconnect(session);
+    const given = Object.fromEntries(Object.entries(settings).map(([name, value]) => [name, fillPlaceholders(value, this.#names)]));
+    const [plain, router] = await this.#login(this.#other, fillPlaceholders(user, this.#names), given);
     this.#sessions.set(session, { plain: plain.peer, router: router.peer });
     return [plain.frames, router.frames];
   }
 
-  #login(other: Door, user: string, settings: Readonly<Record<string, string>>) {
-    return Promise.all([Peer.login(this.#servers.plain, user, settings), Peer.login(other, user, settings)]);
+  #login(other: TwinEndpoint, user: string, settings: Readonly<Record<string, string>>) {
+    return Promise.all([WireClient.login(this.#servers.plain, user, settings), WireClient.login(other, user, settings)]);
   }
 
-  #leave(session: string): void {
+  #disconnect(session: string): void {
     const pair = this.#sessions.get(session);
-    pair?.plain.leave();
-    pair?.router.leave();
+    pair?.plain.disconnect();
+    pair?.router.disconnect();
     this.#sessions.delete(session);
   }
 
-  async #say(session: string, messages: readonly Message[]): Promise<Answers | null> {
+  async #send(session: string, messages: readonly Message[]): Promise<Responses | null> {
     const pair = this.#sessions.get(session);
     if (pair === undefined || pair.plain.closed) return null;
     this.#statements += messages.filter(({ type }) => type === 'Q' || type === 'E').length;
-    const ready = readyCount(messages);
+    const ready = countExpectedReady(messages);
     const sides = ['plain', 'router'] as const;
-    const says = (words: string): boolean => messages.some(message => 'sql' in message && message.sql.includes(words));
-    if (pair.snapshot === 'over' || (says('repeatable read') && pair.snapshot === undefined)) pair.snapshot = 'asked';
-    pair.hidesTable ||= says('create temp table item ');
-    pair.hasUnlistened ||= pair.inTransaction === true && says('unlisten ');
-    const moves = pair.snapshot === 'asked' ? await this.#servers.moves() : null;
+    const includesSql = (words: string): boolean => messages.some(message => 'sql' in message && message.sql.includes(words));
+    if (pair.snapshot === 'over' || (includesSql('repeatable read') && pair.snapshot === undefined)) pair.snapshot = 'asked';
+    pair.hidesTable ||= includesSql('create temp table item ');
+    pair.hasUnlistened ||= pair.inTransaction === true && includesSql('unlisten ');
+    const moves = pair.snapshot === 'asked' ? await this.#servers.countMovedTransactions() : null;
     // A transaction that cannot leave its replica waits for replay, so resume replay after a while.
-    const patience = pair.inTransaction ? setTimeout(() => this.#servers.release(), HELD_MS) : undefined;
-    const answers = await Promise.all(sides.map(side => pair[side].say(this.#encode(messages, side), ready)));
-    clearTimeout(patience);
-    pair.inTransaction = answers[0]!.at(-1)?.equals(backend.READY.I) === false;
-    if (moves !== null && (await this.#servers.moves()) > moves) pair.snapshot = 'moved';
-    if (pair.snapshot === 'moved' && answers[0]!.at(-1)?.equals(backend.READY.I)) pair.snapshot = 'over';
-    if (says('pg_export_snapshot'))
+    const releaseTimer = pair.inTransaction ? setTimeout(() => this.#servers.resumeReplay(), MAX_HOLD_MS) : undefined;
+    const responses = await Promise.all(sides.map(side => pair[side].send(this.#encode(messages, side), ready)));
+    clearTimeout(releaseTimer);
+    pair.inTransaction = responses[0]!.at(-1)?.equals(backend.READY_FOR_QUERY.I) === false;
+    if (moves !== null && (await this.#servers.countMovedTransactions()) > moves) pair.snapshot = 'moved';
+    if (pair.snapshot === 'moved' && responses[0]!.at(-1)?.equals(backend.READY_FOR_QUERY.I)) pair.snapshot = 'over';
+    if (includesSql('pg_export_snapshot'))
       for (const [i, side] of sides.entries())
-        this.#snapshots[side] = SNAPSHOT.exec(Buffer.concat(answers[i]!).toString('latin1'))?.[0] ?? '';
-    return [answers[0]!, answers[1]!];
+        this.#snapshots[side] = SNAPSHOT.exec(Buffer.concat(responses[i]!).toString('latin1'))?.[0] ?? '';
+    return [responses[0]!, responses[1]!];
   }
 
   #encode(messages: readonly Message[], side: Side): Buffer[] {
     const names = { ...this.#names, snapshot: this.#snapshots[side] };
-    return split(messages).map(group => Buffer.concat(group.map(message => encode(message, names))));
+    return splitAtWaits(messages).map(group => Buffer.concat(group.map(message => encodeMessage(message, names))));
   }
 
   /** Writes through a direct connection to the primary. A session that is notified of the write must then be able to read it. */
-  async #writePast(sql: string): Promise<void> {
+  async #writeDirectly(sql: string): Promise<void> {
     if (this.#job === null) {
       const [plain, primary] = await this.#login(this.#servers.primary, 'postgres', {});
       this.#job = { plain: plain.peer, router: primary.peer };
     }
-    const text = frontend.query(named(sql, this.#names));
-    await Promise.all([this.#job.plain.say([text], 1), this.#job.router.say([text], 1)]);
-    await this.#whenEvenlyNotified();
+    const text = frontend.query(fillPlaceholders(sql, this.#names));
+    await Promise.all([this.#job.plain.send([text], 1), this.#job.router.send([text], 1)]);
+    await this.#waitForNotifications();
   }
 
   /** Returns the difference if it is not allowed. An allowed one returns `goes on`, or null to end the run if the two sessions are no longer in the same state. */
-  async #judge(at: number, step: Step, [plain, router]: Answers): Promise<Difference | 'goes on' | null> {
-    const told = { plain: show(plain), router: show(router) };
+  async #evaluateDifference(at: number, step: Step, [plain, router]: Responses): Promise<Difference | 'goes on' | null> {
+    const formatted = { plain: formatMessages(plain), router: formatMessages(router) };
     const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
     const { snapshot, hidesTable = false } = ('session' in step ? this.#sessions.get(step.session) : undefined) ?? {};
     const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
-    const around = { step: printStep(step), setup: this.#setup, hasNewSnapshot, hidesTable, altered: this.#altered };
-    const exceptions = exceptionsFor({ ...told, ...around });
+    const context = { step: printStep(step), setup: this.#setup, hasNewSnapshot, hidesTable, altered: this.#altered };
+    const exceptions = findAllowedDifferences({ ...formatted, ...context });
     if (exceptions !== null && !this.#isExact) {
       this.allowed.push(...exceptions.map(({ what }) => what));
-      return failures(told.plain) === failures(told.router) ? 'goes on' : null;
+      return failures(formatted.plain) === failures(formatted.router) ? 'goes on' : null;
     }
-    return { at, step: named(printStep(step), this.#names), ...told, route: await this.#routeOf('session' in step ? step.session : '') };
+    return { at, step: fillPlaceholders(printStep(step), this.#names), ...formatted, route: await this.#queryLastRoute('session' in step ? step.session : '') };
   }
 
   /** Returns the router's explanation of the session's last route. */
-  async #routeOf(session: string): Promise<string> {
+  async #queryLastRoute(session: string): Promise<string> {
     const router = this.#sessions.get(session)?.router;
     if (router === undefined || router.closed) return '';
-    return firstValue(await router.say([frontend.query('show understudy.last_route')], 1)) ?? '';
+    return firstValue(await router.send([frontend.query('show understudy.last_route')], 1)) ?? '';
   }
 
-  async #whenEvenlyNotified(): Promise<void> {
-    const end = performance.now() + NOTIFIED_MS;
-    const isEven = (): boolean => [...this.#sessions.values()].every(({ plain, router }) => plain.notified === router.notified);
+  async #waitForNotifications(): Promise<void> {
+    const end = performance.now() + NOTIFICATION_TIMEOUT_MS;
+    const isEven = (): boolean => [...this.#sessions.values()].every(({ plain, router }) => plain.notificationCount === router.notificationCount);
     while (!isEven() && performance.now() < end) await pause(2);
   }
 
   /** Compares which connections are open at the end, since the timing of a close is not deterministic. */
-  async #compareEnds(at: number): Promise<Difference | null> {
+  async #compareConnectionStates(at: number): Promise<Difference | null> {
     const pairs = [...this.#sessions];
     const isEven = (): boolean => pairs.every(([, { plain, router }]) => plain.closed === router.closed);
-    for (const end = performance.now() + ENDED_MS; !isEven() && performance.now() < end; ) await pause(2);
+    for (const end = performance.now() + CLOSE_TIMEOUT_MS; !isEven() && performance.now() < end; ) await pause(2);
     const uneven = pairs.find(([, { plain, router }]) => plain.closed !== router.closed);
     if (uneven === undefined) return null;
     const [session, sides] = uneven;
-    const told = (side: Side): string[] => [sides[side].closed ? 'the connection was closed' : 'the connection is open'];
-    return { at, step: `${session} is left`, plain: told('plain'), router: told('router'), route: '' };
+    const formatted = (side: Side): string[] => [sides[side].closed ? 'the connection was closed' : 'the connection is open'];
+    return { at, step: `${session} is left`, plain: formatted('plain'), router: formatted('router'), route: '' };
   }
 
   /** Compares each session's notifications by content, order and sender, but not by timing. */
   async #compareNotifications(at: number): Promise<Difference | null> {
     // A notification in flight when a transaction began is delivered only after it ends.
     for (const [session, { plain, router, inTransaction }] of this.#sessions)
-      if (inTransaction && plain.notified !== router.notified) await this.#say(session, [{ type: 'Q', sql: 'rollback' }]);
-    await this.#whenEvenlyNotified();
+      if (inTransaction && plain.notificationCount !== router.notificationCount) await this.#send(session, [{ type: 'Q', sql: 'rollback' }]);
+    await this.#waitForNotifications();
     for (const [session, pair] of this.#sessions) {
       const [plain, router] = [this.#notifications(pair, 'plain'), this.#notifications(pair, 'router')];
       if (plain.join() === router.join()) continue;
-      const exception = exceptionFor({ plain, router, step: '', setup: this.#setup, hasUnlistened: pair.hasUnlistened ?? false });
+      const exception = findAllowedDifference({ plain, router, step: '', setup: this.#setup, hasUnlistened: pair.hasUnlistened ?? false });
       if (exception === null) return { at, step: `${session} is notified`, plain, router, route: '' };
       this.allowed.push(exception.what);
     }
@@ -229,7 +229,7 @@ export class TwinRun {
   }
 
   /** Formats a session's notifications, naming each sender by its session. */
-  #notifications(pair: Pair, side: Side): string[] {
+  #notifications(pair: SessionPair, side: Side): string[] {
     return pair[side].takeNotifications().map(frame => {
       const sender = frame.readInt32BE(5);
       const session = [...this.#sessions].find(([, each]) => each[side].processId === sender)?.[0] ?? 'somebody';
@@ -244,7 +244,7 @@ function firstValue(frames: readonly Buffer[]): string | null {
 }
 
 /** Splits messages into the groups that can be sent without waiting for CopyInResponse. */
-function split(messages: readonly Message[]): Message[][] {
+function splitAtWaits(messages: readonly Message[]): Message[][] {
   const groups: Message[][] = [[]];
   for (const message of messages) {
     if (message.type === 'wait') groups.push([]);

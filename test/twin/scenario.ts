@@ -59,37 +59,37 @@ export interface Difference {
 }
 
 /** The values of `§`, `¤` and `£` in one run. */
-export interface Names {
+export interface Placeholders {
   readonly run: number;
   readonly slot: number;
   readonly snapshot?: string;
 }
 
 /** Number of distinct values of `¤`, which limits how many custom setting prefixes accumulate on a backend connection. */
-export const SLOTS = 50;
+export const PLACEHOLDER_SLOTS = 50;
 
-export const named = (text: string, { run, slot, snapshot = '' }: Names): string =>
+export const fillPlaceholders = (text: string, { run, slot, snapshot = '' }: Placeholders): string =>
   text
     .replaceAll('§', String(run))
     .replaceAll('¤', String(10 + slot))
     .replaceAll('£', snapshot);
 
-const word = (name: string): string => (name === '' ? "''" : name);
-const unword = (name: string): string => (name === "''" ? '' : name);
+const formatName = (name: string): string => (name === '' ? "''" : name);
+const parseName = (name: string): string => (name === "''" ? '' : name);
 
 function printMessage(message: Message): string {
   switch (message.type) {
     case 'Q':
       return `Q ${message.sql}`;
     case 'P':
-      return `P ${word(message.name)}${message.types ? `{${message.types.join()}}` : ''} ${message.sql}`;
+      return `P ${formatName(message.name)}${message.types ? `{${message.types.join()}}` : ''} ${message.sql}`;
     case 'B':
-      return `B ${word(message.portal)} ${word(message.statement)}${message.binary ? ' binary' : ''} ${JSON.stringify(message.values)}`;
+      return `B ${formatName(message.portal)} ${formatName(message.statement)}${message.binary ? ' binary' : ''} ${JSON.stringify(message.values)}`;
     case 'D':
     case 'C':
-      return `${message.type} ${message.of} ${word(message.name)}`;
+      return `${message.type} ${message.of} ${formatName(message.name)}`;
     case 'E':
-      return `E ${word(message.portal)} ${message.maxRows}`;
+      return `E ${formatName(message.portal)} ${message.maxRows}`;
     case 'd':
     case 'f':
       return `${message.type} ${JSON.stringify(message.text)}`;
@@ -106,18 +106,18 @@ function parseMessage(text: string): Message {
       return { type, sql: after(0) };
     case 'P': {
       const [name = '', types] = (words[0] ?? '').replace('}', '').split('{');
-      return { type, name: unword(name), sql: after(1), ...(types === undefined ? {} : { types: types.split(',').map(Number) }) };
+      return { type, name: parseName(name), sql: after(1), ...(types === undefined ? {} : { types: types.split(',').map(Number) }) };
     }
     case 'B': {
       const binary = words[2] === 'binary';
       const values = JSON.parse(after(binary ? 3 : 2)) as (string | null)[];
-      return { type, portal: unword(words[0] ?? ''), statement: unword(words[1] ?? ''), values, binary };
+      return { type, portal: parseName(words[0] ?? ''), statement: parseName(words[1] ?? ''), values, binary };
     }
     case 'D':
     case 'C':
-      return { type, of: words[0] as 'S' | 'P', name: unword(words[1] ?? '') };
+      return { type, of: words[0] as 'S' | 'P', name: parseName(words[1] ?? '') };
     case 'E':
-      return { type, portal: unword(words[0] ?? ''), maxRows: Number(words[1]) };
+      return { type, portal: parseName(words[0] ?? ''), maxRows: Number(words[1]) };
     case 'd':
     case 'f':
       return { type, text: JSON.parse(after(0)) as string };

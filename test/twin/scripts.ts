@@ -16,9 +16,9 @@ const OPEN = ' (open)';
 const EXACT = ' (exact)';
 
 /** The files with scenarios for past bugs and related cases. */
-export const SCRIPTS: readonly string[] = filesIn(fileURLToPath(new URL('./scripts', import.meta.url)));
+export const SCRIPT_FILES: readonly string[] = filesIn(fileURLToPath(new URL('./scripts', import.meta.url)));
 /** Files whose definitions make the router cautious with every statement in the database. That would mask bugs in other scripts, so each of these files gets its own database. */
-export const CAREFUL_SCRIPTS: readonly string[] = filesIn(fileURLToPath(new URL('./scripts/careful', import.meta.url)));
+export const ISOLATED_SCRIPT_FILES: readonly string[] = filesIn(fileURLToPath(new URL('./scripts/careful', import.meta.url)));
 
 /** Reads the scripts in a file. A file without a heading is a single script named after the file. */
 export function readScripts(file: string): readonly Script[] {

@@ -9,17 +9,17 @@ import {
   chooseAccount,
   DEFAULT_SETTINGS,
   embeddedProvider,
-  initialize,
+  initializeDataDirectory,
   memberPaths,
   PostgresServer,
   type ServerSpec,
 } from '../../packages/server/src/postgres/index.ts';
-import { serverProcesses } from '../../packages/server/src/postgres/processes.ts';
-import { BIN } from '../support/cluster.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
+import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { signalAll } from '../support/freeze.ts';
-import { expectDone, type Outcome, run } from '../support/program.ts';
+import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
-import type { Door } from './peer.ts';
+import type { TwinEndpoint } from './peer.ts';
 import { freePort } from '../support/free-port.ts';
 
 const PASSWORD = 'twin';
@@ -59,15 +59,15 @@ export class TwinServers {
   #password = '';
   /** The current test database. It is replaced periodically, because objects would otherwise accumulate. */
   #database = '';
-  #held: number[] = [];
+  #pausedPids: number[] = [];
   /** The process IDs of the replicas' startup processes, which replay WAL. */
-  #replaying: number[] = [];
+  #startupPids: number[] = [];
   #primaryPort = 0;
   readonly #memberPorts: number[] = [];
   /** A direct connection to each server of the cluster, the primary's first. */
-  #operators: pg.Client[] = [];
-  #plainOperator: pg.Client | null = null;
-  #routerOperator: pg.Client | null = null;
+  #adminClients: pg.Client[] = [];
+  #plainAdmin: pg.Client | null = null;
+  #routerAdmin: pg.Client | null = null;
 
   private constructor(directory: string, ports: Ports) {
     this.#directory = directory;
@@ -78,11 +78,11 @@ export class TwinServers {
     mkdirSync(directory, { recursive: true });
     // The account that runs PostgreSQL needs to traverse this directory.
     chmodSync(directory, 0o755);
-    const servers = new TwinServers(directory, await portsOf(directory));
+    const servers = new TwinServers(directory, await loadPorts(directory));
     try {
       await Promise.all([servers.#startPlain(), servers.#startCluster()]);
-      await servers.#connectOperators();
-      await servers.renewDatabase();
+      await servers.#connectAdminClients();
+      await servers.recreateDatabase();
     } catch (error) {
       await servers.stop();
       throw error;
@@ -90,76 +90,76 @@ export class TwinServers {
     return servers;
   }
 
-  get plain(): Door {
+  get plain(): TwinEndpoint {
     return { port: this.#ports.plain, database: this.#database, passwordOf: () => PASSWORD };
   }
 
-  get router(): Door {
-    return this.#ofCluster(this.#ports.router);
+  get router(): TwinEndpoint {
+    return this.#clusterEndpoint(this.#ports.router);
   }
 
   /** The primary itself, bypassing the router. */
-  get primary(): Door {
-    return this.#ofCluster(this.#primaryPort);
+  get primary(): TwinEndpoint {
+    return this.#clusterEndpoint(this.#primaryPort);
   }
 
   /** Pauses replay. The replicas still receive and acknowledge WAL. */
-  hold(): void {
-    if (this.#held.length > 0) return;
-    this.#held = this.#replaying;
-    signalAll(this.#held, 'SIGSTOP');
+  pauseReplay(): void {
+    if (this.#pausedPids.length > 0) return;
+    this.#pausedPids = this.#startupPids;
+    signalAll(this.#pausedPids, 'SIGSTOP');
   }
 
-  release(): void {
-    signalAll(this.#held, 'SIGCONT');
-    this.#held = [];
+  resumeReplay(): void {
+    signalAll(this.#pausedPids, 'SIGCONT');
+    this.#pausedPids = [];
   }
 
   /** Terminates the router's backend connections, so that a run sees only state that it created itself. */
   async endServerConnections(state: 'idle' | null = null): Promise<void> {
-    const whose = [this.#database, [...ROLES, 'postgres'], state];
+    const parameters = [this.#database, [...ROLES, 'postgres'], state];
     const end = async (operator: pg.Client): Promise<void> => {
       // Poll in a tight loop, because the wait built into pg_terminate_backend() checks only every 100 ms.
-      while ((await operator.query(END_CONNECTIONS, whose)).rowCount! > 0);
+      while ((await operator.query(END_CONNECTIONS, parameters)).rowCount! > 0);
     };
-    await Promise.all(this.#operators.map(end));
+    await Promise.all(this.#adminClients.map(end));
   }
 
   /** Returns the number of transactions that the router has moved from a replica to the primary. */
-  async moves(): Promise<number> {
-    this.#routerOperator ??= await connect(this.#ports.router, this.#password);
-    const { rows } = await this.#routerOperator.query<{ name: string; value: string }>('show understudy.stats');
+  async countMovedTransactions(): Promise<number> {
+    this.#routerAdmin ??= await connect(this.#ports.router, this.#password);
+    const { rows } = await this.#routerAdmin.query<{ name: string; value: string }>('show understudy.stats');
     return Number(rows.find(({ name }) => name === 'retries.moved')?.value ?? 0);
   }
 
   /** Replaces the test database with an empty one on both sides. */
-  async renewDatabase(): Promise<void> {
+  async recreateDatabase(): Promise<void> {
     this.#database = `twin_${Date.now()}`;
-    for (const operator of [this.#plainOperator!, this.#operators[0]!]) {
+    for (const operator of [this.#plainAdmin!, this.#adminClients[0]!]) {
       const { rowCount } = await operator.query('select from pg_roles where rolname = $1', [ROLES[0]]);
       if (rowCount === 0) for (const sql of MAKE_ROLES) await operator.query(sql);
       const { rows } = await operator.query<{ datname: string }>(`select datname from pg_database where datname like 'twin\\_%'`);
       await operator.query(`create database ${this.#database} owner ${ROLES[0]}`);
       // Sessions take turns, so a lock holder cannot continue while another session waits. Lock waits must therefore time out.
       await operator.query(`alter database ${this.#database} set lock_timeout = '12ms'`);
-      await endPrepared(operator);
+      await rollBackPreparedTransactions(operator);
       for (const { datname } of rows) await operator.query(`drop database ${datname} with (force)`);
     }
   }
 
   /** Disconnects and leaves the servers running, so that `start` can reuse them. */
-  async letGo(): Promise<void> {
-    this.release();
-    await Promise.all([...this.#operators, this.#plainOperator, this.#routerOperator].map(operator => operator?.end()));
+  async detach(): Promise<void> {
+    this.resumeReplay();
+    await Promise.all([...this.#adminClients, this.#plainAdmin, this.#routerAdmin].map(operator => operator?.end()));
   }
 
   async stop(): Promise<void> {
-    await this.letGo();
+    await this.detach();
     await this.#plain?.stop(10_000);
     await this.#command('down');
   }
 
-  #ofCluster(port: number): Door {
+  #clusterEndpoint(port: number): TwinEndpoint {
     return { port, database: this.#database, passwordOf: user => (user === 'postgres' ? this.#password : PASSWORD) };
   }
 
@@ -174,7 +174,7 @@ export class TwinServers {
       settings: { ...DEFAULT_SETTINGS, port: this.#ports.plain, operator },
       credentials: { superuser: PASSWORD, superuserRole: 'postgres', replication: PASSWORD, router: PASSWORD },
     };
-    if (!existsSync(join(spec.paths.dataDirectory, 'PG_VERSION'))) await initialize(spec);
+    if (!existsSync(join(spec.paths.dataDirectory, 'PG_VERSION'))) await initializeDataDirectory(spec);
     this.#plain = new PostgresServer(spec, () => undefined);
     if (!(await this.#plain.adopt())) await this.#plain.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await this.#plain.waitUntilReady(30_000);
@@ -189,43 +189,43 @@ export class TwinServers {
     writeFileSync(join(this.#directory, 'understudy.yaml'), stringify(settings));
     const { router, http } = this.#ports;
     if ((await this.#healthy()) === null)
-      expectDone(await this.#command('up', '--detach', '--json', '--port', String(router), '--http-port', String(http)));
+      expectSuccess(await this.#command('up', '--detach', '--json', '--port', String(router), '--http-port', String(http)));
     this.#password = decodeURIComponent(new URL((await this.#command('url')).stdout.trim()).password);
     const status = await until('a healthy cluster', () => this.#healthy(), 60_000);
     for (const member of status.members) {
       this.#memberPorts.push(member.port);
       if (member.role === 'primary') this.#primaryPort = member.port;
-      else this.#replaying.push(await this.#startupProcess(member.id));
+      else this.#startupPids.push(await this.#startupProcess(member.id));
     }
   }
 
-  async #connectOperators(): Promise<void> {
-    this.#plainOperator = await connect(this.#ports.plain, PASSWORD);
+  async #connectAdminClients(): Promise<void> {
+    this.#plainAdmin = await connect(this.#ports.plain, PASSWORD);
     const ports = [this.#primaryPort, ...this.#memberPorts.filter(port => port !== this.#primaryPort)];
-    for (const port of ports) this.#operators.push(await connect(port, this.#password));
+    for (const port of ports) this.#adminClients.push(await connect(port, this.#password));
   }
 
   async #healthy(): Promise<StatusDocument | null> {
-    const answer = await fetch(`http://127.0.0.1:${this.#ports.http}/status`).catch(() => null);
-    const status = answer === null ? null : ((await answer.json()) as StatusDocument);
+    const response = await fetch(`http://127.0.0.1:${this.#ports.http}/status`).catch(() => null);
+    const status = response === null ? null : ((await response.json()) as StatusDocument);
     return status?.verdict === 'healthy' ? status : null;
   }
 
   async #startupProcess(member: string): Promise<number> {
-    const processes = await serverProcesses(join(this.#directory, 'data', 'members', member, 'data'));
+    const processes = await listServerProcesses(join(this.#directory, 'data', 'members', member, 'data'));
     const found = processes.find(({ pid }) => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('postgres: startup'));
     if (found === undefined) throw new Error(`${member} replays nothing`);
     return found.pid;
   }
 
-  #command(...args: string[]): Promise<Outcome> {
+  #command(...args: string[]): Promise<ProcessResult> {
     const env = { UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1' };
-    return run(process.execPath, [BIN, ...args, '--data', join(this.#directory, 'data')], { cwd: this.#directory, env });
+    return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', join(this.#directory, 'data')], { cwd: this.#directory, env });
   }
 }
 
 /** Returns the ports stored in the directory's `ports.json`, choosing free ones on first use. */
-async function portsOf(directory: string): Promise<Ports> {
+async function loadPorts(directory: string): Promise<Ports> {
   const file = join(directory, 'ports.json');
   if (existsSync(file)) return JSON.parse(readFileSync(file, 'utf8')) as Ports;
   const ports: Ports = { plain: await freePort(), router: await freePort(), http: await freePort(), members: await freePort() };
@@ -241,11 +241,11 @@ async function connect(port: number, password: string, database = 'postgres'): P
 }
 
 /** Rolls back leftover prepared transactions, which outlive their sessions and prevent dropping their database. */
-async function endPrepared(operator: pg.Client): Promise<void> {
+async function rollBackPreparedTransactions(operator: pg.Client): Promise<void> {
   const { rows } = await operator.query<{ gid: string; database: string }>('select gid, database from pg_prepared_xacts');
   for (const { gid, database } of rows) {
-    const there = await connect(operator.port, String(operator.password), database);
-    await there.query(`rollback prepared ${there.escapeLiteral(gid)}`);
-    await there.end();
+    const client = await connect(operator.port, String(operator.password), database);
+    await client.query(`rollback prepared ${client.escapeLiteral(gid)}`);
+    await client.end();
   }
 }

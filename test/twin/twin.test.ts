@@ -3,27 +3,27 @@ import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { backend } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { usePatientClusters } from '../support/patient.ts';
+import { useRelaxedTimeouts } from '../support/patient.ts';
 import { until } from '../support/wait.ts';
-import { Comparison } from './compare.ts';
-import { featuresOf } from './generate/features.ts';
-import { generate } from './generate/index.ts';
-import { exceptionFor, exceptionsFor } from './may-differ.ts';
+import { ResponseComparator } from './compare.ts';
+import { selectFeatures } from './generate/features.ts';
+import { generateScenario } from './generate/index.ts';
+import { findAllowedDifference, findAllowedDifferences } from './may-differ.ts';
 import { type Difference, parseScenario, printScenario, type Scenario } from './scenario.ts';
-import { CAREFUL_SCRIPTS, readScripts, SCRIPTS } from './scripts.ts';
+import { ISOLATED_SCRIPT_FILES, readScripts, SCRIPT_FILES } from './scripts.ts';
 import { TwinServers } from './servers.ts';
-import { shrink } from './shrink.ts';
+import { shrinkScenario } from './shrink.ts';
 import { Twin } from './twin.ts';
 
-usePatientClusters();
+useRelaxedTimeouts();
 
-const ALL = featuresOf(undefined);
+const ALL = selectFeatures(undefined);
 
 describe('the generator', () => {
   it('is deterministic, and its scenarios survive printing and parsing', () => {
     for (let seed = 1; seed <= 200; seed++) {
-      const scenario = generate(seed, ALL);
-      expect(generate(seed, ALL)).toEqual(scenario);
+      const scenario = generateScenario(seed, ALL);
+      expect(generateScenario(seed, ALL)).toEqual(scenario);
       expect({ ...parseScenario(printScenario(scenario)), seed }).toEqual(scenario);
     }
   });
@@ -38,12 +38,12 @@ describe('the comparison', () => {
 
   it('accepts rows in any order, but not different or additional rows', () => {
     const [one, two] = [backend.dataRow(['1']), backend.dataRow(['2'])];
-    const same = (plain: Buffer[], router: Buffer[]): boolean => new Comparison().same(plain, router);
+    const same = (plain: Buffer[], router: Buffer[]): boolean => new ResponseComparator().same(plain, router);
     expect([same([one, two], [two, one]), same([one, two], [two, two]), same([one], [one, one])]).toEqual([true, false, false]);
   });
 
   it('requires a consistent mapping between the table OIDs of both sides', () => {
-    const comparison = new Comparison();
+    const comparison = new ResponseComparator();
     expect(comparison.same([column(20_001)], [column(30_001)])).toBe(true);
     expect(comparison.same([column(20_001)], [column(30_001)])).toBe(true);
     expect(comparison.same([column(20_001)], [column(30_002)])).toBe(false);
@@ -53,21 +53,21 @@ describe('the comparison', () => {
   it('accepts only the listed differences', () => {
     const refused = ['E S:ERROR C:55P03 M:could not obtain lock on row in relation "t"', 'Z I'];
     const answered = ['D "1"', 'C SELECT 1', 'Z I'];
-    expect(exceptionFor({ step: '', setup: '', plain: refused, router: answered })?.what).toBe('Locks and reads');
-    expect(exceptionFor({ step: '', setup: '', plain: answered, router: refused })).toBeNull();
+    expect(findAllowedDifference({ step: '', setup: '', plain: refused, router: answered })?.what).toBe('Locks and reads');
+    expect(findAllowedDifference({ step: '', setup: '', plain: answered, router: refused })).toBeNull();
   });
 
   it('accepts a step with several groups only if the difference in each is allowed', () => {
     const invalid = ['E V:ERROR C:0A000 M:cached plan must not change result type', 'Z I'];
     const plain = ['E V:ERROR C:08P01 M:bind message supplies 0 parameters', 'Z I', 't 23', ...invalid, 'D "1"', 'Z I'];
-    const endingWith = (row: string) => exceptionsFor({ step: '', setup: '', plain, router: [...invalid, ...invalid, row, 'Z I'] });
+    const endingWith = (row: string) => findAllowedDifferences({ step: '', setup: '', plain, router: [...invalid, ...invalid, row, 'Z I'] });
     expect([endingWith('D "1"')?.length, endingWith('D "2"')]).toEqual([2, null]);
   });
 
   it('accepts an extra notification after UNLISTEN, but never a missing one', () => {
     const [one, two] = ['A from somebody: c 1', 'A from somebody: c 2'];
     const allows = (plain: string[], router: string[], hasUnlistened: boolean): boolean =>
-      exceptionFor({ step: '', setup: '', plain, router, hasUnlistened }) !== null;
+      findAllowedDifference({ step: '', setup: '', plain, router, hasUnlistened }) !== null;
     expect([allows([one], [one, two], true), allows([one], [one, two], false), allows([one], [two, two], true)]).toEqual([
       true,
       false,
@@ -81,24 +81,24 @@ describe('the comparison', () => {
       plain: ['2', 'D "6"', 's', '2', 'C UPDATE 0', 'Z I'],
       router: ['2', 'D "6"', 's', '2', 'D "6"', 'C UPDATE 1', 'Z I'],
     };
-    const behind = (sql: string) =>
-      exceptionFor({ ...seen, step: `a P '' ${sql} | D S '' | B '' '' [] | E '' 1 | B '' s2 [] | E '' 0 | S` });
-    expect([behind('update t set n = 6 returning n') !== null, behind('select n from t') !== null]).toEqual([true, false]);
+    const allowedAfter = (sql: string) =>
+      findAllowedDifference({ ...seen, step: `a P '' ${sql} | D S '' | B '' '' [] | E '' 1 | B '' s2 [] | E '' 0 | S` });
+    expect([allowedAfter('update t set n = 6 returning n') !== null, allowedAfter('select n from t') !== null]).toEqual([true, false]);
   });
 });
 
 describe('the shrinker', () => {
   it('keeps only the steps and objects needed to reproduce a difference', async () => {
-    const scenario = generate(7, featuresOf('transactions,settings,extended'));
+    const scenario = generateScenario(7, selectFeatures('transactions,settings,extended'));
     const steps = [...scenario.steps, ...parseScenario('a Q one\nb Q select 1\na Q two; three').steps];
-    const whole: Scenario = { ...scenario, setup: ['x', 'needed', 'y'], steps };
+    const full: Scenario = { ...scenario, setup: ['x', 'needed', 'y'], steps };
     const difference = (at: number): Difference => ({ at, step: '', plain: ['D "1"'], router: ['D "2"'], route: '' });
     const differs = ({ setup, steps: left }: Scenario): boolean => {
       const text = printScenario({ setup, steps: left });
       return /setup needed/.test(text) && /a Q one\n(.*\n)*a Q (two; )?three/.test(text);
     };
-    const small = await shrink(whole, difference(steps.length - 1), async all => all.map(each => (differs(each) ? difference(0) : null)));
-    expect(printScenario(small)).toBe('setup needed\na Q one\na Q three');
+    const minimized = await shrinkScenario(full, difference(steps.length - 1), async all => all.map(each => (differs(each) ? difference(0) : null)));
+    expect(printScenario(minimized)).toBe('setup needed\na Q one\na Q three');
   });
 });
 
@@ -125,7 +125,7 @@ b Q select * from t§
 a Q insert into t§ values (1)
 b Q select * from t§`;
     // Retry, because the router may send such a read to the primary.
-    const difference = await until('a read on a replica', async () => (await twin.tryAll([parseScenario(script)]))[0] ?? null);
+    const difference = await until('a read on a replica', async () => (await twin.runAll([parseScenario(script)]))[0] ?? null);
     expect(difference).toMatchObject({
       at: 5,
       plain: ['T i(23 1 4 -1 0)', 'D "1"', 'C SELECT 1', 'Z I'],
@@ -134,27 +134,27 @@ b Q select * from t§`;
   });
 
   it.each([
-    { what: 'ordinary definitions', files: SCRIPTS, least: 200 },
-    ...CAREFUL_SCRIPTS.map(file => ({ what: basename(file, '.txt'), files: [file], least: 0 })),
+    { what: 'ordinary definitions', files: SCRIPT_FILES, least: 200 },
+    ...ISOLATED_SCRIPT_FILES.map(file => ({ what: basename(file, '.txt'), files: [file], least: 0 })),
   ])('respond identically to the regression scripts: $what', async ({ what, files, least }) => {
     const scripts = files.flatMap(readScripts).filter(({ isOpen }) => !isOpen);
     expect(scripts.length).toBeGreaterThan(least);
-    const first = await twin.tryAll(scripts.map(({ scenario }) => scenario));
+    const first = await twin.runAll(scripts.map(({ scenario }) => scenario));
     expect(twin.usesReplicas).toBe(!what.startsWith('every-'));
     // Rerun the scripts that differed. Traces of a connection's earlier clients, such as portal numbers, vary between runs, whereas a real bug persists.
     const suspects = scripts.filter((_, i) => first[i] !== null);
-    const again = await twin.tryAll(suspects.map(({ scenario }) => scenario));
+    const again = await twin.runAll(suspects.map(({ scenario }) => scenario));
     expect(suspects.flatMap(({ name }, i) => (again[i] === null ? [] : [{ name, ...again[i] }]))).toEqual([]);
   });
 
   it('respond identically to random sessions', async () => {
-    const features = featuresOf(CLEAN);
-    const scenarios = Array.from({ length: 40 }, (_, i) => generate(i + 1, features));
+    const features = selectFeatures(DETERMINISTIC_FEATURES);
+    const scenarios = Array.from({ length: 40 }, (_, i) => generateScenario(i + 1, features));
     const before = twin.statements;
-    expect((await twin.tryAll(scenarios)).filter(difference => difference !== null)).toEqual([]);
+    expect((await twin.runAll(scenarios)).filter(difference => difference !== null)).toEqual([]);
     expect(twin.statements - before).toBeGreaterThan(700);
   });
 });
 
 /** The features of the short run. `npm run twin` uses all features; with some of the others, differences depend on which connection a client gets. */
-const CLEAN = 'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';
+const DETERMINISTIC_FEATURES = 'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';

@@ -2,7 +2,7 @@
 
 import { prepareRuns } from './prepare.ts';
 import { TwinRun } from './run.ts';
-import { type Difference, type Scenario, SLOTS } from './scenario.ts';
+import { type Difference, type Scenario, PLACEHOLDER_SLOTS } from './scenario.ts';
 import type { TwinServers } from './servers.ts';
 
 /** Runs scenarios, each on its own database objects. */
@@ -10,7 +10,7 @@ export class Twin {
   readonly #servers: TwinServers;
   readonly #against: 'router' | 'primary';
   /** Starts above the run IDs of any earlier process that used the same servers. */
-  #next = (Math.trunc(Date.now() / 100) % 1e8) * 100;
+  #nextRunId = (Math.trunc(Date.now() / 100) % 1e8) * 100;
   statements = 0;
   /** How often each allowed difference occurred. A frequent one may be masking a bug. */
   readonly allowed: Map<string, number> = new Map();
@@ -26,35 +26,35 @@ export class Twin {
   }
 
   /** Returns each scenario's difference, or null if it had none. A failed setup counts as a difference, because nothing was compared. */
-  async tryAll(scenarios: readonly Scenario[]): Promise<(Difference | null)[]> {
+  async runAll(scenarios: readonly Scenario[]): Promise<(Difference | null)[]> {
     // Use a new database, because definitions from earlier batches would make the router more cautious than these alone do.
-    if (this.#isUsed) await this.#servers.renewDatabase();
+    if (this.#isUsed) await this.#servers.recreateDatabase();
     this.#isUsed = true;
     const other = this.#servers[this.#against];
-    const runs = scenarios.map(scenario => ({ scenario, names: { run: this.#next++, slot: this.#next % SLOTS } }));
+    const runs = scenarios.map(scenario => ({ scenario, names: { run: this.#nextRunId++, slot: this.#nextRunId % PLACEHOLDER_SLOTS } }));
     const startedMs = performance.now();
     const { refusals, usesReplicas } = await prepareRuns(this.#servers.plain, other, runs);
     this.usesReplicas = usesReplicas;
-    const madeMs = performance.now();
-    this.#preparingMs += madeMs - startedMs;
-    const found: (Difference | null)[] = [];
+    const preparedMs = performance.now();
+    this.#preparingMs += preparedMs - startedMs;
+    const differences: (Difference | null)[] = [];
     for (const [i, { scenario, names }] of runs.entries()) {
       const refusal = refusals[i];
       if (refusal) {
-        found.push({ at: 0, step: 'setup', plain: ['refused', refusal], router: [], route: '' });
+        differences.push({ at: 0, step: 'setup', plain: ['refused', refusal], router: [], route: '' });
         continue;
       }
       const run = new TwinRun(this.#servers, other, names);
       const { statements, difference } = await run.run(scenario);
       for (const what of run.allowed) this.allowed.set(what, (this.allowed.get(what) ?? 0) + 1);
       this.statements += statements;
-      found.push(difference);
+      differences.push(difference);
     }
-    this.#runningMs += performance.now() - madeMs;
-    return found;
+    this.#runningMs += performance.now() - preparedMs;
+    return differences;
   }
 
-  times(): string {
+  formatTimings(): string {
     return `${Math.round(this.#preparingMs / 1000)} s to prepare and ${Math.round(this.#runningMs / 1000)} s to run`;
   }
 }

@@ -4,24 +4,24 @@ import { readFileSync } from 'node:fs';
 import { honoSessions, type Pool } from '@understudy/client';
 import { type Context, Hono } from 'hono';
 import type { Blog } from './blog.ts';
-import { feed, frontPage, listPage, missingPage, postPage, writePage } from './pages.ts';
+import { atomFeed, frontPage, listPage, missingPage, postPage, writePage } from './pages.ts';
 
 const STYLE = readFileSync(new URL('../public/letters.css', import.meta.url), 'utf8');
 
 /** Creates the blog's HTTP application. Each request is a session, and a cookie carries its token, so that a visitor always sees their own earlier writes and reads. */
-export function makeApp(blog: Blog, pool: Pool): Hono {
+export function createApp(blog: Blog, pool: Pool): Hono {
   const app = new Hono();
   app.use(honoSessions(pool) as never);
   // During a failover a write may have an unknown outcome, so ask the author to check.
   app.onError((error, c) => c.text(`That did not work: ${error.message}. Please look, and try again.`, 503));
   app.get('/', async c => c.html(frontPage(await blog.newest())));
   app.get('/letters.css', c => c.body(STYLE, 200, { 'content-type': 'text/css', 'cache-control': 'max-age=60' }));
-  app.get('/feed', async c => c.body(feed(await blog.newest()), 200, { 'content-type': 'application/atom+xml' }));
+  app.get('/feed', async c => c.body(atomFeed(await blog.newest()), 200, { 'content-type': 'application/atom+xml' }));
   app.get('/search', async c => {
-    const words = c.req.query('q') ?? '';
-    return c.html(listPage(`Letters with “${words}”`, await blog.search(words)));
+    const query = c.req.query('q') ?? '';
+    return c.html(listPage(`Letters with “${query}”`, await blog.search(query)));
   });
-  app.get('/authors/:author', async c => c.html(listPage(`Letters by ${c.req.param('author')}`, await blog.by(c.req.param('author')))));
+  app.get('/authors/:author', async c => c.html(listPage(`Letters by ${c.req.param('author')}`, await blog.byAuthor(c.req.param('author')))));
   app.get('/write', c => c.html(writePage()));
   app.get('/posts/:id{[0-9]{1,9}}', async c => {
     const id = Number(c.req.param('id'));
@@ -29,11 +29,11 @@ export function makeApp(blog: Blog, pool: Pool): Hono {
     return post === null ? c.html(missingPage(), 404) : c.html(postPage(post, comments));
   });
   app.post('/posts', async c => {
-    const { author, title, body } = await fields(c, 'author', 'title', 'body');
+    const { author, title, body } = await readFormFields(c, 'author', 'title', 'body');
     return c.redirect(`/posts/${await blog.publish(author, title, body)}`, 303);
   });
   app.post('/posts/:id{[0-9]{1,9}}/comments', async c => {
-    const { author, body } = await fields(c, 'author', 'body');
+    const { author, body } = await readFormFields(c, 'author', 'body');
     const id = Number(c.req.param('id'));
     return c.redirect(`/posts/${id}#c${await blog.comment(id, author, body)}`, 303);
   });
@@ -42,7 +42,7 @@ export function makeApp(blog: Blog, pool: Pool): Hono {
 
 const MAX_LENGTH = 20_000;
 
-async function fields<K extends string>(c: Context, ...names: K[]): Promise<Record<K, string>> {
+async function readFormFields<K extends string>(c: Context, ...names: K[]): Promise<Record<K, string>> {
   const form = await c.req.parseBody();
   return Object.fromEntries(names.map(name => [name, String(form[name] ?? '').slice(0, MAX_LENGTH)])) as Record<K, string>;
 }

@@ -3,7 +3,7 @@
 import { sql } from 'kysely';
 import type { Database } from './database.ts';
 
-export interface PostLine {
+export interface PostSummary {
   readonly id: number;
   readonly author: string;
   readonly title: string;
@@ -12,7 +12,7 @@ export interface PostLine {
   readonly excerpt: string;
 }
 
-export interface Post extends PostLine {
+export interface Post extends PostSummary {
   readonly body: string;
 }
 
@@ -22,7 +22,7 @@ export interface Comment {
   readonly body: string;
 }
 
-const PAGE = 13;
+const PAGE_SIZE = 13;
 
 /** Reads and writes posts and comments. */
 export class Blog {
@@ -32,21 +32,21 @@ export class Blog {
     this.#db = db;
   }
 
-  newest(): Promise<PostLine[]> {
-    return this.#lines().orderBy('id', 'desc').limit(PAGE).execute();
+  newest(): Promise<PostSummary[]> {
+    return this.#selectSummaries().orderBy('id', 'desc').limit(PAGE_SIZE).execute();
   }
 
-  by(author: string): Promise<PostLine[]> {
-    return this.#lines().where('author', '=', author).orderBy('id', 'desc').limit(PAGE).execute();
+  byAuthor(author: string): Promise<PostSummary[]> {
+    return this.#selectSummaries().where('author', '=', author).orderBy('id', 'desc').limit(PAGE_SIZE).execute();
   }
 
-  search(words: string): Promise<PostLine[]> {
+  search(words: string): Promise<PostSummary[]> {
     const matches = sql<boolean>`words @@ websearch_to_tsquery('english', ${words})`;
-    return this.#lines().where(matches).orderBy('id', 'desc').limit(PAGE).execute();
+    return this.#selectSummaries().where(matches).orderBy('id', 'desc').limit(PAGE_SIZE).execute();
   }
 
   async post(id: number): Promise<Post | null> {
-    const found = await this.#lines().select('body').where('id', '=', id).executeTakeFirst();
+    const found = await this.#selectSummaries().select('body').where('id', '=', id).executeTakeFirst();
     return found ?? null;
   }
 
@@ -68,7 +68,7 @@ export class Blog {
     return id;
   }
 
-  #lines() {
+  #selectSummaries() {
     return this.#db.selectFrom('posts').select(['id', 'author', 'title', 'published_at', sql<string>`left(body, 180)`.as('excerpt')]);
   }
 }

@@ -17,7 +17,7 @@ export interface Member {
   readonly replayLsn: string | null;
 }
 
-function bytesOf(lsn: string | null): bigint {
+function parseLsn(lsn: string | null): bigint {
   const [high = '0', low = '0'] = lsn?.split('/') ?? [];
   return (BigInt(`0x${high}`) << 32n) | BigInt(`0x${low}`);
 }
@@ -43,8 +43,8 @@ export class BlogCluster {
   }
 
   async members(): Promise<readonly Member[]> {
-    const answer = await fetch(`${this.#api}/status`);
-    return ((await answer.json()) as { members: readonly Member[] }).members;
+    const response = await fetch(`${this.#api}/status`);
+    return ((await response.json()) as { members: readonly Member[] }).members;
   }
 
   /** Returns the primary's name, or `nobody` while there is none. */
@@ -54,7 +54,7 @@ export class BlogCluster {
 
   /** Returns the WAL position that each member has written (primary) or replayed (replica), in bytes. */
   async walPositions(): Promise<ReadonlyMap<string, bigint>> {
-    return new Map((await this.members()).map(({ id, replayLsn }) => [id, bytesOf(replayLsn)]));
+    return new Map((await this.members()).map(({ id, replayLsn }) => [id, parseLsn(replayLsn)]));
   }
 
   async addReplica(): Promise<void> {

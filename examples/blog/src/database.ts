@@ -2,10 +2,10 @@
 
 import type { Pool } from '@understudy/client';
 import { type Generated, Kysely, PostgresDialect, sql } from 'kysely';
-import { authorOf, bodyOf, titleOf } from './words.ts';
+import { sampleAuthor, sampleBody, sampleTitle } from './words.ts';
 
 /** Number of posts in a new database. */
-export const FIRST_POSTS = 500;
+export const SEED_POST_COUNT = 500;
 
 export interface Tables {
   posts: { id: Generated<number>; author: string; title: string; body: string; published_at: Generated<Date> };
@@ -37,8 +37,8 @@ export async function prepareDatabase(db: Database): Promise<void> {
   await sql`create index if not exists comments_post on comments (post_id, id)`.execute(db);
   const isEmpty = (await db.selectFrom('posts').select('id').limit(1).execute()).length === 0;
   if (isEmpty) {
-    const letters = Array.from({ length: FIRST_POSTS }, (_, n) => ({ author: authorOf(n), title: titleOf(n), body: bodyOf(n) }));
-    await db.insertInto('posts').values(letters).execute();
+    const posts = Array.from({ length: SEED_POST_COUNT }, (_, n) => ({ author: sampleAuthor(n), title: sampleTitle(n), body: sampleBody(n) }));
+    await db.insertInto('posts').values(posts).execute();
   }
   await sql`analyze posts`.execute(db);
 }

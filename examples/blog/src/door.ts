@@ -3,16 +3,16 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Hono } from 'hono';
 import { Pool, type RouteCounts } from '@understudy/client';
-import { makeApp } from './app.ts';
+import { createApp } from './app.ts';
 import { Blog } from './blog.ts';
 import { openDatabase, prepareDatabase } from './database.ts';
-import { type Tally, Traffic, type TrafficPlan } from './traffic.ts';
+import { type TrafficStats, TrafficGenerator, type TrafficPlan } from './traffic.ts';
 
 /** Time before measuring, so that connections are open and all floors are known. */
 const WARM_UP_MS = 1_000;
 
-export interface Run {
-  readonly tally: Tally;
+export interface TrafficRun {
+  readonly stats: TrafficStats;
   /** The pool's route counts before and after the run. */
   readonly before: RouteCounts;
   readonly after: RouteCounts;
@@ -20,7 +20,7 @@ export interface Run {
 }
 
 /** One instance of the blog with its own pool. */
-export class Door {
+export class BlogSite {
   readonly pool: Pool;
   readonly #db: ReturnType<typeof openDatabase>;
   readonly app: Hono;
@@ -30,15 +30,15 @@ export class Door {
     this.pool = new Pool({ connectionString: url, consistency, freshWaitMs, max: 20 });
     this.pool.on('error', () => undefined);
     this.#db = openDatabase(this.pool);
-    this.app = makeApp(new Blog(this.#db), this.pool);
+    this.app = createApp(new Blog(this.#db), this.pool);
   }
 
   prepare(): Promise<void> {
     return prepareDatabase(this.#db);
   }
 
-  visitors(plan: TrafficPlan): Traffic {
-    return new Traffic(request => this.handle(request), plan);
+  createTraffic(plan: TrafficPlan): TrafficGenerator {
+    return new TrafficGenerator(request => this.handle(request), plan);
   }
 
   /** Passes an HTTP request to the blog. */
@@ -47,17 +47,17 @@ export class Door {
   }
 
   /** Runs traffic for as long as `scenario` takes, and returns its statistics. */
-  async run(plan: TrafficPlan, meanwhile: () => Promise<unknown>): Promise<Run> {
-    const traffic = this.visitors(plan);
+  async run(plan: TrafficPlan, scenario: () => Promise<unknown>): Promise<TrafficRun> {
+    const traffic = this.createTraffic(plan);
     traffic.start();
     await sleep(WARM_UP_MS);
-    traffic.take();
+    traffic.takeStats();
     const [before, start] = [this.pool.routes, performance.now()];
-    await meanwhile();
+    await scenario();
     const [after, seconds] = [this.pool.routes, (performance.now() - start) / 1000];
-    const tally = traffic.take();
+    const stats = traffic.takeStats();
     await traffic.stop();
-    return { tally, before, after, seconds };
+    return { stats, before, after, seconds };
   }
 
   close(): Promise<void> {

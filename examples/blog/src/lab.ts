@@ -3,14 +3,14 @@
 import { readFileSync } from 'node:fs';
 import type { Hono } from 'hono';
 import type { BlogCluster, Member } from './cluster.ts';
-import { Door } from './door.ts';
-import { replayLate } from './late.ts';
+import { BlogSite } from './door.ts';
+import { delayReplay } from './late.ts';
 import { quantile } from './live.ts';
-import { Traffic } from './traffic.ts';
+import { TrafficGenerator } from './traffic.ts';
 
 /** Number of visitors before a post goes viral. */
 const VISITORS = 40;
-const MAX_TIMES = 16;
+const MAX_MULTIPLIER = 16;
 /** The servers, the blog, the visitors and the browser share one machine, so the default of 20 ms would often expire while waiting for a CPU. */
 const FRESH_WAIT_MS = 500;
 const TICK_MS = 1000;
@@ -34,43 +34,43 @@ interface Note {
 /** The blog under adjustable traffic, with statistics for each server. */
 export class Lab {
   readonly #cluster: BlogCluster;
-  readonly #doors: Readonly<Record<'strong' | 'eventual', Door>>;
-  readonly #traffic: Traffic;
-  readonly #say: (line: string) => void;
+  readonly #sites: Readonly<Record<'strong' | 'eventual', BlogSite>>;
+  readonly #traffic: TrafficGenerator;
+  readonly #log: (line: string) => void;
   #level: 'strong' | 'eventual' = 'strong';
-  #late: { readonly ended: AbortController; readonly done: Promise<void> } | null = null;
-  #times = 1;
+  #replayDelay: { readonly ended: AbortController; readonly done: Promise<void> } | null = null;
+  #multiplier = 1;
   #members: readonly Member[] = [];
   #samples: readonly Sample[] = [];
   #notes: readonly Note[] = [];
   #latenciesMs: readonly number[] = [];
-  #ticking: NodeJS.Timeout | null = null;
+  #timer: NodeJS.Timeout | null = null;
   #busy: string | null = null;
 
-  constructor(cluster: BlogCluster, say: (line: string) => void) {
+  constructor(cluster: BlogCluster, log: (line: string) => void) {
     this.#cluster = cluster;
-    this.#say = say;
-    const [strong, eventual] = (['strong', 'eventual'] as const).map(level => new Door(cluster.clientUrl, level, FRESH_WAIT_MS));
-    this.#doors = { strong: strong!, eventual: eventual! };
+    this.#log = log;
+    const [strong, eventual] = (['strong', 'eventual'] as const).map(level => new BlogSite(cluster.clientUrl, level, FRESH_WAIT_MS));
+    this.#sites = { strong: strong!, eventual: eventual! };
     const plan = { visitors: VISITORS, thinkMs: 100, readsPerWrite: 100, cookies: false };
-    this.#traffic = new Traffic(request => this.#doors[this.#level].handle(request), plan);
+    this.#traffic = new TrafficGenerator(request => this.#sites[this.#level].handle(request), plan);
   }
 
   /** The blog for human visitors, always at consistency level `strong`. */
   get app(): Hono {
-    return this.#doors.strong.app;
+    return this.#sites.strong.app;
   }
 
   async start(): Promise<void> {
-    await this.#doors.strong.prepare();
+    await this.#sites.strong.prepare();
     this.#traffic.start();
-    let [before, at] = [this.#reads(), performance.now()];
-    this.#ticking = setInterval(() => {
-      const [now, seconds] = [this.#reads(), (performance.now() - at) / 1000];
+    let [before, at] = [this.#readCounts(), performance.now()];
+    this.#timer = setInterval(() => {
+      const [now, seconds] = [this.#readCounts(), (performance.now() - at) / 1000];
       at = performance.now();
       const reads = Object.fromEntries(Object.entries(now).map(([id, count]) => [id, (count - (before[id] ?? 0)) / seconds]));
       before = now;
-      this.#take(reads, seconds);
+      this.#recordSample(reads, seconds);
       void this.#cluster.members().then(
         members => (this.#members = members),
         () => undefined,
@@ -79,36 +79,36 @@ export class Lab {
   }
 
   async stop(): Promise<void> {
-    if (this.#ticking) clearInterval(this.#ticking);
-    await this.#setLate(false);
+    if (this.#timer) clearInterval(this.#timer);
+    await this.#setReplayDelay(false);
     await this.#traffic.stop();
-    await Promise.all(Object.values(this.#doors).map(door => door.close()));
+    await Promise.all(Object.values(this.#sites).map(site => site.close()));
   }
 
   /** Sets the number of visitors to this multiple of the usual number. */
-  crowd(times: number): void {
-    this.#times = Math.min(MAX_TIMES, Math.max(1, Math.round(times) || 1));
-    this.#traffic.change({ visitors: VISITORS * this.#times });
-    this.#note(this.#times === 1 ? 'The usual readers' : `A post goes viral: ${this.#times} times the readers`);
+  setTrafficMultiplier(multiplier: number): void {
+    this.#multiplier = Math.min(MAX_MULTIPLIER, Math.max(1, Math.round(multiplier) || 1));
+    this.#traffic.change({ visitors: VISITORS * this.#multiplier });
+    this.#addNote(this.#multiplier === 1 ? 'The usual readers' : `A post goes viral: ${this.#multiplier} times the readers`);
   }
 
   get times(): number {
-    return this.#times;
+    return this.#multiplier;
   }
 
   addReplica(): void {
-    this.#work('A replica is being copied…', async () => {
+    this.#runOperation('A replica is being copied…', async () => {
       await this.#cluster.addReplica();
       return 'One more replica takes reads';
     });
   }
 
   killPrimary(): void {
-    this.#work('The primary is killed…', async () => `${await this.#cluster.killPrimary()} was killed`);
+    this.#runOperation('The primary is killed…', async () => `${await this.#cluster.killPrimary()} was killed`);
   }
 
   /** Call this before the first request, because Hono accepts no routes after that. */
-  routes(app: Hono): void {
+  registerRoutes(app: Hono): void {
     const files = {
       '/lab': ['lab.html', 'text/html'],
       '/lab.css': ['lab.css', 'text/css'],
@@ -123,11 +123,11 @@ export class Lab {
       // Another site's page must not be able to kill servers here.
       if (c.req.header('sec-fetch-site') === 'cross-site') return c.notFound();
       const { what, value } = c.req.param();
-      if (what === 'crowd') this.crowd(Number(value));
+      if (what === 'crowd') this.setTrafficMultiplier(Number(value));
       else if (what === 'add') this.addReplica();
       else if (what === 'kill') this.killPrimary();
       else if (what === 'eventual') this.#setLevel(value === 'on' ? 'eventual' : 'strong');
-      else if (what === 'late') await this.#setLate(value === 'on');
+      else if (what === 'late') await this.#setReplayDelay(value === 'on');
       else return c.notFound();
       return c.json(this.#state());
     });
@@ -139,69 +139,69 @@ export class Lab {
       notes: this.#notes,
       members: this.#members.map(({ id, role, state }) => ({ id, role, state })),
       visitors: this.#traffic.visitors,
-      times: this.#times,
+      times: this.#multiplier,
       p50Ms: quantile(this.#latenciesMs, 0.5),
       p99Ms: quantile(this.#latenciesMs, 0.99),
       eventual: this.#level === 'eventual',
-      late: this.#late !== null,
+      late: this.#replayDelay !== null,
       busy: this.#busy,
     };
   }
 
-  #reads(): Record<string, number> {
+  #readCounts(): Record<string, number> {
     const sum: Record<string, number> = {};
-    for (const { pool } of Object.values(this.#doors)) {
+    for (const { pool } of Object.values(this.#sites)) {
       for (const [id, count] of Object.entries(pool.routes.reads)) sum[id] = (sum[id] ?? 0) + count;
     }
     return sum;
   }
 
-  #take(reads: Readonly<Record<string, number>>, seconds: number): void {
-    const { writes, stale, failedReads, failedWrites, latenciesMs } = this.#traffic.take();
+  #recordSample(reads: Readonly<Record<string, number>>, seconds: number): void {
+    const { writes, stale, failedReads, failedWrites, latenciesMs } = this.#traffic.takeStats();
     const sample = { atMs: Date.now(), reads, writes: writes / seconds, stale, failed: failedReads + failedWrites };
     this.#samples = [...this.#samples, sample].slice(-SAMPLES_KEPT);
     this.#latenciesMs = latenciesMs;
     const byServer = Object.entries(reads).map(([id, rate]) => `${id} ${Math.round(rate)}`);
-    this.#say(
+    this.#log(
       `${this.#traffic.visitors} visitors · writes/s ${sample.writes.toFixed(1)} · reads/s by server: ${byServer.join('  ')} · stale ${stale}`,
     );
   }
 
-  #note(text: string): void {
+  #addNote(text: string): void {
     this.#notes = [...this.#notes, { atMs: Date.now(), text }].slice(-NOTES_KEPT);
-    this.#say(text);
+    this.#log(text);
   }
 
   /** Runs one cluster operation at a time, and ignores others meanwhile. */
-  #work(begun: string, work: () => Promise<string>): void {
+  #runOperation(startMessage: string, work: () => Promise<string>): void {
     if (this.#busy !== null) return;
-    this.#busy = begun;
-    this.#note(begun);
+    this.#busy = startMessage;
+    this.#addNote(startMessage);
     work()
       .then(
-        text => this.#note(text),
-        (error: Error) => this.#note(error.message),
+        text => this.#addNote(text),
+        (error: Error) => this.#addNote(error.message),
       )
       .finally(() => (this.#busy = null));
   }
 
   #setLevel(level: 'strong' | 'eventual'): void {
     this.#level = level;
-    this.#note(level === 'strong' ? 'Reads are always fresh again' : 'Reads take any replica, fresh or not');
+    this.#addNote(level === 'strong' ? 'Reads are always fresh again' : 'Reads take any replica, fresh or not');
   }
 
-  async #setLate(isLate: boolean): Promise<void> {
-    if (isLate === (this.#late !== null)) return;
-    if (this.#late === null) {
+  async #setReplayDelay(isDelayed: boolean): Promise<void> {
+    if (isDelayed === (this.#replayDelay !== null)) return;
+    if (this.#replayDelay === null) {
       const ended = new AbortController();
-      this.#late = { ended, done: replayLate(this.#cluster, ended.signal).catch(() => undefined) };
-      this.#note('Replicas are 0.25 s late');
+      this.#replayDelay = { ended, done: delayReplay(this.#cluster, ended.signal).catch(() => undefined) };
+      this.#addNote('Replicas are 0.25 s late');
       return;
     }
-    const { ended, done } = this.#late;
-    this.#late = null;
+    const { ended, done } = this.#replayDelay;
+    this.#replayDelay = null;
     ended.abort();
     await done;
-    this.#note('Replicas are in time again');
+    this.#addNote('Replicas are in time again');
   }
 }

@@ -9,7 +9,7 @@ export function quantile(values: readonly number[], share: number): number {
 }
 
 /** Formats each server's reads per second between two counts, as `n2 410  n3 398`. */
-export function perServer(before: RouteCounts, now: RouteCounts, seconds: number): string {
+export function formatReadsPerServer(before: RouteCounts, now: RouteCounts, seconds: number): string {
   const servers = Object.keys(now.reads).sort();
   return servers.map(id => `${id} ${Math.round(((now.reads[id] ?? 0) - (before.reads[id] ?? 0)) / seconds)}`).join('  ');
 }

@@ -17,33 +17,33 @@ const { values } = parseArgs({
   },
 });
 
-const say = (line: string): void => void process.stdout.write(`${line}\n`);
+const log = (line: string): void => void process.stdout.write(`${line}\n`);
 
 async function main(): Promise<void> {
   const cluster = new BlogCluster(values.data);
-  say('Starting the cluster…');
+  log('Starting the cluster…');
   await cluster.up(2);
-  const lab = new Lab(cluster, say);
-  lab.routes(lab.app);
+  const lab = new Lab(cluster, log);
+  lab.registerRoutes(lab.app);
   await lab.start();
   const server = serve({ fetch: lab.app.fetch, port: Number(values.port), hostname: '127.0.0.1' });
-  say(`\n  the blog with its lab  http://127.0.0.1:${values.port}/lab\n  the blog alone         http://127.0.0.1:${values.port}\n`);
-  await ended(lab);
+  log(`\n  the blog with its lab  http://127.0.0.1:${values.port}/lab\n  the blog alone         http://127.0.0.1:${values.port}\n`);
+  await waitForQuit(lab);
   await lab.stop();
   server.close();
   await cluster.down();
 }
 
 /** Resolves on a signal, on the quit key, or when `--seconds` has passed. */
-function ended(lab: Lab): Promise<void> {
+function waitForQuit(lab: Lab): Promise<void> {
   return new Promise(resolve => {
     if (values.seconds !== undefined) setTimeout(resolve, Number(values.seconds) * 1000);
     for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => resolve());
     if (!process.stdin.isTTY) return;
-    say('v go viral · c calm down · r add a replica · k kill the primary · q end');
+    log('v go viral · c calm down · r add a replica · k kill the primary · q end');
     const keys: Readonly<Record<string, () => void>> = {
-      v: () => lab.crowd(lab.times * 2),
-      c: () => lab.crowd(lab.times / 2),
+      v: () => lab.setTrafficMultiplier(lab.times * 2),
+      c: () => lab.setTrafficMultiplier(lab.times / 2),
       r: () => lab.addReplica(),
       k: () => lab.killPrimary(),
     };
@@ -51,7 +51,7 @@ function ended(lab: Lab): Promise<void> {
       const name = key.toString();
       if (key[0] === 3 || name === 'q') {
         process.stdin.setRawMode(false).pause();
-        say('Ending…');
+        log('Ending…');
         resolve();
       } else keys[name]?.();
     });

@@ -1,7 +1,7 @@
 // The blog's HTML pages and Atom feed.
 
 import { html } from 'hono/html';
-import type { Comment, Post, PostLine } from './blog.ts';
+import type { Comment, Post, PostSummary } from './blog.ts';
 
 type Html = ReturnType<typeof html>;
 
@@ -29,35 +29,35 @@ function page(title: string, content: Html): Html {
 /** A cover picture of a sun over hills, with colours derived from the post's ID. */
 const cover = (id: number): Html => html`<span class="cover" style="--hue:${(id * 47) % 360};--x:${18 + ((id * 29) % 64)}%"></span>`;
 
-const by = ({ author, published_at }: PostLine): Html => {
+const byline = ({ author, published_at }: PostSummary): Html => {
   const day = published_at.toLocaleDateString('en-GB', { day: 'numeric', month: 'long', year: 'numeric' });
   return html`<span class="by"><a href="/authors/${encodeURIComponent(author)}">${author}</a> · ${day}</span>`;
 };
 
-const card = (post: PostLine): Html =>
-  html`<article><a href="/posts/${post.id}">${cover(post.id)}<h2>${post.title}</h2></a>${by(post)}</article>`;
+const card = (post: PostSummary): Html =>
+  html`<article><a href="/posts/${post.id}">${cover(post.id)}<h2>${post.title}</h2></a>${byline(post)}</article>`;
 
 /** The front page: the newest post in large, and the others below it. */
-export const frontPage = ([first, ...others]: readonly PostLine[]): Html =>
+export const frontPage = ([first, ...others]: readonly PostSummary[]): Html =>
   page(
     'Newest',
     html`${
       first &&
       html`<article class="lead">
         <a href="/posts/${first.id}" aria-label="${first.title}">${cover(first.id)}</a>
-        <div><h2><a href="/posts/${first.id}">${first.title}</a></h2><p>${first.excerpt}…</p>${by(first)}</div>
+        <div><h2><a href="/posts/${first.id}">${first.title}</a></h2><p>${first.excerpt}…</p>${byline(first)}</div>
       </article>`
     }
       <div class="letters">${others.map(card)}</div>`,
   );
 
-export const listPage = (title: string, posts: readonly PostLine[]): Html =>
+export const listPage = (title: string, posts: readonly PostSummary[]): Html =>
   page(title, html`<h1 class="heading">${title}</h1><div class="letters">${posts.map(card)}</div>`);
 
 export const postPage = (post: Post, comments: readonly Comment[]): Html =>
   page(
     post.title,
-    html`<article class="letter">${cover(post.id)}<h1>${post.title}</h1>${by(post)}<div class="text">${post.body}</div></article>
+    html`<article class="letter">${cover(post.id)}<h1>${post.title}</h1>${byline(post)}<div class="text">${post.body}</div></article>
       <section class="comments">
         <h2>${comments.length === 1 ? '1 reply' : `${comments.length} replies`}</h2>
         ${comments.map(({ id, author, body }) => html`<p id="c${id}"><b>${author}</b>${body}</p>`)}
@@ -81,12 +81,12 @@ export const writePage = (): Html =>
 export const missingPage = (): Html => page('Not found', html`<h1 class="heading">There is nothing here.</h1>`);
 
 const ENTITIES: Readonly<Record<string, string>> = { '&': '&amp;', '<': '&lt;', '>': '&gt;' };
-const escaped = (text: string): string => text.replace(/[&<>]/g, letter => ENTITIES[letter] ?? letter);
+const escapeXml = (text: string): string => text.replace(/[&<>]/g, letter => ENTITIES[letter] ?? letter);
 
-export function feed(posts: readonly PostLine[]): string {
+export function atomFeed(posts: readonly PostSummary[]): string {
   const entries = posts.map(
     ({ id, author, title, published_at }) =>
-      `<entry><id>urn:letters:${id}</id><title>${escaped(title)}</title><author><name>${escaped(author)}</name></author>` +
+      `<entry><id>urn:letters:${id}</id><title>${escapeXml(title)}</title><author><name>${escapeXml(author)}</name></author>` +
       `<link href="/posts/${id}"/><updated>${published_at.toISOString()}</updated></entry>`,
   );
   const updated = (posts[0]?.published_at ?? new Date(0)).toISOString();

@@ -1,11 +1,11 @@
 // Simulates the blog's visitors. Most read; some publish and then check that they can see their own write.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { FIRST_POSTS } from './database.ts';
-import { authorOf, bodyOf, sentenceOf, titleOf, topicOf } from './words.ts';
+import { SEED_POST_COUNT } from './database.ts';
+import { sampleAuthor, sampleBody, sampleSentence, sampleTitle, sampleSearchTerm } from './words.ts';
 
 /** Handles an HTTP request. The generator calls the application directly, so that it does not measure sockets. */
-export type Handle = (request: Request) => Response | Promise<Response>;
+export type RequestHandler = (request: Request) => Response | Promise<Response>;
 
 export interface TrafficPlan {
   readonly visitors: number;
@@ -18,7 +18,7 @@ export interface TrafficPlan {
 }
 
 /** Counts since the statistics were last taken. */
-export interface Tally {
+export interface TrafficStats {
   reads: number;
   writes: number;
   /** Writes that their author did not see on the next read. */
@@ -27,34 +27,34 @@ export interface Tally {
   /** Writes that failed and were retried once. */
   retriedWrites: number;
   /** The highest number of retries by one author since the start. */
-  retriedWritesOfOne: number;
+  maxRetriesPerAuthor: number;
   /** Writes whose retry failed too. */
   failedWrites: number;
   latenciesMs: number[];
 }
 
-const newTally = (): Tally => ({
+const createStats = (): TrafficStats => ({
   reads: 0,
   writes: 0,
   stale: 0,
   failedReads: 0,
   retriedWrites: 0,
-  retriedWritesOfOne: 0,
+  maxRetriesPerAuthor: 0,
   failedWrites: 0,
   latenciesMs: [],
 });
 
 /** Runs a changeable number of simulated visitors. */
-export class Traffic {
-  readonly #handle: Handle;
+export class TrafficGenerator {
+  readonly #handle: RequestHandler;
   #plan: TrafficPlan;
-  #tally: Tally = newTally();
+  #stats: TrafficStats = createStats();
   #running = 0;
-  #posts = FIRST_POSTS;
+  #posts = SEED_POST_COUNT;
   #stopped = false;
   readonly #visits: Set<Promise<void>> = new Set();
 
-  constructor(handle: Handle, plan: TrafficPlan) {
+  constructor(handle: RequestHandler, plan: TrafficPlan) {
     this.#handle = handle;
     this.#plan = plan;
   }
@@ -65,7 +65,7 @@ export class Traffic {
 
   change(plan: Partial<TrafficPlan>): void {
     this.#plan = { ...this.#plan, ...plan };
-    while (!this.#stopped && this.#running < this.#plan.visitors) this.#come(this.#running++);
+    while (!this.#stopped && this.#running < this.#plan.visitors) this.#addVisitor(this.#running++);
   }
 
   start(): void {
@@ -77,14 +77,14 @@ export class Traffic {
     await Promise.all(this.#visits);
   }
 
-  take(): Tally {
-    const tally = this.#tally;
-    this.#tally = newTally();
-    return tally;
+  takeStats(): TrafficStats {
+    const stats = this.#stats;
+    this.#stats = createStats();
+    return stats;
   }
 
-  #come(number: number): void {
-    const visit = this.#visit(new Browser(this.#handle, authorOf(number))).finally(() => this.#visits.delete(visit));
+  #addVisitor(number: number): void {
+    const visit = this.#visit(new Browser(this.#handle, sampleAuthor(number))).finally(() => this.#visits.delete(visit));
     this.#visits.add(visit);
   }
 
@@ -94,65 +94,65 @@ export class Traffic {
       const { readsPerWrite, thinkMs, cookies } = this.#plan;
       browser.keepsCookies = cookies;
       if (Math.random() * (readsPerWrite + 1) < 1) await this.#write(browser);
-      else await this.#read(browser, this.#somewhere());
+      else await this.#read(browser, this.#randomPath());
       if (thinkMs > 0) await sleep(-Math.log(1 - Math.random()) * thinkMs);
     }
     this.#running -= 1;
   }
 
-  #somewhere(): string {
+  #randomPath(): string {
     const dice = Math.random();
     const post = 1 + Math.floor(Math.random() ** 2 * this.#posts);
     if (dice < 0.2) return '/';
     if (dice < 0.8) return `/posts/${post}`;
-    if (dice < 0.9) return `/authors/${encodeURIComponent(authorOf(post))}`;
-    return dice < 0.95 ? `/search?q=${topicOf(post)}` : '/feed';
+    if (dice < 0.9) return `/authors/${encodeURIComponent(sampleAuthor(post))}`;
+    return dice < 0.95 ? `/search?q=${sampleSearchTerm(post)}` : '/feed';
   }
 
   async #read(browser: Browser, path: string): Promise<string | null> {
     const start = performance.now();
-    const answer = await browser.get(path);
-    this.#tally.reads += 1;
-    this.#tally.latenciesMs.push(performance.now() - start);
-    if (answer.status >= 500) this.#tally.failedReads += 1;
-    return answer.status === 200 ? await answer.text() : null;
+    const response = await browser.get(path);
+    this.#stats.reads += 1;
+    this.#stats.latenciesMs.push(performance.now() - start);
+    if (response.status >= 500) this.#stats.failedReads += 1;
+    return response.status === 200 ? await response.text() : null;
   }
 
   /** Publishes a post or a comment, follows the redirect, and checks that the text is there. */
   async #write(browser: Browser): Promise<void> {
     const dice = Math.floor(Math.random() * 1000);
     // A unique marker by which the author recognizes the text.
-    const words = `letter ${Math.random().toString(36).slice(2, 8)}`;
-    const comments = Math.random() < 0.5;
-    const [path, form] = comments
-      ? [`/posts/${1 + Math.floor(Math.random() * FIRST_POSTS)}/comments`, { author: browser.name, body: `${sentenceOf(dice)} (${words})` }]
-      : ['/posts', { author: browser.name, title: titleOf(dice), body: `${bodyOf(dice)}\n\n(${words})` }];
-    let answer = await browser.post(path, form);
-    if (answer.status >= 500) {
-      this.#tally.retriedWrites += 1;
+    const marker = `letter ${Math.random().toString(36).slice(2, 8)}`;
+    const isComment = Math.random() < 0.5;
+    const [path, form] = isComment
+      ? [`/posts/${1 + Math.floor(Math.random() * SEED_POST_COUNT)}/comments`, { author: browser.name, body: `${sampleSentence(dice)} (${marker})` }]
+      : ['/posts', { author: browser.name, title: sampleTitle(dice), body: `${sampleBody(dice)}\n\n(${marker})` }];
+    let response = await browser.post(path, form);
+    if (response.status >= 500) {
+      this.#stats.retriedWrites += 1;
       browser.retries += 1;
-      this.#tally.retriedWritesOfOne = Math.max(this.#tally.retriedWritesOfOne, browser.retries);
-      answer = await browser.post(path, form);
-      if (answer.status >= 500) this.#tally.failedWrites += 1;
+      this.#stats.maxRetriesPerAuthor = Math.max(this.#stats.maxRetriesPerAuthor, browser.retries);
+      response = await browser.post(path, form);
+      if (response.status >= 500) this.#stats.failedWrites += 1;
     }
-    const where = answer.headers.get('location');
-    if (where === null) return;
-    this.#tally.writes += 1;
-    const page = await this.#read(browser, where.replace(/#.*/, ''));
-    if (!page?.includes(words)) this.#tally.stale += 1;
-    if (!comments) this.#posts = Math.max(this.#posts, Number(where.split('/')[2]));
+    const location = response.headers.get('location');
+    if (location === null) return;
+    this.#stats.writes += 1;
+    const page = await this.#read(browser, location.replace(/#.*/, ''));
+    if (!page?.includes(marker)) this.#stats.stale += 1;
+    if (!isComment) this.#posts = Math.max(this.#posts, Number(location.split('/')[2]));
   }
 }
 
 /** A visitor's browser, which submits forms and keeps the cookie. */
 class Browser {
   readonly name: string;
-  readonly #handle: Handle;
+  readonly #handle: RequestHandler;
   keepsCookies = true;
   retries = 0;
   #cookie = '';
 
-  constructor(handle: Handle, name: string) {
+  constructor(handle: RequestHandler, name: string) {
     this.#handle = handle;
     this.name = name;
   }
@@ -167,8 +167,8 @@ class Browser {
 
   async #send(path: string, init: RequestInit): Promise<Response> {
     const headers: Record<string, string> = this.keepsCookies && this.#cookie !== '' ? { cookie: this.#cookie } : {};
-    const answer = await this.#handle(new Request(`http://letters.example${path}`, { ...init, headers }));
-    this.#cookie = answer.headers.get('set-cookie')?.split(';')[0] ?? this.#cookie;
-    return answer;
+    const response = await this.#handle(new Request(`http://letters.example${path}`, { ...init, headers }));
+    this.#cookie = response.headers.get('set-cookie')?.split(';')[0] ?? this.#cookie;
+    return response;
   }
 }

@@ -52,15 +52,15 @@ const SENTENCES = [
 
 const pick = <T>(from: readonly T[], n: number): T => from[((n % from.length) + from.length) % from.length]!;
 
-export const authorOf = (n: number): string => pick(AUTHORS, n * 7 + Math.floor(n / 10));
+export const sampleAuthor = (n: number): string => pick(AUTHORS, n * 7 + Math.floor(n / 10));
 
-export const titleOf = (n: number): string => `${pick(TITLES, n)} ${pick(SUBJECTS, Math.floor(n / TITLES.length) + n * 3)}`;
+export const sampleTitle = (n: number): string => `${pick(TITLES, n)} ${pick(SUBJECTS, Math.floor(n / TITLES.length) + n * 3)}`;
 
-export const sentenceOf = (n: number): string => pick(SENTENCES, n);
+export const sampleSentence = (n: number): string => pick(SENTENCES, n);
 
 /** Returns three paragraphs. */
-export const bodyOf = (n: number): string =>
-  [0, 1, 2].map(part => [0, 1, 2, 3].map(i => sentenceOf(n * 3 + part * 7 + i * 3)).join(' ')).join('\n\n');
+export const sampleBody = (n: number): string =>
+  [0, 1, 2].map(part => [0, 1, 2, 3].map(i => sampleSentence(n * 3 + part * 7 + i * 3)).join(' ')).join('\n\n');
 
 /** Returns a word that occurs in the sample text. */
-export const topicOf = (n: number): string => pick(['harbour', 'notebook', 'patience', 'window', 'fields', 'dishes', 'memory', 'light'], n);
+export const sampleSearchTerm = (n: number): string => pick(['harbour', 'notebook', 'patience', 'window', 'fields', 'dishes', 'memory', 'light'], n);

@@ -1,6 +1,6 @@
 // Process-wide cluster definitions. They let a pool or client that is configured with a single host find the other servers of its cluster.
 
-import { addressName, readAddress } from '@understudy/core/routing';
+import { formatAddress, parseAddress } from '@understudy/core/routing';
 import type { RoutingConfig } from './options.ts';
 
 /** The servers of one cluster and the routing options to use with them. */
@@ -11,12 +11,12 @@ export interface ClusterDefinition extends RoutingConfig {
   readonly api?: readonly string[];
 }
 
-interface Defined {
+interface RegisteredCluster {
   readonly names: ReadonlySet<string>;
   readonly config: ClusterDefinition;
 }
 
-const defined: Defined[] = [];
+const registeredClusters: RegisteredCluster[] = [];
 
 /**
  * Registers a cluster for the whole process. Every pool or client whose `host` and `port` match one of the servers, and that has no `servers` option, then uses all of them.
@@ -28,20 +28,20 @@ const defined: Defined[] = [];
  * const pool = new Pool({ host: 'db1' }); // uses all three servers
  */
 export function defineCluster(config: ClusterDefinition): void {
-  defined.unshift(toDefined(config));
+  registeredClusters.unshift(toRegisteredCluster(config));
 }
 
 /** Returns the definition of the cluster that contains the server `name` (`host:port`), or null if there is none. */
-export function clusterOf(name: string): ClusterDefinition | null {
-  const found = defined.find(({ names }) => names.has(name)) ?? fromEnvironment();
+export function findClusterDefinition(name: string): ClusterDefinition | null {
+  const found = registeredClusters.find(({ names }) => names.has(name)) ?? fromEnvironment();
   return found?.names.has(name) ? found.config : null;
 }
 
-function fromEnvironment(): Defined | null {
+function fromEnvironment(): RegisteredCluster | null {
   const list = process.env['UNDERSTUDY_SERVERS'];
-  return list ? toDefined({ servers: list.split(',').map(text => text.trim()) }) : null;
+  return list ? toRegisteredCluster({ servers: list.split(',').map(text => text.trim()) }) : null;
 }
 
-function toDefined(config: ClusterDefinition): Defined {
-  return { config, names: new Set(config.servers.map(text => addressName(readAddress(text)))) };
+function toRegisteredCluster(config: ClusterDefinition): RegisteredCluster {
+  return { config, names: new Set(config.servers.map(text => formatAddress(parseAddress(text)))) };
 }

@@ -1,25 +1,25 @@
 // Turns the options of a pool or client, including multi-host and `understudy://` connection strings, into the router's configuration and pg's connection options.
 
-import { type Address, addressName, DEFAULT_PORT, readAddress, type ReadPolicy, URL_PARTS } from '@understudy/core/routing';
-import type { ConsistencyWish } from '@understudy/core/sql';
+import { type Address, formatAddress, DEFAULT_PORT, parseAddress, type ReadPolicy, CONNECTION_URL_PATTERN } from '@understudy/core/routing';
+import type { ConsistencyLevelName } from '@understudy/core/sql';
 import type { ServerSource } from '@understudy/router/topology/asked-topology';
 import pg from 'pg';
 import { parse as parseConnectionString } from 'pg-connection-string';
 import type { ApiTransport } from './topology/http.ts';
-import { clusterOf } from './clusters.ts';
+import { findClusterDefinition } from './clusters.ts';
 import type { PoolConfig, RoutingConfig } from './options.ts';
 
 /** Specifies how the topology is discovered. */
-export type SourceConfig =
+export type TopologySourceConfig =
   | ServerSource
   | { readonly kind: 'understudy'; readonly apis: readonly Address[]; readonly transport: ApiTransport };
 
 /** The complete configuration of an in-process router, with defaults applied. */
-export interface RouterConfig {
-  readonly source: SourceConfig;
+export interface ResolvedClientConfig {
+  readonly source: TopologySourceConfig;
   /** pg's connection options, without host and port. */
   readonly base: pg.ClientConfig;
-  readonly consistency: ConsistencyWish;
+  readonly consistency: ConsistencyLevelName;
   readonly strongSees: 'everybody' | 'this-router';
   readonly maxLagMs: number;
   readonly freshWaitMs: number;
@@ -33,7 +33,7 @@ export interface RouterConfig {
   readonly deny: readonly string[];
 }
 
-const OWN_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
+const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'servers',
   'consistency',
   'strongSees',
@@ -66,54 +66,54 @@ const CONNECT_TIMEOUT_MS = 5_000;
 const DEFAULT_API_PORT = 8008;
 
 /** Resolves the options of a pool or client. Throws TypeError if they are invalid. */
-export function routerConfig(config: PoolConfig): RouterConfig {
-  const { scheme, addresses, base } = readConnection(config);
+export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
+  const { scheme, addresses, base } = parseConnectionOptions(config);
   const [only] = addresses;
-  const known = scheme === 'postgres' && addresses.length === 1 && only && !config.servers ? clusterOf(addressName(only)) : null;
-  const given = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined => config[key] ?? known?.[key];
-  const extra = (given('servers') ?? []).map(text => readAddress(text));
+  const definition = scheme === 'postgres' && addresses.length === 1 && only && !config.servers ? findClusterDefinition(formatAddress(only)) : null;
+  const option = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined => config[key] ?? definition?.[key];
+  const extra = (option('servers') ?? []).map(text => parseAddress(text));
   return {
-    source: known?.api
-      ? sourceOf(
+    source: definition?.api
+      ? toTopologySource(
           'understudy',
-          known.api.map(text => readAddress(text)),
+          definition.api.map(text => parseAddress(text)),
           base,
         )
-      : sourceOf(scheme, [...addresses, ...extra], base),
+      : toTopologySource(scheme, [...addresses, ...extra], base),
     base,
-    consistency: given('consistency') ?? 'strong',
-    strongSees: given('strongSees') ?? 'everybody',
-    maxLagMs: given('maxLagMs') ?? 1_000,
-    freshWaitMs: given('freshWaitMs') ?? 20,
-    onStale: given('onStale') ?? 'wait',
-    readsOnPrimary: given('readsOnPrimary') ?? 'fallback',
-    holdTimeoutMs: given('holdTimeoutMs') ?? 30_000,
-    maxHeld: given('maxHeld') ?? 10_000,
+    consistency: option('consistency') ?? 'strong',
+    strongSees: option('strongSees') ?? 'everybody',
+    maxLagMs: option('maxLagMs') ?? 1_000,
+    freshWaitMs: option('freshWaitMs') ?? 20,
+    onStale: option('onStale') ?? 'wait',
+    readsOnPrimary: option('readsOnPrimary') ?? 'fallback',
+    holdTimeoutMs: option('holdTimeoutMs') ?? 30_000,
+    maxHeld: option('maxHeld') ?? 10_000,
     idleTimeoutMs: config.idleTimeoutMillis ?? 10_000,
-    lanes: given('lanes') ?? true,
-    allow: given('functions')?.allow ?? [],
-    deny: given('functions')?.deny ?? [],
+    lanes: option('lanes') ?? true,
+    allow: option('functions')?.allow ?? [],
+    deny: option('functions')?.deny ?? [],
   };
 }
 
 /** Returns the first configured address. A client reports it as its `host` and `port`. */
-export function firstAddress(source: SourceConfig): Address {
+export function firstConfiguredAddress(source: TopologySourceConfig): Address {
   const [first] = source.kind === 'addresses' ? source.addresses : source.apis;
   return first ?? { host: 'localhost', port: DEFAULT_PORT };
 }
 
 /** Returns plain pg options for connecting to one server. */
-export function connectionConfig(base: pg.ClientConfig, { host, port }: Address): pg.ClientConfig {
+export function pgConfigForServer(base: pg.ClientConfig, { host, port }: Address): pg.ClientConfig {
   return { connectionTimeoutMillis: CONNECT_TIMEOUT_MS, ...base, host, port };
 }
 
-function sourceOf(scheme: Scheme, addresses: readonly Address[], base: pg.ClientConfig): SourceConfig {
-  const unique = [...new Map(addresses.map(address => [addressName(address), address])).values()];
+function toTopologySource(scheme: Scheme, addresses: readonly Address[], base: pg.ClientConfig): TopologySourceConfig {
+  const unique = [...new Map(addresses.map(address => [formatAddress(address), address])).values()];
   switch (scheme) {
     case 'understudy':
       return { kind: 'understudy', apis: unique, transport: { kind: 'http' } };
     case 'understudy+https':
-      return { kind: 'understudy', apis: unique, transport: { kind: 'https', ca: authorityOf(base) } };
+      return { kind: 'understudy', apis: unique, transport: { kind: 'https', ca: extractCaCertificates(base) } };
     case 'patroni':
       return { kind: 'patroni', apis: unique };
     case 'postgres':
@@ -124,7 +124,7 @@ function sourceOf(scheme: Scheme, addresses: readonly Address[], base: pg.Client
 }
 
 /** Returns the CA certificates from pg's TLS options, or null. One CA signs the certificates of both a cluster's servers and its API. */
-function authorityOf({ ssl }: pg.ClientConfig): string | null {
+function extractCaCertificates({ ssl }: pg.ClientConfig): string | null {
   const ca = typeof ssl === 'object' ? ssl.ca : undefined;
   return ca === undefined ? null : [ca].flat().map(String).join('\n');
 }
@@ -138,32 +138,32 @@ function isApiScheme(scheme: string): scheme is ApiScheme {
   return API_SCHEMES.includes(scheme);
 }
 
-interface Connection {
+interface ParsedConnection {
   readonly scheme: Scheme;
   readonly addresses: readonly Address[];
   readonly base: pg.ClientConfig;
 }
 
 /** Accepts everything that pg does, plus `postgres://user@host1,host2:5433/db`, `understudy://…`, `understudy+https://…` and `patroni://…`. */
-function readConnection(config: PoolConfig): Connection {
-  const own = Object.fromEntries(Object.entries(config).filter(([key]) => !OWN_KEYS.has(key) && !POOL_KEYS.has(key))) as pg.ClientConfig;
+function parseConnectionOptions(config: PoolConfig): ParsedConnection {
+  const pgOptions = Object.fromEntries(Object.entries(config).filter(([key]) => !ROUTING_KEYS.has(key) && !POOL_KEYS.has(key))) as pg.ClientConfig;
   // pg makes the password non-enumerable in a pool's options.
-  if (config.password !== undefined) own.password = config.password;
-  const parts = URL_PARTS.exec(config.connectionString ?? '');
-  if (!parts?.[3]) return { scheme: 'postgres', ...oneServer(own) };
+  if (config.password !== undefined) pgOptions.password = config.password;
+  const parts = CONNECTION_URL_PATTERN.exec(config.connectionString ?? '');
+  if (!parts?.[3]) return { scheme: 'postgres', ...parseSingleServer(pgOptions) };
   const [, scheme = '', login, hosts, rest = ''] = parts;
   const isApi = isApiScheme(scheme);
-  const addresses = hosts.split(',').map(text => readAddress(text, isApi ? DEFAULT_API_PORT : DEFAULT_PORT));
-  const { connectionString: _text, ...others } = own;
+  const addresses = hosts.split(',').map(text => parseAddress(text, isApi ? DEFAULT_API_PORT : DEFAULT_PORT));
+  const { connectionString: _text, ...others } = pgOptions;
   const single = `postgres://${login === undefined ? '' : `${login}@`}server${rest}`;
   const { host: _host, port: _port, ...parsed } = parseConnectionString(single) as unknown as pg.ClientConfig;
   return { scheme: isApi ? scheme : 'postgres', addresses, base: { ...others, ...parsed } };
 }
 
 /** Resolves host and port the way pg does: from the options, then the environment, then pg's defaults. */
-function oneServer(own: pg.ClientConfig): Omit<Connection, 'scheme'> {
-  const { host, port } = new pg.Client(own);
-  const { connectionString, host: _host, port: _port, ...base } = own;
+function parseSingleServer(pgOptions: pg.ClientConfig): Omit<ParsedConnection, 'scheme'> {
+  const { host, port } = new pg.Client(pgOptions);
+  const { connectionString, host: _host, port: _port, ...base } = pgOptions;
   const parsed = connectionString === undefined ? {} : (parseConnectionString(connectionString) as unknown as pg.ClientConfig);
   const { host: _h, port: _p, ...rest } = parsed;
   return { addresses: [{ host, port }], base: { ...base, ...rest } };

@@ -52,7 +52,7 @@ export const escapeIdentifier: typeof pg.escapeIdentifier = pg.escapeIdentifier;
 export const escapeLiteral: typeof pg.escapeLiteral = pg.escapeLiteral;
 
 /** The module as one object, in the shape of `require('pg')`. `native` is null because connections made by libpq cannot be routed. */
-interface PgShaped {
+interface PgModule {
   readonly Pool: typeof Pool;
   readonly Client: typeof Client;
   readonly Query: typeof pg.Query;
@@ -67,7 +67,7 @@ interface PgShaped {
   readonly native: null;
 }
 
-const pgShaped: PgShaped = {
+const pgModule: PgModule = {
   Pool,
   Client,
   Query,
@@ -81,4 +81,4 @@ const pgShaped: PgShaped = {
   escapeLiteral,
   native: null,
 };
-export default pgShaped;
+export default pgModule;

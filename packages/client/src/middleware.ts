@@ -17,30 +17,30 @@ export interface TokenOptions {
   readonly maxAgeSeconds?: number;
 }
 
-interface Carrier {
+interface TokenTransport {
   readonly cookie: string | null;
   readonly header: string;
   readonly maxAgeSeconds: number;
 }
 
-function carrierOf({ cookie = 'understudy', header = 'x-understudy-token', maxAgeSeconds = 60 }: TokenOptions): Carrier {
+function resolveTokenOptions({ cookie = 'understudy', header = 'x-understudy-token', maxAgeSeconds = 60 }: TokenOptions): TokenTransport {
   return { cookie, header: header.toLowerCase(), maxAgeSeconds };
 }
 
 /** Returns the request's token, or null. The header takes precedence over the cookie. */
-function tokenOf(header: (name: string) => string | null | undefined, carrier: Carrier): string | null {
-  const given = header(carrier.header);
-  if (given) return given;
-  if (carrier.cookie === null) return null;
+function readRequestToken(header: (name: string) => string | null | undefined, transport: TokenTransport): string | null {
+  const headerValue = header(transport.header);
+  if (headerValue) return headerValue;
+  if (transport.cookie === null) return null;
   for (const part of (header('cookie') ?? '').split(';')) {
     const at = part.indexOf('=');
-    if (at > 0 && part.slice(0, at).trim() === carrier.cookie) return safelyDecoded(part.slice(at + 1).trim());
+    if (at > 0 && part.slice(0, at).trim() === transport.cookie) return tryDecode(part.slice(at + 1).trim());
   }
   return null;
 }
 
 /** Returns null for malformed input, since cookies are untrusted. */
-function safelyDecoded(text: string): string | null {
+function tryDecode(text: string): string | null {
   try {
     return decodeURIComponent(text);
   } catch {
@@ -48,7 +48,7 @@ function safelyDecoded(text: string): string | null {
   }
 }
 
-function cookieOf(token: string, { cookie, maxAgeSeconds }: Carrier): string {
+function formatCookie(token: string, { cookie, maxAgeSeconds }: TokenTransport): string {
   return `${cookie}=${encodeURIComponent(token)}; Path=/; Max-Age=${maxAgeSeconds}; HttpOnly; SameSite=Lax`;
 }
 
@@ -74,33 +74,33 @@ export function expressSessions(
   pool: SessionMaker,
   options: TokenOptions = {},
 ): (request: NodeRequest, response: NodeResponse, next: () => void) => void {
-  const carrier = carrierOf(options);
+  const transport = resolveTokenOptions(options);
   return (request, response, next) => {
-    const session = pool.session(tokenOf(name => single(request.headers[name]), carrier));
-    tellBeforeHead(response, session, carrier);
+    const session = pool.session(readRequestToken(name => firstHeaderValue(request.headers[name]), transport));
+    setTokenOnWriteHead(response, session, transport);
     session.run(next);
   };
 }
 
 /** Sets the token just before the headers are written, because the handler decides when that happens. */
-function tellBeforeHead(response: NodeResponse, session: Session, carrier: Carrier): void {
+function setTokenOnWriteHead(response: NodeResponse, session: Session, transport: TokenTransport): void {
   const writeHead = response.writeHead;
   response.writeHead = (...args: unknown[]): unknown => {
     response.writeHead = writeHead;
     const { token } = session;
     if (token !== null && !response.headersSent) {
-      response.setHeader(carrier.header, token);
-      if (carrier.cookie !== null) {
+      response.setHeader(transport.header, token);
+      if (transport.cookie !== null) {
         const before = response.getHeader('set-cookie') ?? [];
         const others = (Array.isArray(before) ? before : [before]).map(String);
-        response.setHeader('set-cookie', [...others, cookieOf(token, carrier)]);
+        response.setHeader('set-cookie', [...others, formatCookie(token, transport)]);
       }
     }
     return Reflect.apply(writeHead, response, args);
   };
 }
 
-function single(value: string | readonly string[] | undefined): string | null {
+function firstHeaderValue(value: string | readonly string[] | undefined): string | null {
   return typeof value === 'string' ? value : (value?.[0] ?? null);
 }
 
@@ -140,14 +140,14 @@ export function honoSessions(
   pool: SessionMaker,
   options: TokenOptions = {},
 ): (context: HonoContext, next: () => Promise<void>) => Promise<void> {
-  const carrier = carrierOf(options);
+  const transport = resolveTokenOptions(options);
   return async (context, next) => {
-    const session = pool.session(tokenOf(name => context.req.header(name), carrier));
+    const session = pool.session(readRequestToken(name => context.req.header(name), transport));
     await session.run(next);
     const token = await session.settledToken();
     if (token === null) return;
-    context.header(carrier.header, token);
-    if (carrier.cookie !== null) context.header('set-cookie', cookieOf(token, carrier), { append: true });
+    context.header(transport.header, token);
+    if (transport.cookie !== null) context.header('set-cookie', formatCookie(token, transport), { append: true });
   };
 }
 
@@ -165,17 +165,17 @@ export function withSession<R extends Request, A extends unknown[]>(
   handler: (request: R, ...rest: A) => Response | Promise<Response>,
   options: TokenOptions = {},
 ): (request: R, ...rest: A) => Promise<Response> {
-  const carrier = carrierOf(options);
+  const transport = resolveTokenOptions(options);
   return async (request, ...rest) => {
-    const session = pool.session(tokenOf(name => request.headers.get(name), carrier));
-    const answer = await session.run(async () => handler(request, ...rest));
+    const session = pool.session(readRequestToken(name => request.headers.get(name), transport));
+    const response = await session.run(async () => handler(request, ...rest));
     const token = await session.settledToken();
-    if (token === null) return answer;
+    if (token === null) return response;
     // Copy the response, because some responses, such as redirects, have immutable headers.
-    const headers = new Headers(answer.headers);
-    headers.set(carrier.header, token);
-    if (carrier.cookie !== null) headers.append('set-cookie', cookieOf(token, carrier));
-    return new Response(answer.body, { status: answer.status, statusText: answer.statusText, headers });
+    const headers = new Headers(response.headers);
+    headers.set(transport.header, token);
+    if (transport.cookie !== null) headers.append('set-cookie', formatCookie(token, transport));
+    return new Response(response.body, { status: response.status, statusText: response.statusText, headers });
   };
 }
 

@@ -1,11 +1,11 @@
 // The `Pool` class, the main entry point of the client library.
 
 import pg from 'pg';
-import type { ClientRouter } from './door/client-router.ts';
-import { explain } from './door/explain.ts';
+import type { SharedRouter } from './door/client-router.ts';
+import { explainRoute } from './door/explain.ts';
 import { closeRouter, retainRouter } from './door/registry.ts';
 import { RoutedClient } from './door/routed-client.ts';
-import { routeCounts } from './door/routes.ts';
+import { getRouteCounts } from './door/routes.ts';
 import type { PoolConfig } from './options.ts';
 import type { Explanation, RouteCounts, RouteInfo } from './route.ts';
 import { Session } from './session.ts';
@@ -22,16 +22,16 @@ import { Session } from './session.ts';
  * await pool.query('SELECT * FROM orders'); // on a replica that has the new row
  */
 export class Pool extends pg.Pool {
-  readonly #router: ClientRouter;
+  readonly #router: SharedRouter;
 
   constructor(config: PoolConfig = {}) {
     super(config);
     (this as unknown as { Client: unknown }).Client = RoutedClient;
     this.#router = retainRouter(this.options as PoolConfig);
     this.on('connect', client => {
-      client.on('route' as never, ((info: RouteInfo) => this.#tell(info)) as never);
+      client.on('route' as never, ((info: RouteInfo) => this.#emitRoute(info)) as never);
     });
-    this.on('release', (_error, client) => (client as unknown as RoutedClient).handedBack());
+    this.on('release', (_error, client) => (client as unknown as RoutedClient).onRelease());
   }
 
   /**
@@ -53,12 +53,12 @@ export class Pool extends pg.Pool {
    * const { role, because } = await pool.explain('SELECT * FROM orders');
    */
   explain(text: string): Promise<Explanation> {
-    return explain(this.#router, text);
+    return explainRoute(this.#router, text);
   }
 
   /** Routing counters since the first pool for this cluster was created in this process. */
   get routes(): RouteCounts {
-    return routeCounts(this.#router);
+    return getRouteCounts(this.#router);
   }
 
   override on(event: 'route', listener: (info: RouteInfo) => void): this;
@@ -80,7 +80,7 @@ export class Pool extends pg.Pool {
     return undefined;
   }
 
-  #tell(info: RouteInfo): void {
+  #emitRoute(info: RouteInfo): void {
     (this as unknown as NodeJS.EventEmitter).emit('route', info);
   }
 }

@@ -1,14 +1,14 @@
 // Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes by means of a token.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { formatToken, newSessionCausality, noteToken, readToken, type SessionCausality } from '@understudy/core/routing';
+import { formatToken, newSessionCausality, applyTokenFloor, parseToken, type SessionCausality } from '@understudy/core/routing';
 import type pg from 'pg';
-import type { ClientRouter } from './door/client-router.ts';
+import type { SharedRouter } from './door/client-router.ts';
 
 /** How long `settle` waits for servers to report their positions. After that, the token covers only what is known. */
-const SETTLE_LIMIT_MS = 1_000;
+const SETTLE_TIMEOUT_MS = 1_000;
 
-const scopes = new AsyncLocalStorage<Session>();
+const sessionStorage = new AsyncLocalStorage<Session>();
 
 /** The pool methods that a session runs its statements on. */
 interface SessionPool {
@@ -25,17 +25,17 @@ interface SessionPool {
  * response.setHeader('x-understudy-token', session.token ?? '');
  */
 export class Session {
-  readonly #router: ClientRouter;
+  readonly #router: SharedRouter;
   readonly #pool: SessionPool;
   readonly #causality: SessionCausality = newSessionCausality();
-  #given: string | null;
+  #initialToken: string | null;
   #rejected: string | null = null;
 
   /** @internal: use `pool.session()`. */
-  constructor(router: ClientRouter, pool: SessionPool, token: string | null | undefined) {
+  constructor(router: SharedRouter, pool: SessionPool, token: string | null | undefined) {
     this.#router = router;
     this.#pool = pool;
-    this.#given = token ?? null;
+    this.#initialToken = token ?? null;
   }
 
   /** Same as `pool.query`, but within this session. */
@@ -48,17 +48,17 @@ export class Session {
 
   /** Calls `use` so that every statement issued in it, including from nested asynchronous calls, belongs to this session. Returns the result of `use`. */
   run<T>(use: () => T): T {
-    return scopes.run(this, use);
+    return sessionStorage.run(this, use);
   }
 
   /** The minimum WAL position that a later read must see, encoded as text. It covers every acknowledged write of this session, and its reads as far as the servers have reported their positions. Null if the session has not seen anything yet. */
   get token(): string | null {
-    this.#take();
+    this.#applyInitialToken();
     const { freshness } = this.#router.current?.context ?? {};
     // Updates the session's floor with the positions that the servers have reported.
     freshness?.sessionFloor(this.#causality);
     const { floor } = this.#causality;
-    if (!freshness?.systemIdentifier || floor.lsn === 0n) return this.#given;
+    if (!freshness?.systemIdentifier || floor.lsn === 0n) return this.#initialToken;
     return formatToken({ systemIdentifier: freshness.systemIdentifier, floor });
   }
 
@@ -70,29 +70,29 @@ export class Session {
 
   /** The reason why the initial token was ignored, or null if it was not. An invalid token is not an error, because tokens are untrusted input. */
   get rejected(): string | null {
-    this.#take();
+    this.#applyInitialToken();
     return this.#rejected;
   }
 
   /** @internal Waits until the floor of all the session's reads and writes is known. */
   async settle(): Promise<void> {
-    this.#take();
-    await this.#router.current?.context.freshness.settle(this.#causality, SETTLE_LIMIT_MS);
+    this.#applyInitialToken();
+    await this.#router.current?.context.freshness.resolveSessionFloor(this.#causality, SETTLE_TIMEOUT_MS);
   }
 
   /** @internal Returns the session's causality state, after applying the initial token if the cluster's system identifier is known. */
   begin(): SessionCausality {
-    this.#take();
+    this.#applyInitialToken();
     return this.#causality;
   }
 
-  #take(): void {
+  #applyInitialToken(): void {
     const { freshness, watch } = this.#router.current?.context ?? {};
-    if (this.#given === null || !watch || !freshness?.systemIdentifier) return;
-    const reading = readToken(this.#given, freshness.systemIdentifier);
-    if (reading.ok) noteToken(this.#causality, reading.floor, watch.topology);
-    else this.#rejected = reading.message;
-    this.#given = null;
+    if (this.#initialToken === null || !watch || !freshness?.systemIdentifier) return;
+    const parsed = parseToken(this.#initialToken, freshness.systemIdentifier);
+    if (parsed.ok) applyTokenFloor(this.#causality, parsed.floor, watch.topology);
+    else this.#rejected = parsed.message;
+    this.#initialToken = null;
   }
 }
 
@@ -103,7 +103,7 @@ export class Session {
  * const token = await currentSession()?.settledToken();
  */
 export function currentSession(): Session | null {
-  return scopes.getStore() ?? null;
+  return sessionStorage.getStore() ?? null;
 }
 
 /**
@@ -114,5 +114,5 @@ export function currentSession(): Session | null {
  * await outsideSessions(() => pool.query('INSERT INTO page_views DEFAULT VALUES'));
  */
 export function outsideSessions<T>(use: () => T): T {
-  return scopes.exit(use);
+  return sessionStorage.exit(use);
 }

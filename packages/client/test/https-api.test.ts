@@ -1,18 +1,18 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { HttpsApi } from '../../server/test/support/https-api.ts';
-import { routerConfig, type SourceConfig } from '../src/config.ts';
-import { ClusterFeed } from '../src/topology/feed.ts';
+import { HttpsApiFixture } from '../../server/test/support/https-api.ts';
+import { resolveClientConfig, type TopologySourceConfig } from '../src/config.ts';
+import { ApiTopologySource } from '../src/topology/feed.ts';
 import { getJson } from '../src/topology/http.ts';
 
-let api: HttpsApi;
+let api: HttpsApiFixture;
 
 beforeAll(async () => {
-  api = await HttpsApi.start();
+  api = await HttpsApiFixture.start();
 });
 afterAll(() => api.close());
 
-function sourceOf(connectionString: string): Extract<SourceConfig, { kind: 'understudy' }> {
-  const { source } = routerConfig({ connectionString });
+function sourceOf(connectionString: string): Extract<TopologySourceConfig, { kind: 'understudy' }> {
+  const { source } = resolveClientConfig({ connectionString });
   if (source.kind !== 'understudy') throw new Error(source.kind);
   return source;
 }
@@ -22,9 +22,9 @@ const url = (scheme: string, trust = ''): string => `${scheme}://app:secret@127.
 test('follows an HTTPS API using the CA that is configured for the servers', async () => {
   const { apis, transport } = sourceOf(url('understudy+https', `?sslmode=verify-full&sslrootcert=${api.files.ca}`));
   expect(apis).toEqual([{ host: '127.0.0.1', port: api.server.port }]);
-  const feed = new ClusterFeed(apis, transport);
+  const feed = new ApiTopologySource(apis, transport);
   await feed.start();
-  expect(feed.current()).toEqual(api.cluster.known);
+  expect(feed.current()).toEqual(api.cluster.currentTopology);
   feed.stop();
 });
 

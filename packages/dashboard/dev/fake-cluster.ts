@@ -9,7 +9,7 @@ import {
   type TermRecord,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import type { ClusterFacade, OperationRequest, OperationResult, TourDoor } from '../../server/src/api/facade.ts';
+import type { ClusterFacade, OperationRequest, OperationResult, TourController } from '../../server/src/api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../../server/src/api/types.ts';
 
 /** The state of a member in a scenario. */
@@ -51,11 +51,11 @@ export class FakeCluster implements ClusterFacade {
   constructor(now: () => number) {
     this.#now = now;
     for (const id of ['n1', 'n2', 'n3']) this.members.set(id, healthyReplica());
-    this.lead('n1', 2);
+    this.makePrimary('n1', 2);
   }
 
   /** Makes a member the primary of the current term, and the other running members its replicas. */
-  lead(id: MemberId, timeline: number): void {
+  makePrimary(id: MemberId, timeline: number): void {
     this.primary = id;
     for (const [other, member] of this.members) {
       if (member.state !== 'running') continue;
@@ -71,7 +71,7 @@ export class FakeCluster implements ClusterFacade {
   }
 
   /** Advances the traffic counters by `ms` milliseconds. */
-  flow(ms: number): void {
+  simulateTraffic(ms: number): void {
     if (this.primary === null) return;
     const wobble = 0.85 + 0.3 * Math.abs(Math.sin(this.#now() / 9000)) + 0.08 * Math.sin(this.#now() / 700);
     this.#writes += Math.round((this.writeRate * wobble * ms) / 1000);
@@ -92,8 +92,8 @@ export class FakeCluster implements ClusterFacade {
   status(): StatusDocument {
     const cohort = [...this.members].filter(([, member]) => member.inCohort).map(([id]) => id);
     const acks = cohort.length > 0 ? 1 : 0;
-    const well = [...this.members.values()].every(member => member.state === 'running' && member.role !== 'none');
-    const verdict = this.primary === null ? 'no-primary' : well && acks > 0 ? 'healthy' : 'degraded';
+    const isHealthy = [...this.members.values()].every(member => member.state === 'running' && member.role !== 'none');
+    const verdict = this.primary === null ? 'no-primary' : isHealthy && acks > 0 ? 'healthy' : 'degraded';
     return {
       schema: 1,
       cluster: 'main',
@@ -149,7 +149,7 @@ export class FakeCluster implements ClusterFacade {
     return this.onOperation(request);
   }
 
-  readonly tour: TourDoor = pictureOfTour();
+  readonly tour: TourController = fakeTour();
 
   watchStatements(): () => void {
     return () => undefined;
@@ -193,9 +193,9 @@ export class FakeCluster implements ClusterFacade {
       acks > 0 ? 'every commit is on 2 servers before it is acknowledged' : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';
     if (verdict === 'no-primary') return `No primary: term ${this.term} is being decided.`;
     const replicas = [...this.members.values()].filter(member => member.role === 'replica' && member.state === 'running').length;
-    const troubles = [...this.members].filter(([, m]) => m.state !== 'running').map(([id, m]) => `${id} is ${m.detail ?? m.state}`);
-    const lead = `${this.primary} is the primary of term ${this.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
-    return `${[lead, ...troubles, protection].join('; ')}.`;
+    const problems = [...this.members].filter(([, m]) => m.state !== 'running').map(([id, m]) => `${id} is ${m.detail ?? m.state}`);
+    const makePrimary = `${this.primary} is the primary of term ${this.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
+    return `${[makePrimary, ...problems, protection].join('; ')}.`;
   }
 }
 
@@ -203,7 +203,7 @@ export function healthyReplica(): FakeMember {
   return { role: 'replica', state: 'running', timeline: 2, lagBytes: 0, lagMs: 0, inCohort: true, detail: null, weight: 1 };
 }
 
-function pictureOfTour(): TourDoor {
+function fakeTour(): TourController {
   const refuse = (): never => {
     throw new UnderstudyError('intent-refused', { why: 'This cluster is a picture only.' });
   };

@@ -13,7 +13,7 @@ function healthy(cluster: FakeCluster): void {
   cluster.emit('cluster-resumed', 'The supervisor started the existing cluster main with 3 members.', { agoMs: 640_000 });
   for (const member of ['n1', 'n2', 'n3'])
     cluster.emit('server-started', `${member} accepts connections after 310 ms.`, { member, agoMs: 639_500 });
-  takeOver(cluster, 'n2', 'n1', 412_000, 2);
+  emitFailover(cluster, 'n2', 'n1', 412_000, 2);
   cluster.emit('following', 'n2 streams from n1 as n2_t3.', { member: 'n2', agoMs: 410_900, inputs: { fromLsn: '3/3FFC60' } });
   cluster.emit('cohort-changed', 'The cohort is n2 and n3: both follow the primary of term 3.', { agoMs: 410_500 });
 }
@@ -116,7 +116,7 @@ function story(cluster: FakeCluster, after: (ms: number, act: () => void) => voi
     after(32_000, () => Object.assign(cluster.members.get(slow)!, { lagBytes: 0, lagMs: 0 }));
     after(45_000, () => crash(cluster, lost));
     after(45_400, () => replace(cluster, lost, winner));
-    after(55_000, () => comeBack(cluster, lost));
+    after(55_000, () => rejoin(cluster, lost));
     after(60_000, round);
   };
   round();
@@ -131,17 +131,17 @@ function crash(cluster: FakeCluster, lost: MemberId): void {
 }
 
 function replace(cluster: FakeCluster, lost: MemberId, winner: MemberId): void {
-  takeOver(cluster, lost, winner, 0, cluster.term);
+  emitFailover(cluster, lost, winner, 0, cluster.term);
   cluster.held = 0;
 }
 
-function comeBack(cluster: FakeCluster, id: MemberId): void {
+function rejoin(cluster: FakeCluster, id: MemberId): void {
   Object.assign(cluster.members.get(id)!, healthyReplica(), { timeline: cluster.term - 1 });
   cluster.emit('following', `${id} streams from ${cluster.primary} as ${id}_t${cluster.term}.`, { member: id });
 }
 
 /** Emits the events of a completed failover that ended `agoMs` ago. */
-function takeOver(cluster: FakeCluster, lost: MemberId, winner: MemberId, agoMs: number, oldTerm: number): void {
+function emitFailover(cluster: FakeCluster, lost: MemberId, winner: MemberId, agoMs: number, oldTerm: number): void {
   if (agoMs > 0) cluster.emit('server-exited', `PostgreSQL of ${lost} ended: signal SIGKILL.`, { member: lost, agoMs: agoMs + 318 });
   cluster.term = oldTerm + 1;
   const at = (beforeMs: number): number => agoMs + beforeMs;
@@ -160,7 +160,7 @@ function takeOver(cluster: FakeCluster, lost: MemberId, winner: MemberId, agoMs:
     member: winner,
     agoMs: at(231),
   });
-  cluster.lead(winner, cluster.term - 1);
+  cluster.makePrimary(winner, cluster.term - 1);
   cluster.emit('primary-promoted', `${winner} accepts writes in timeline ${cluster.term - 1}.`, { member: winner, agoMs: at(74) });
   cluster.emit('primary-established', 'One of the cohort holds the point of promotion.', { member: winner, agoMs: at(21) });
   cluster.emit('router-switched', `The router sends writes to ${winner}.`, { member: winner, agoMs: at(9) });
@@ -187,17 +187,17 @@ async function operate(
       return done(`${id} was added and follows ${cluster.primary}.`, id);
     }
     case 'remove-replica':
-      refuse(cluster, request);
+      throwIfRefused(cluster, request);
       cluster.members.delete(request.id);
       cluster.emit('member-left', `${request.id} was removed.`, { member: request.id });
       return done(`${request.id} was removed.`, request.id);
     case 'switchover':
     case 'failover': {
-      refuse(cluster, request);
+      throwIfRefused(cluster, request);
       const [from, to] = [cluster.primary!, request.to ?? 'n2'];
       if (request.kind === 'switchover')
         cluster.emit('switchover-requested', `An operator asked for ${to} instead of ${from}.`, { agoMs: 330 });
-      takeOver(cluster, from, to, 0, cluster.term);
+      emitFailover(cluster, from, to, 0, cluster.term);
       return done(`${to} is the primary of term ${cluster.term}.`, to);
     }
     case 'restart':
@@ -210,7 +210,7 @@ async function operate(
   }
 }
 
-function refuse(cluster: FakeCluster, request: Extract<OperationRequest, { kind: 'switchover' | 'failover' | 'remove-replica' }>): void {
+function throwIfRefused(cluster: FakeCluster, request: Extract<OperationRequest, { kind: 'switchover' | 'failover' | 'remove-replica' }>): void {
   const { refusal } = planOperation(cluster, request);
   if (refusal) throw new UnderstudyError(refusal.code, refusal.details);
 }

@@ -17,7 +17,7 @@ if (!(name in SCENARIOS)) throw new Error(`no scenario ${name}; there are ${Obje
 
 const cluster = new FakeCluster(Date.now);
 SCENARIOS[name as ScenarioName](cluster, (ms, act) => void setTimeout(act, ms));
-setInterval(() => cluster.flow(TICK_MS), TICK_MS);
+setInterval(() => cluster.simulateTraffic(TICK_MS), TICK_MS);
 
 const dashboardDirectory = fileURLToPath(new URL('../dist', import.meta.url));
 const app = createApi(cluster, { host: '127.0.0.1', dashboardDirectory, version: 'dev' });

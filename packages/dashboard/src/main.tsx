@@ -2,8 +2,8 @@
 
 import { effect } from '@preact/signals';
 import { render } from 'preact';
-import { storedToken, takeTokenFromAddress } from './api/token.ts';
-import { startFeed } from './state/feed.ts';
+import { loadToken, takeTokenFromUrl } from './api/token.ts';
+import { startLiveUpdates } from './state/feed.ts';
 import { status, token } from './state/store.ts';
 import './style/tokens.css';
 import './style/page.css';
@@ -15,16 +15,16 @@ import { App } from './view/app.tsx';
 
 const VERDICT_MARKS = { healthy: '●', degraded: '▲', 'no-primary': '✖' } as const;
 
-token.value = takeTokenFromAddress() ?? storedToken();
+token.value = takeTokenFromUrl() ?? loadToken();
 window.addEventListener('hashchange', () => {
-  token.value = takeTokenFromAddress() ?? token.value;
+  token.value = takeTokenFromUrl() ?? token.value;
 });
 
 /** Shows the cluster's health in the tab's title, which is visible even when the page is not. */
 effect(() => {
-  const known = status.value;
-  document.title = known ? `${VERDICT_MARKS[known.verdict]} ${known.cluster}: ${known.verdict} · Understudy` : 'Understudy';
+  const cluster = status.value;
+  document.title = cluster ? `${VERDICT_MARKS[cluster.verdict]} ${cluster.cluster}: ${cluster.verdict} · Understudy` : 'Understudy';
 });
 
-startFeed();
+startLiveUpdates();
 render(<App />, document.querySelector('#app')!);

@@ -1,7 +1,7 @@
 import type { TermRecord } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
-import { electionsOf, totalMsOf } from '../src/model/elections.ts';
-import { type EventLine, eventsOf } from './fixtures.ts';
+import { buildElections, electionDurationMs } from '../src/model/elections.ts';
+import { type EventLine, makeEvents } from './fixtures.ts';
 
 const FAILOVER: readonly EventLine[] = [
   [1000, 'server-exited', 3, 'n1'],
@@ -33,7 +33,7 @@ function record(term: number, primary: string, overrides: Partial<TermRecord> = 
 
 describe('buildElections', () => {
   it('measures each phase of a failover from its events', () => {
-    const [election] = electionsOf(eventsOf(FAILOVER), [record(3, 'n1')]);
+    const [election] = buildElections(makeEvents(FAILOVER), [record(3, 'n1')]);
     expect(election).toMatchObject({
       term: 4,
       cause: 'failover',
@@ -51,18 +51,18 @@ describe('buildElections', () => {
       { name: 'establish', ms: 50 },
       { name: 'switch', ms: 10 },
     ]);
-    expect(totalMsOf(election!)).toBe(290);
+    expect(electionDurationMs(election!)).toBe(290);
     expect([election?.reason, election?.choice]).toEqual(["n1's PostgreSQL has exited.", 'n3 holds the most.']);
   });
 
   it('shows the completed phases of an election in progress', () => {
-    const [election] = electionsOf(eventsOf(FAILOVER.slice(0, 5)));
+    const [election] = buildElections(makeEvents(FAILOVER.slice(0, 5)));
     expect(election).toMatchObject({ outcome: 'under-way', to: 'n3' });
     expect(election?.phases.map(phase => phase.name)).toEqual(['detect', 'recruit', 'choose']);
   });
 
   it('marks an election as superseded if a newer term began before it was established', () => {
-    const elections = electionsOf(eventsOf([...FAILOVER.slice(0, 3), [1500, 'term-raised', 5, 'n3'], [1510, 'primary-elected', 5, 'n3']]));
+    const elections = buildElections(makeEvents([...FAILOVER.slice(0, 3), [1500, 'term-raised', 5, 'n3'], [1510, 'primary-elected', 5, 'n3']]));
     expect(elections.map(election => [election.term, election.outcome])).toEqual([
       [5, 'under-way'],
       [4, 'superseded'],
@@ -71,12 +71,12 @@ describe('buildElections', () => {
 
   it('starts a switchover at the time of the request', () => {
     const lines: EventLine[] = [[700, 'switchover-requested', 3, null], ...FAILOVER.slice(1)];
-    expect(electionsOf(eventsOf(lines))[0]).toMatchObject({ cause: 'switchover', startedAtMs: 700 });
+    expect(buildElections(makeEvents(lines))[0]).toMatchObject({ cause: 'switchover', startedAtMs: 700 });
   });
 
   it('takes the detection time from the event if it has one', () => {
     const lines: EventLine[] = [[1040, 'term-raised', 4, 'n2', 'hung', { noticedMs: 1500 }], ...FAILOVER.slice(4)];
-    expect(electionsOf(eventsOf(lines))[0]?.phases[0]).toEqual({ name: 'detect', ms: 1500 });
+    expect(buildElections(makeEvents(lines))[0]?.phases[0]).toEqual({ name: 'detect', ms: 1500 });
   });
 
   it('assigns a promise to the requested term, and treats the release of held statements as the switch', () => {
@@ -86,7 +86,7 @@ describe('buildElections', () => {
       ...FAILOVER.slice(4, 7),
       [1300, 'router-released', 4, null],
     ];
-    const phases = electionsOf(eventsOf(lines))[0]?.phases;
+    const phases = buildElections(makeEvents(lines))[0]?.phases;
     expect(phases?.[1]).toEqual({ name: 'recruit', ms: 22 });
     expect(phases?.at(-1)).toEqual({ name: 'switch', ms: 20 });
   });
@@ -97,12 +97,12 @@ describe('buildElections', () => {
       [1040, 'term-raised', 4, 'n1', 'gone', { noticedMs: 0, trigger: 'primary-exited' }],
       ...FAILOVER.slice(4),
     ];
-    expect(electionsOf(eventsOf(lines), [record(3, 'n1')])[0]?.phases[0]).toEqual({ name: 'detect', ms: 40 });
+    expect(buildElections(makeEvents(lines), [record(3, 'n1')])[0]?.phases[0]).toEqual({ name: 'detect', ms: 40 });
   });
 
   it('treats the first term as neither a failover nor a switchover', () => {
     const lines: EventLine[] = [[10, 'term-raised', 1, 'n1', 'new', { trigger: 'bootstrap', noticedMs: 0 }]];
-    expect(electionsOf(eventsOf(lines))[0]).toMatchObject({ term: 1, cause: 'first' });
+    expect(buildElections(makeEvents(lines))[0]).toMatchObject({ term: 1, cause: 'first' });
   });
 
   it('ignores failures of other members and failures before the previous election', () => {
@@ -112,12 +112,12 @@ describe('buildElections', () => {
       [9000, 'term-raised', 5, 'n2'],
       [9100, 'primary-elected', 5, 'n2'],
     ];
-    expect(electionsOf(eventsOf(lines))[0]).toMatchObject({ from: 'n3', startedAtMs: 9000 });
+    expect(buildElections(makeEvents(lines))[0]).toMatchObject({ from: 'n3', startedAtMs: 9000 });
   });
 
   it('never shows a negative duration when clocks differ', () => {
     const lines: EventLine[] = [...FAILOVER.slice(0, 7), [1200, 'router-switched', 4, 'n3']];
-    const [election] = electionsOf(eventsOf(lines));
+    const [election] = buildElections(makeEvents(lines));
     expect(election?.phases.at(-1)).toEqual({ name: 'switch', ms: 0 });
     expect(election?.endedAtMs).toBe(1280);
   });
@@ -128,7 +128,7 @@ describe('buildElections', () => {
       record(2, 'n2', { trigger: 'switchover' }),
       record(3, 'n1'),
     ];
-    const elections = electionsOf(eventsOf(FAILOVER), history);
+    const elections = buildElections(makeEvents(FAILOVER), history);
     expect(elections.map(({ term, cause, from, to }) => [term, cause, from, to])).toEqual([
       [4, 'failover', 'n1', 'n3'],
       [3, 'failover', 'n2', 'n1'],
@@ -144,18 +144,18 @@ describe('buildElections', () => {
   });
 
   it('prefers a complete history record to incomplete events', () => {
-    expect(electionsOf(eventsOf(FAILOVER.slice(0, 5)), [record(4, 'n3')])[0]?.outcome).toBe('complete');
+    expect(buildElections(makeEvents(FAILOVER.slice(0, 5)), [record(4, 'n3')])[0]?.outcome).toBe('complete');
   });
 
   it('reports the bytes that were lost', () => {
     const lines: EventLine[] = [...FAILOVER, [1300, 'data-lost', 4, 'n3', 'lost', { lostBytes: 4096 }]];
-    expect(electionsOf(eventsOf(lines))[0]?.lostBytes).toBe(4096);
+    expect(buildElections(makeEvents(lines))[0]?.lostBytes).toBe(4096);
   });
 
   it('lists the work that a change of primary interrupted', () => {
-    const told = { kind: 'work-interrupted', term: 4, message: 'What it interrupted: transactions: 2.' } as const;
-    const [last] = eventsOf(FAILOVER).slice(-1);
-    const [election] = electionsOf([...eventsOf(FAILOVER), { ...last!, ...told, id: last!.id + 1 }], [record(3, 'n1')]);
-    expect(election?.interrupted).toEqual([told.message]);
+    const interruption = { kind: 'work-interrupted', term: 4, message: 'What it interrupted: transactions: 2.' } as const;
+    const [last] = makeEvents(FAILOVER).slice(-1);
+    const [election] = buildElections([...makeEvents(FAILOVER), { ...last!, ...interruption, id: last!.id + 1 }], [record(3, 'n1')]);
+    expect(election?.interrupted).toEqual([interruption.message]);
   });
 });

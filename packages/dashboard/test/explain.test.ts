@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest';
-import { explainCommand } from '../src/model/explain.ts';
+import { buildExplainCommand } from '../src/model/explain.ts';
 
 it.each([
   ['select a from t1 order by 1;', 'EXPLAIN select a from t1 order by 1;'],
@@ -8,7 +8,7 @@ it.each([
     'EXPLAIN (GENERIC_PLAN) select a from t where b = $1 and c = $2 and d in($3)limit $4;',
   ],
   [`delete from "a = 1" where age > interval ''`, 'EXPLAIN (GENERIC_PLAN) delete from "a = 1" where age > $1::interval;'],
-])('builds the EXPLAIN command for %s', (text, command) => expect(explainCommand(text)).toBe(command));
+])('builds the EXPLAIN command for %s', (text, command) => expect(buildExplainCommand(text)).toBe(command));
 
 it.each([
   'select 1;drop table t',
@@ -17,4 +17,4 @@ it.each([
   'select a,b…',
   'analyze delete from t',
   'insert into t(a,b)values(1)',
-])('no command is offered for %j', text => expect(explainCommand(text)).toBeNull());
+])('no command is offered for %j', text => expect(buildExplainCommand(text)).toBeNull());

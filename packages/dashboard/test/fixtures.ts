@@ -4,7 +4,7 @@ import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
 import type { MemberStatus, StatusDocument } from '../../server/src/api/types.ts';
 
 /** Returns the status of a healthy three-member cluster, with overrides. */
-export function statusOf(overrides: Partial<StatusDocument> = {}): StatusDocument {
+export function makeStatus(overrides: Partial<StatusDocument> = {}): StatusDocument {
   return {
     schema: 1,
     cluster: 'main',
@@ -15,7 +15,7 @@ export function statusOf(overrides: Partial<StatusDocument> = {}): StatusDocumen
     paused: false,
     durability: { mode: 'quorum', acks: 1, cohort: ['n2', 'n3'], protected: true },
     endpoints: { router: 'postgres://app@127.0.0.1:5432/app', http: 'http://127.0.0.1:8008' },
-    members: [memberOf('n1', { role: 'primary', inCohort: false }), memberOf('n2'), memberOf('n3')],
+    members: [makeMember('n1', { role: 'primary', inCohort: false }), makeMember('n2'), makeMember('n3')],
     router: { clients: 4, reads: { n2: 100, n3: 100 }, writes: 10, held: 0, pid: 7 },
     alarms: [],
     supervisorPid: 1,
@@ -24,7 +24,7 @@ export function statusOf(overrides: Partial<StatusDocument> = {}): StatusDocumen
   };
 }
 
-export function memberOf(id: string, overrides: Partial<MemberStatus> = {}): MemberStatus {
+export function makeMember(id: string, overrides: Partial<MemberStatus> = {}): MemberStatus {
   return {
     id,
     role: 'replica',
@@ -54,7 +54,7 @@ export type EventLine = readonly [
 ];
 
 /** Builds events with consecutive IDs. */
-export function eventsOf(lines: readonly EventLine[]): readonly ClusterEvent[] {
+export function makeEvents(lines: readonly EventLine[]): readonly ClusterEvent[] {
   return lines.map(([atMs, kind, term, member, message = kind, inputs = {}], i) => ({
     id: i + 1,
     atMs,

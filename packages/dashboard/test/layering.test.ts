@@ -17,7 +17,7 @@ const imports = readdirSync(SOURCES, { recursive: true, encoding: 'utf8' })
   );
 
 /** The only view that imports values from core: the glossary texts, which are shared with the rest of the project. */
-const EXPLAINING = 'view/explained.tsx';
+const GLOSSARY_VIEW = 'view/explained.tsx';
 
 describe('the page', () => {
   it('imports only API types, cluster types and the glossary from other packages', () => {
@@ -25,7 +25,7 @@ describe('the page', () => {
     expect(foreign.length).toBeGreaterThan(10);
     const wrong = foreign.filter(
       ({ name, from, isType }) =>
-        !(isType || name === EXPLAINING) || !(from.endsWith('/server/src/api/types.ts') || from === '@understudy/core/cluster'),
+        !(isType || name === GLOSSARY_VIEW) || !(from.endsWith('/server/src/api/types.ts') || from === '@understudy/core/cluster'),
     );
     expect(wrong).toEqual([]);
   });

@@ -1,16 +1,16 @@
 import { describe, expect, it } from 'vitest';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { MemberStatus } from '../../server/src/api/types.ts';
-import { planPathOf, requestOf } from '../src/api/operation.ts';
+import { toPlanPath, toApiRequest } from '../src/api/operation.ts';
 import { SseParser } from '../src/api/sse.ts';
-import { archiveFact } from '../src/model/archive.ts';
-import { EVENTS_MAX, filterEvents, withEvents } from '../src/model/events.ts';
-import { formatBytes, formatDuration, formatList, formatRate, formatShare } from '../src/model/format.ts';
-import { isLagging, lsnOf, slowStageOf, stagesOf } from '../src/model/lag.ts';
-import { noticesOf } from '../src/model/notices.ts';
-import { previewOf } from '../src/model/preview.ts';
-import { sourceOf, standingOf } from '../src/model/standing.ts';
-import { eventsOf, memberOf, statusOf } from './fixtures.ts';
+import { summarizeArchive } from '../src/model/archive.ts';
+import { EVENTS_MAX, filterEvents, appendEvents } from '../src/model/events.ts';
+import { formatBytes, formatDuration, formatList, formatRate, formatPercent } from '../src/model/format.ts';
+import { isLagging, parseOptionalLsn, findSlowestStage, computeStageLags } from '../src/model/lag.ts';
+import { buildNotices } from '../src/model/notices.ts';
+import { buildPreview } from '../src/model/preview.ts';
+import { findUpstream, describeReplicaConfig } from '../src/model/standing.ts';
+import { makeEvents, makeMember, makeStatus } from './fixtures.ts';
 
 const LIVE = { kind: 'live' } as const;
 
@@ -38,7 +38,7 @@ describe('formats', () => {
   });
 
   it('never rounds up to 100 %', () => {
-    expect([1, 0.9996, 0.95, 0].map(formatShare)).toEqual(['100 %', '99.9 %', '95 %', '0 %']);
+    expect([1, 0.9996, 0.95, 0].map(formatPercent)).toEqual(['100 %', '99.9 %', '95 %', '0 %']);
   });
 
   it('lists names', () => {
@@ -61,16 +61,16 @@ describe('the archive', () => {
   };
 
   it('shows the recovery window and whether it was verified', () => {
-    expect(archiveFact(archive, 7_260_000)).toMatchObject({
+    expect(summarizeArchive(archive, 7_260_000)).toMatchObject({
       fact: 'any moment of 2 h 0 min',
       aside: expect.stringMatching(/; not proven yet$/) as string,
     });
-    expect(archiveFact({ ...archive, provenAtMs: 7_200_000 }, 7_260_000).aside).toMatch(/; proven 1 min 0 s ago$/);
-    expect(archiveFact({ ...archive, oldestAtMs: null }, 0).fact).toBe('not yet');
+    expect(summarizeArchive({ ...archive, provenAtMs: 7_200_000 }, 7_260_000).aside).toMatch(/; proven 1 min 0 s ago$/);
+    expect(summarizeArchive({ ...archive, oldestAtMs: null }, 0).fact).toBe('not yet');
   });
 
   it('produces a notice when it fails', () => {
-    const failing = noticesOf(statusOf({ archive: { ...archive, state: 'failing', why: 'the disk is full' } }), LIVE);
+    const failing = buildNotices(makeStatus({ archive: { ...archive, state: 'failing', why: 'the disk is full' } }), LIVE);
     expect(failing[0]).toMatchObject({
       tone: 'warning',
       title: 'The archive fails',
@@ -81,22 +81,22 @@ describe('the archive', () => {
 
 describe('lag', () => {
   it('reads positions past 2^53', () => {
-    expect(lsnOf('FFFFFFFF/FFFFFFFF')).toBe(2n ** 64n - 1n);
-    expect([lsnOf('0'), lsnOf(null), lsnOf('0/G')]).toEqual([null, null, null]);
+    expect(parseOptionalLsn('FFFFFFFF/FFFFFFFF')).toBe(2n ** 64n - 1n);
+    expect([parseOptionalLsn('0'), parseOptionalLsn(null), parseOptionalLsn('0/G')]).toEqual([null, null, null]);
   });
 
-  const bytesOf = (...of: Parameters<typeof stagesOf>): (number | null)[] => stagesOf(...of).map(({ bytes }) => bytes);
-  const primary = memberOf('n1', { receiveLsn: '1/00000100' });
+  const bytesOf = (...of: Parameters<typeof computeStageLags>): (number | null)[] => computeStageLags(...of).map(({ bytes }) => bytes);
+  const primary = makeMember('n1', { receiveLsn: '1/00000100' });
   const seen = (sent: number, written: number, flushed: number, replayed: number) => {
     const stage = (bytes: number) => ({ bytes, ms: bytes / 1000 });
-    return memberOf('n2', {
+    return makeMember('n2', {
       lagBytes: replayed,
       lagStages: { sent: stage(sent), written: stage(written), flushed: stage(flushed), replayed: stage(replayed) },
     });
   };
 
   it('uses the stages that the primary reports', () => {
-    expect(stagesOf(primary, seen(0, 1000, 2000, 3000))).toEqual([
+    expect(computeStageLags(primary, seen(0, 1000, 2000, 3000))).toEqual([
       { name: 'sent', bytes: 0, ms: 0 },
       { name: 'written', bytes: 1000, ms: 1 },
       { name: 'flushed', bytes: 2000, ms: 2 },
@@ -105,9 +105,9 @@ describe('lag', () => {
   });
 
   it('falls back to the positions that the replica reports', () => {
-    expect(bytesOf(primary, memberOf('n2', { receiveLsn: '1/00000080', replayLsn: '0/FFFFFFF0' }))).toEqual([null, 128, null, 272]);
-    expect(bytesOf(primary, memberOf('n2', { receiveLsn: '1/00000200', replayLsn: '1/00000200' }))).toEqual([null, 0, null, 0]);
-    expect(bytesOf(undefined, memberOf('n2'))).toEqual([null, null, null, null]);
+    expect(bytesOf(primary, makeMember('n2', { receiveLsn: '1/00000080', replayLsn: '0/FFFFFFF0' }))).toEqual([null, 128, null, 272]);
+    expect(bytesOf(primary, makeMember('n2', { receiveLsn: '1/00000200', replayLsn: '1/00000200' }))).toEqual([null, 0, null, 0]);
+    expect(bytesOf(undefined, makeMember('n2'))).toEqual([null, null, null, null]);
   });
 
   it.each([
@@ -118,7 +118,7 @@ describe('lag', () => {
     [seen(30_000_000, 30_000_000, 30_000_000, 30_000_000), 'sent'],
     [seen(0, 0, 0, 1000), null],
   ])('finds the stage at which the most WAL is queued (%#)', (member, slow) => {
-    expect(slowStageOf(stagesOf(primary, member), member)).toBe(slow);
+    expect(findSlowestStage(computeStageLags(primary, member), member)).toBe(slow);
   });
 });
 
@@ -131,36 +131,36 @@ describe('a delayed or cascading replica', () => {
     [{ cascade: { upstream: 'n2', from: 'n1' } }, 'streams from n1 instead of n2'],
     [{ cascade: { upstream: 'n2', from: null }, applyDelayMs: 1000 }, '1.00 s delayed · waits for n2'],
   ])('is described (%#)', (change, words) => {
-    expect(standingOf(memberOf('n4', change))).toBe(words);
+    expect(describeReplicaConfig(makeMember('n4', change))).toBe(words);
   });
 
   it('has its current or configured upstream as its source', () => {
-    const from = (cascade: MemberStatus['cascade']) => sourceOf(memberOf('n4', { cascade }), statusOf());
+    const from = (cascade: MemberStatus['cascade']) => findUpstream(makeMember('n4', { cascade }), makeStatus());
     expect([undefined, { upstream: 'n2', from: 'n3' }, { upstream: 'n2', from: null }].map(from)).toEqual(['n1', 'n3', 'n2']);
   });
 
   it('lags only if it is behind by more than its delay', () => {
     const behind = { lagBytes: 40_000_000, lagMs: 59_000 };
-    expect(isLagging(memberOf('n4', behind))).toBe(true);
-    expect(isLagging(memberOf('n4', { ...behind, applyDelayMs: 60_000 }))).toBe(false);
-    expect(isLagging(memberOf('n4', { ...behind, applyDelayMs: 50_000 }))).toBe(true);
+    expect(isLagging(makeMember('n4', behind))).toBe(true);
+    expect(isLagging(makeMember('n4', { ...behind, applyDelayMs: 60_000 }))).toBe(false);
+    expect(isLagging(makeMember('n4', { ...behind, applyDelayMs: 50_000 }))).toBe(true);
   });
 });
 
 describe('notices', () => {
   it('show the status summary for a healthy cluster', () => {
-    expect(noticesOf(statusOf(), LIVE)).toEqual([{ tone: 'good', title: 'Healthy', text: 'n1 is the primary of term 3 with 2 replicas.' }]);
+    expect(buildNotices(makeStatus(), LIVE)).toEqual([{ tone: 'good', title: 'Healthy', text: 'n1 is the primary of term 3 with 2 replicas.' }]);
   });
 
   it('are complete and ordered by severity', () => {
-    const status = statusOf({
+    const status = makeStatus({
       verdict: 'degraded',
       paused: true,
       durability: { mode: 'quorum', acks: 0, cohort: [], protected: false },
       alarms: [{ member: 'n3', code: 'foreign-data', message: 'n3 holds data of another cluster.' }],
     });
     const lost = { kind: 'lost', sinceMs: 0, why: 'no connection' } as const;
-    expect(noticesOf(status, lost).map(notice => [notice.tone, notice.title])).toEqual([
+    expect(buildNotices(status, lost).map(notice => [notice.tone, notice.title])).toEqual([
       ['danger', 'No contact'],
       ['danger', 'n3 needs a decision'],
       ['danger', 'Writes are not protected'],
@@ -170,12 +170,12 @@ describe('notices', () => {
   });
 
   it('count the held statements when there is no primary', () => {
-    const status = statusOf({
+    const status = makeStatus({
       verdict: 'no-primary',
       summary: 'No primary: an election is under way.',
-      router: { ...statusOf().router, held: 37 },
+      router: { ...makeStatus().router, held: 37 },
     });
-    expect(noticesOf(status, LIVE)[0]).toEqual({
+    expect(buildNotices(status, LIVE)[0]).toEqual({
       tone: 'danger',
       title: 'No primary',
       text: 'An election is under way. 37 statements held until there is one.',
@@ -183,38 +183,38 @@ describe('notices', () => {
   });
 
   it('do not capitalize member names', () => {
-    const status = statusOf({ verdict: 'no-primary', summary: 'No primary: n1 was elected in term 3 and is waiting for its replicas.' });
-    expect(noticesOf(status, LIVE)[0].text).toBe('n1 was elected in term 3 and is waiting for its replicas.');
+    const status = makeStatus({ verdict: 'no-primary', summary: 'No primary: n1 was elected in term 3 and is waiting for its replicas.' });
+    expect(buildNotices(status, LIVE)[0].text).toBe('n1 was elected in term 3 and is waiting for its replicas.');
   });
 
   it('show async durability as a note, not a warning', () => {
     const durability = { mode: 'async', acks: 0, cohort: [], protected: false } as const;
-    expect(noticesOf(statusOf({ durability }), LIVE)[0]).toMatchObject({ tone: 'note', title: 'Async durability' });
+    expect(buildNotices(makeStatus({ durability }), LIVE)[0]).toMatchObject({ tone: 'note', title: 'Async durability' });
   });
 
   it('distinguish a single-member cluster from one that has lost its replicas', () => {
     const durability = { mode: 'quorum', acks: 0, cohort: [], protected: false } as const;
-    expect(noticesOf(statusOf({ durability, members: [memberOf('n1', { role: 'primary' })] }), LIVE)[0].tone).toBe('warning');
-    expect(noticesOf(statusOf({ durability }), LIVE)[0].tone).toBe('danger');
+    expect(buildNotices(makeStatus({ durability, members: [makeMember('n1', { role: 'primary' })] }), LIVE)[0].tone).toBe('warning');
+    expect(buildNotices(makeStatus({ durability }), LIVE)[0].tone).toBe('danger');
   });
 });
 
 describe('events', () => {
-  const events = eventsOf([
+  const events = makeEvents([
     [1, 'server-exited', 3, 'n1', 'signal SIGKILL'],
     [2, 'term-raised', 4, 'n2', 'n1 is gone'],
     [3, 'router-held', 4, null, 'no primary'],
   ]);
 
   it('are deduplicated when the stream repeats some after a reconnection', () => {
-    expect(withEvents(events.slice(0, 2), events).map(event => event.id)).toEqual([1, 2, 3]);
-    expect(withEvents(events, events)).toBe(events);
+    expect(appendEvents(events.slice(0, 2), events).map(event => event.id)).toEqual([1, 2, 3]);
+    expect(appendEvents(events, events)).toBe(events);
   });
 
   it('are limited in number, dropping the oldest', () => {
-    const many = eventsOf(Array.from({ length: EVENTS_MAX + 5 }, (_, i) => [i, 'decision', null, null] as const));
-    expect(withEvents([], many)).toHaveLength(EVENTS_MAX);
-    expect(withEvents([], many)[0]?.id).toBe(6);
+    const many = makeEvents(Array.from({ length: EVENTS_MAX + 5 }, (_, i) => [i, 'decision', null, null] as const));
+    expect(appendEvents([], many)).toHaveLength(EVENTS_MAX);
+    expect(appendEvents([], many)[0]?.id).toBe(6);
   });
 
   it('are filtered by group and by all search words, newest first', () => {
@@ -230,25 +230,25 @@ describe('events', () => {
 
 describe('operations', () => {
   it('become requests of the API', () => {
-    expect(requestOf({ kind: 'switchover', to: 'n2' })).toEqual({ method: 'POST', path: 'switchover', body: { to: 'n2' } });
-    expect(requestOf({ kind: 'remove-replica', id: 'n/3' })).toEqual({ method: 'DELETE', path: 'replicas/n%2F3', body: {} });
-    expect(requestOf({ kind: 'failover', acceptDataLoss: true }).body).toEqual({ acceptDataLoss: true });
-    expect(requestOf({ kind: 'resume' })).toEqual({ method: 'POST', path: 'resume', body: {} });
+    expect(toApiRequest({ kind: 'switchover', to: 'n2' })).toEqual({ method: 'POST', path: 'switchover', body: { to: 'n2' } });
+    expect(toApiRequest({ kind: 'remove-replica', id: 'n/3' })).toEqual({ method: 'DELETE', path: 'replicas/n%2F3', body: {} });
+    expect(toApiRequest({ kind: 'failover', acceptDataLoss: true }).body).toEqual({ acceptDataLoss: true });
+    expect(toApiRequest({ kind: 'resume' })).toEqual({ method: 'POST', path: 'resume', body: {} });
   });
 
   it('are previewed by the API where the outcome depends on the cluster', () => {
-    expect(planPathOf({ kind: 'switchover', to: 'n2' })).toBe('plan?kind=switchover&member=n2');
-    expect(planPathOf({ kind: 'pause' })).toBe('plan?kind=pause');
+    expect(toPlanPath({ kind: 'switchover', to: 'n2' })).toBe('plan?kind=switchover&member=n2');
+    expect(toPlanPath({ kind: 'pause' })).toBe('plan?kind=pause');
   });
 
   it('show the plan of the API, and why it would be refused', () => {
     const refusal = { code: 'cluster-paused', message: 'Paused.', action: 'Resume.', details: {} } as const;
-    const preview = previewOf({ kind: 'switchover', to: 'n2' }, { allowed: false, member: null, steps: [], refusal });
+    const preview = buildPreview({ kind: 'switchover', to: 'n2' }, { allowed: false, member: null, steps: [], refusal });
     expect(preview).toMatchObject({ title: 'Make n2 the primary', steps: [], refusal: { message: 'Paused.', action: 'Resume.' } });
   });
 
   it('have their labels before the plan has loaded', () => {
-    expect(previewOf({ kind: 'pause' }, null)).toMatchObject({ tone: 'danger', steps: [], refusal: null });
+    expect(buildPreview({ kind: 'pause' }, null)).toMatchObject({ tone: 'danger', steps: [], refusal: null });
   });
 });
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
-import type { LoadAnswer, MemberLoad } from '../../server/src/api/types.ts';
-import { suppliesOf } from '../src/model/room.ts';
+import type { LoadResponse, MemberLoad } from '../../server/src/api/types.ts';
+import { summarizeResources } from '../src/model/room.ts';
 
 const member = (id: string, change: Partial<MemberLoad> = {}): MemberLoad => ({
   id,
@@ -14,9 +14,9 @@ const member = (id: string, change: Partial<MemberLoad> = {}): MemberLoad => ({
   ...change,
 });
 
-function textOf(name: string, change: Partial<LoadAnswer>): string | undefined {
-  const load: LoadAnswer = { warnings: [], disk: null, members: [member('n1')], certificates: [], etcd: [], ...change };
-  return suppliesOf(load, 0).find(supply => supply.name === name)?.text;
+function textOf(name: string, change: Partial<LoadResponse>): string | undefined {
+  const load: LoadResponse = { warnings: [], disk: null, members: [member('n1')], certificates: [], etcd: [], ...change };
+  return summarizeResources(load, 0).find(supply => supply.name === name)?.text;
 }
 
 test('the worst member is shown', () => {
@@ -34,7 +34,7 @@ test('resources that the cluster does not have are omitted', () => {
   expect(textOf('etcd', {})).toBeUndefined();
   expect(textOf('Certificates', {})).toBeUndefined();
   expect(textOf('Disk', {})).toBeUndefined();
-  expect(suppliesOf({ warnings: [], disk: null, members: [], certificates: [], etcd: [] }, 0)).toEqual([]);
+  expect(summarizeResources({ warnings: [], disk: null, members: [], certificates: [], etcd: [] }, 0)).toEqual([]);
 });
 
 test('the certificate that expires first is shown', () => {

@@ -1,13 +1,13 @@
 import { describe, expect, it } from 'vitest';
-import { columnsOf, SAMPLE_WINDOW_MS, SAMPLES_MAX, type Sample, withPast, withSample } from '../src/model/samples.ts';
-import { memberOf, statusOf } from './fixtures.ts';
+import { toChartColumns, SAMPLE_WINDOW_MS, SAMPLES_MAX, type ChartSample, prependHistory, appendSample } from '../src/model/samples.ts';
+import { makeMember, makeStatus } from './fixtures.ts';
 
 function routed(reads: Record<string, number>, writes: number, pid = 7) {
-  return statusOf({ router: { clients: 1, reads, writes, held: 0, pid } });
+  return makeStatus({ router: { clients: 1, reads, writes, held: 0, pid } });
 }
 
-function taken(...polls: readonly (readonly [atMs: number, status: ReturnType<typeof statusOf>])[]): readonly Sample[] {
-  return polls.reduce<readonly Sample[]>((samples, [atMs, status]) => withSample(samples, status, atMs), []);
+function taken(...polls: readonly (readonly [atMs: number, status: ReturnType<typeof makeStatus>])[]): readonly ChartSample[] {
+  return polls.reduce<readonly ChartSample[]>((samples, [atMs, status]) => appendSample(samples, status, atMs), []);
 }
 
 describe('rates', () => {
@@ -53,25 +53,25 @@ describe('rates', () => {
 
 describe('samples', () => {
   it('keep the lag of replicas only', () => {
-    const members = [memberOf('n1', { role: 'primary' }), memberOf('n2', { lagBytes: 5, lagMs: 7 }), memberOf('n3', { role: 'none' })];
-    expect(taken([0, statusOf({ members })])[0]?.lag).toEqual({ n2: { bytes: 5, ms: 7 } });
+    const members = [makeMember('n1', { role: 'primary' }), makeMember('n2', { lagBytes: 5, lagMs: 7 }), makeMember('n3', { role: 'none' })];
+    expect(taken([0, makeStatus({ members })])[0]?.lag).toEqual({ n2: { bytes: 5, ms: 7 } });
   });
 
   it('are dropped after the window and limited in number', () => {
-    const old = taken([0, statusOf()], [SAMPLE_WINDOW_MS + 1, statusOf()]);
+    const old = taken([0, makeStatus()], [SAMPLE_WINDOW_MS + 1, makeStatus()]);
     expect(old.map(sample => sample.atMs)).toEqual([SAMPLE_WINDOW_MS + 1]);
-    const many = taken(...Array.from({ length: SAMPLES_MAX + 50 }, (_, i) => [i, statusOf()] as const));
+    const many = taken(...Array.from({ length: SAMPLES_MAX + 50 }, (_, i) => [i, makeStatus()] as const));
     expect(many).toHaveLength(SAMPLES_MAX);
   });
 
   it('stay in order when the clock is set back', () => {
-    const samples = taken([5000, statusOf()], [9000, statusOf()], [6000, statusOf()]);
+    const samples = taken([5000, makeStatus()], [9000, makeStatus()], [6000, makeStatus()]);
     expect(samples.map(sample => sample.atMs)).toEqual([5000, 6000]);
   });
 
   it('become columns with x in seconds', () => {
-    const samples = taken([1000, statusOf()], [2000, statusOf()]);
-    expect(columnsOf(samples, ['n2', 'n9'], (sample, id) => sample.lag[id]?.bytes ?? null)).toEqual([
+    const samples = taken([1000, makeStatus()], [2000, makeStatus()]);
+    expect(toChartColumns(samples, ['n2', 'n9'], (sample, id) => sample.lag[id]?.bytes ?? null)).toEqual([
       [1, 2],
       [0, 0],
       [null, null],
@@ -91,7 +91,7 @@ describe('samples from before the page was opened', () => {
 
   it('are prepended with their rates, without duplicating later samples', () => {
     const own = taken([4000, routed({}, 40)]);
-    const all = withPast(own, [past(1000, 10), past(3000, 30), past(4000, 40), past(5000, 50)]);
+    const all = prependHistory(own, [past(1000, 10), past(3000, 30), past(4000, 40), past(5000, 50)]);
     expect(all.map(({ atMs, rates }) => [atMs, rates?.writes ?? null])).toEqual([
       [1000, null],
       [3000, 10],

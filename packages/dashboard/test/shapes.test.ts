@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import type { RoutedStatement } from '../../server/src/api/types.ts';
-import { type Shape, sortedShapes, withShapes } from '../src/model/shapes.ts';
+import { type StatementStats, sortStatementStats, aggregateStatements } from '../src/model/shapes.ts';
 
 const routed = (text: string, member: string, runMs: number): RoutedStatement => ({
   text,
@@ -13,7 +13,7 @@ const routed = (text: string, member: string, runMs: number): RoutedStatement =>
 });
 
 test('statements with the same text are aggregated with their members and durations', () => {
-  const first = withShapes(new Map(), { atMs: 0, seen: 2, statements: [routed('select $1', 'n3', 2), routed('select $1', 'n2', 4)] });
+  const first = aggregateStatements(new Map(), { atMs: 0, seen: 2, statements: [routed('select $1', 'n3', 2), routed('select $1', 'n2', 4)] });
   expect([...first.values()]).toEqual([
     {
       text: 'select $1',
@@ -28,12 +28,12 @@ test('statements with the same text are aggregated with their members and durati
 });
 
 test('counts are extrapolated from the sample', () => {
-  const shapes = withShapes(new Map(), { atMs: 0, seen: 100, statements: [routed('a', 'n2', 1), routed('b', 'n2', 3)] });
+  const shapes = aggregateStatements(new Map(), { atMs: 0, seen: 100, statements: [routed('a', 'n2', 1), routed('b', 'n2', 3)] });
   expect(shapes.get('a')).toMatchObject({ count: 50, sumMs: 50 });
 });
 
 test('statistics are sorted by mean duration or by count', () => {
-  const shape = (text: string, count: number, sumMs: number): Shape => ({
+  const shape = (text: string, count: number, sumMs: number): StatementStats => ({
     text,
     kind: 'read',
     count,
@@ -43,6 +43,6 @@ test('statistics are sorted by mean duration or by count', () => {
     reasons: {},
   });
   const shapes = [shape('often', 100, 100), shape('slow', 2, 80)];
-  expect(sortedShapes(shapes, 'slowest')[0]?.text).toBe('slow');
-  expect(sortedShapes(shapes, 'busiest')[0]?.text).toBe('often');
+  expect(sortStatementStats(shapes, 'slowest')[0]?.text).toBe('slow');
+  expect(sortStatementStats(shapes, 'busiest')[0]?.text).toBe('often');
 });

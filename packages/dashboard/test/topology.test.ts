@@ -1,11 +1,11 @@
 import { describe, expect, it } from 'vitest';
-import { isCompact, type Layout, layoutOf, type Rect, statementArrow, walArrow } from '../src/model/topology.ts';
+import { isCompactCard, type DiagramLayout, computeLayout, type Rect, statementArrow, walArrow } from '../src/model/topology.ts';
 
 const WIDTHS = [296, 328, 560, 700, 930, 1050, 1500] as const;
 const COUNTS = [1, 2, 3, 5, 8] as const;
 const CASES = WIDTHS.flatMap(width => COUNTS.map(count => [width, count] as const));
 
-function rects(layout: Layout): readonly Rect[] {
+function rects(layout: DiagramLayout): readonly Rect[] {
   return [layout.router, ...layout.cards];
 }
 
@@ -20,7 +20,7 @@ function startOf(path: string): readonly number[] {
 
 describe('computeLayout', () => {
   it.each(CASES)('fits everything into %d pixels without overlap for %d members', (width, count) => {
-    const layout = layoutOf(width, count);
+    const layout = computeLayout(width, count);
     expect(layout.cards).toHaveLength(count);
     for (const [i, rect] of rects(layout).entries()) {
       expect(rect.x).toBeGreaterThanOrEqual(0);
@@ -35,21 +35,21 @@ describe('computeLayout', () => {
   });
 
   it('puts members side by side if they fit, and stacks them otherwise', () => {
-    expect(layoutOf(1050, 3).kind).toBe('columns');
-    expect(layoutOf(1050, 5).kind).toBe('columns');
-    expect(layoutOf(1050, 8).kind).toBe('stack');
-    expect(layoutOf(328, 1).kind).toBe('stack');
+    expect(computeLayout(1050, 3).kind).toBe('columns');
+    expect(computeLayout(1050, 5).kind).toBe('columns');
+    expect(computeLayout(1050, 8).kind).toBe('stack');
+    expect(computeLayout(328, 1).kind).toBe('stack');
   });
 
   it('detects narrow cards', () => {
-    expect(layoutOf(1050, 3).cards.some(isCompact)).toBe(false);
-    expect(layoutOf(1050, 5).cards.every(isCompact)).toBe(true);
+    expect(computeLayout(1050, 3).cards.some(isCompactCard)).toBe(false);
+    expect(computeLayout(1050, 5).cards.every(isCompactCard)).toBe(true);
   });
 });
 
 describe('arrows', () => {
   it.each(CASES)('start at the router or the primary and have valid coordinates (%d pixels, %d members)', (width, count) => {
-    const layout = layoutOf(width, count);
+    const layout = computeLayout(width, count);
     const bottom = layout.router.y + layout.router.height;
     for (let i = 0; i < count; i += 1) {
       const arrow = statementArrow(layout, i, i === 0 ? 'writes' : 'reads');
@@ -64,7 +64,7 @@ describe('arrows', () => {
   });
 
   it('can be drawn apart from the shared path', () => {
-    const layout = layoutOf(1050, 3);
+    const layout = computeLayout(1050, 3);
     expect(walArrow(layout, 0, 1, 'apart').path).not.toBe(walArrow(layout, 0, 1, 'common').path);
   });
 });

@@ -4,7 +4,7 @@ import { closeTour, openTour, tour, tourFailure } from '../src/state/tour.ts';
 const OFF = { state: 'off', workload: null, chapters: [] };
 
 /** Stubs `fetch`. Each call stays pending until the test invokes its entry in the returned list. */
-function answersByHand(): ((document: object, status?: number) => Promise<void>)[] {
+function stubFetch(): ((document: object, status?: number) => Promise<void>)[] {
   const waiting: ((document: object, status?: number) => Promise<void>)[] = [];
   vi.stubGlobal('fetch', () => {
     return new Promise<Response>(resolve => {
@@ -25,7 +25,7 @@ afterEach(() => {
 
 it('stays closed when a response arrives late', async () => {
   vi.useFakeTimers();
-  const waiting = answersByHand();
+  const waiting = stubFetch();
   void openTour();
   await waiting.shift()!(OFF);
   expect(tour.value).toEqual(OFF);
@@ -40,7 +40,7 @@ it('stays closed when a response arrives late', async () => {
 
 it('keeps one polling loop however often it is opened and closed', async () => {
   vi.useFakeTimers();
-  const waiting = answersByHand();
+  const waiting = stubFetch();
   for (let i = 0; i < 3; i++) {
     void openTour();
     await waiting.shift()!(OFF);
@@ -55,7 +55,7 @@ it('keeps one polling loop however often it is opened and closed', async () => {
 
 it('shows the error once if it cannot be stopped, and closes on the next attempt', async () => {
   vi.useFakeTimers();
-  const waiting = answersByHand();
+  const waiting = stubFetch();
   void openTour();
   await waiting.shift()!({ ...OFF, state: 'on' });
   const closing = closeTour('a token');

@@ -28,26 +28,26 @@ const error = (code: string, message: string, detail?: string, hint?: string): R
     ...(hint === undefined ? {} : { hint }),
   });
 
-export const wrongPassword = (user: string): RouterFailure => fatal('28P01', `password authentication failed for user "${user}"`);
-export const noUser = (): RouterFailure => fatal('28000', 'no PostgreSQL user name specified in startup packet');
-export const protocolViolation = (message: string): RouterFailure => fatal('08P01', message);
-export const unsupportedProtocol = (message: string): RouterFailure => fatal('0A000', message);
+export const wrongPasswordError = (user: string): RouterFailure => fatal('28P01', `password authentication failed for user "${user}"`);
+export const missingUserError = (): RouterFailure => fatal('28000', 'no PostgreSQL user name specified in startup packet');
+export const protocolViolationError = (message: string): RouterFailure => fatal('08P01', message);
+export const unsupportedProtocolError = (message: string): RouterFailure => fatal('0A000', message);
 export const internalError = (): RouterFailure => fatal('XX000', 'internal router error');
-export const tooManyClients = (): RouterFailure => fatal('53300', 'sorry, too many clients already');
-export const tooManyClientsOfRole = (user: string): RouterFailure => fatal('53300', `too many connections for role "${user}"`);
-export const tooManyFailedLogins = (): RouterFailure =>
+export const tooManyClientsError = (): RouterFailure => fatal('53300', 'sorry, too many clients already');
+export const roleConnectionLimitError = (user: string): RouterFailure => fatal('53300', `too many connections for role "${user}"`);
+export const tooManyFailedLoginsError = (): RouterFailure =>
   fatal('28000', 'too many failed logins for this role from this address', 'Correct the password, then try again in a minute.');
-export const tlsRequired = (): RouterFailure =>
+export const tlsRequiredError = (): RouterFailure =>
   fatal('28000', 'this router only accepts connections with TLS', 'Connect with sslmode=require or stricter.');
-export const invalidAtStartup = (message: string, hint?: string): RouterFailure => fatal('22023', message, hint);
-export const idleTooLong = (): RouterFailure => fatal('57P05', 'terminating connection due to idle-session timeout');
-export const idleInTransactionTooLong = (): RouterFailure => fatal('25P03', 'terminating connection due to idle-in-transaction timeout');
-export const shuttingDown = (): RouterFailure => fatal('57P01', 'terminating connection because the router is shutting down');
-export const cannotCheckLogin = (why: string): RouterFailure => fatal('57P03', `the password cannot be checked at the moment: ${why}`);
-export const noPrimary = (reason: string): RouterFailure =>
+export const invalidStartupParameterError = (message: string, hint?: string): RouterFailure => fatal('22023', message, hint);
+export const idleSessionTimeoutError = (): RouterFailure => fatal('57P05', 'terminating connection due to idle-session timeout');
+export const idleInTransactionTimeoutError = (): RouterFailure => fatal('25P03', 'terminating connection due to idle-in-transaction timeout');
+export const shutdownError = (): RouterFailure => fatal('57P01', 'terminating connection because the router is shutting down');
+export const authUnavailableError = (reason: string): RouterFailure => fatal('57P03', `the password cannot be checked at the moment: ${reason}`);
+export const noPrimaryError = (reason: string): RouterFailure =>
   error('57P03', `there is no primary: ${reason}`, undefined, 'Writes wait for a primary up to the hold timeout; try again.');
 /** Uses PostgreSQL's wording. The remaining disk space is reserved for WAL: a primary that cannot write WAL shuts down, and then reads fail too. */
-export const diskFull = (member: string): RouterFailure =>
+export const diskFullError = (member: string): RouterFailure =>
   error(
     '53100',
     `the disk of ${member}, the primary, is full: No space left on device`,
@@ -55,14 +55,14 @@ export const diskFull = (member: string): RouterFailure =>
     'Free some space. Writes then continue automatically.',
   );
 /** Rejects a write at once: a standby cluster has no primary to wait for. */
-export const standbyCluster = (source: string): RouterFailure =>
+export const standbyWriteError = (source: string): RouterFailure =>
   error(
     '25006',
     `this is a standby cluster and takes no writes: its primary cluster is at ${source}`,
     'Only plain reads and READ ONLY transactions can run here.',
     `Connect to ${source}. If that cluster is lost, promote this one with \`understudy promote\`.`,
   );
-export const standbyLevel = (source: string): RouterFailure =>
+export const standbyConsistencyError = (source: string): RouterFailure =>
   error(
     '55000',
     `this standby cluster follows ${source} and cannot know its newest commits, so it has no reads at level strong or session`,
@@ -70,36 +70,36 @@ export const standbyLevel = (source: string): RouterFailure =>
     "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
 /** Too many statements are waiting for a primary (`maxHeld`). */
-export const holdFull = (): RouterFailure => error('53400', 'too many statements are already waiting for a primary');
-export const noServer = (why: string): RouterFailure => error('57P03', `no server can take this statement: ${why}`);
-export const queueFull = (): RouterFailure => error('53300', 'too many clients are already waiting for a server connection');
-export const queueTimedOut = (waitedMs: number, connections: number): RouterFailure =>
+export const holdQueueFullError = (): RouterFailure => error('53400', 'too many statements are already waiting for a primary');
+export const noServerError = (reason: string): RouterFailure => error('57P03', `no server can take this statement: ${reason}`);
+export const poolQueueFullError = (): RouterFailure => error('53300', 'too many clients are already waiting for a server connection');
+export const poolQueueTimeoutError = (waitedMs: number, connections: number): RouterFailure =>
   error(
     '53300',
     `no server connection became free within ${waitedMs} ms`,
     `All ${connections} connections for this user and database are in use.`,
     'Shorten the transactions, or raise proxy.poolSize.',
   );
-export const canceled = (): RouterFailure => error('57014', 'canceling statement due to user request');
+export const queryCanceledError = (): RouterFailure => error('57014', 'canceling statement due to user request');
 
 /** The transaction that was open on the lost primary certainly did not commit. `reason` explains why it was not replayed. */
-export const rolledBack = (why: string): RouterFailure =>
+export const rolledBackError = (reason: string): RouterFailure =>
   error(
     '57P01',
     'the primary was lost: the open transaction is rolled back',
-    `It was not replayed: ${why}.`,
+    `It was not replayed: ${reason}.`,
     'Roll back, then run the transaction again.',
   );
 /** A commit is in doubt. `reason` explains why its status cannot be determined. */
-export const outcomeUnknown = (why: string): RouterFailure =>
+export const outcomeUnknownError = (reason: string): RouterFailure =>
   error(
     '08007',
     'the primary was lost before it confirmed: the outcome of the transaction is unknown',
-    `It may or may not be committed: ${why}.`,
+    `It may or may not be committed: ${reason}.`,
     'Check the data before you run it again.',
   );
 /** The commit is on the primary, but its wait for synchronous standbys was cancelled. */
-export const notReplicated = (): RouterFailure =>
+export const notReplicatedError = (): RouterFailure =>
   error(
     '08007',
     'the wait for replicas was cancelled: the outcome of the transaction is unknown',
@@ -107,12 +107,12 @@ export const notReplicated = (): RouterFailure =>
     'Check the data before you run it again.',
   );
 /** The transaction could not continue on another server. Uses SQLSTATE 40001, on which drivers and frameworks retry the whole transaction. */
-export const cannotGoOn = (why: string): RouterFailure =>
-  error('40001', `the transaction could not continue on another server: ${why}`, undefined, 'It is rolled back: run it again.');
-export const sessionStateLost = (what: string): RouterFailure =>
-  error('57P01', `the primary was lost, and with it session state: ${what}`, undefined, 'The connection continues without it.');
+export const replayFailedError = (reason: string): RouterFailure =>
+  error('40001', `the transaction could not continue on another server: ${reason}`, undefined, 'It is rolled back: run it again.');
+export const sessionStateLostError = (lostState: string): RouterFailure =>
+  error('57P01', `the primary was lost, and with it session state: ${lostState}`, undefined, 'The connection continues without it.');
 /** The backend that ran the statement crashed. The statement is not retried, because it may be the cause. */
-export const crashed = (): RouterFailure =>
+export const backendCrashedError = (): RouterFailure =>
   error(
     '57P02',
     'the server process that ran this statement was killed, and the server restarted',
@@ -120,9 +120,9 @@ export const crashed = (): RouterFailure =>
     'Reduce the memory that it needs (work_mem, fewer rows at once), then run it again.',
   );
 /** The server was lost after part of a result had reached the client, so the read cannot be retried. */
-export const readInterrupted = (): RouterFailure => error('57P01', 'the server was lost while it sent the rows of this statement');
-export const inFailedTransaction = (): RouterFailure =>
+export const readInterruptedError = (): RouterFailure => error('57P01', 'the server was lost while it sent the rows of this statement');
+export const inFailedTransactionError = (): RouterFailure =>
   error('25P02', 'current transaction is aborted, commands ignored until end of transaction block');
 /** A `SET` or `SHOW understudy.…` was sent in the same request as other statements. */
-export const mixedRouterCommand = (): RouterFailure =>
+export const mixedRouterCommandError = (): RouterFailure =>
   error('0A000', 'a statement about understudy.* must be sent on its own, not in one query string or pipeline group with other statements');

@@ -1,8 +1,8 @@
 // The router's configuration and its defaults, shared by the proxy and the in-process client.
 
 import type { ReadPolicy } from '@understudy/core/routing';
-import type { ConsistencyWish, ContinuityWish } from '@understudy/core/sql';
-import type { Connector } from './servers/open-request.ts';
+import type { ConsistencyLevelName, ContinuityMode } from '@understudy/core/sql';
+import type { BackendConnector } from './servers/open-request.ts';
 import type { ServerTls } from './servers/server-tls.ts';
 
 /** Configuration of a router. Times are in milliseconds, sizes in bytes. */
@@ -20,10 +20,10 @@ export interface RouterOptions {
   /** TLS for backend connections. Null means unencrypted. */
   readonly serverTls: ServerTls | null;
   /** Opens and authenticates backend connections. Null means SCRAM-SHA-256, with the router's password or the key that a client proved at login. */
-  readonly connect: Connector | null;
-  readonly consistency: ConsistencyWish;
+  readonly connect: BackendConnector | null;
+  readonly consistency: ConsistencyLevelName;
   /** Default for sessions that do not set `understudy.continuity`. */
-  readonly continuity: ContinuityWish;
+  readonly continuity: ContinuityMode;
   /** Maximum replica lag for `bounded` reads. */
   readonly maxLagMs: number;
   /** How long a read waits for a sufficiently fresh replica before it goes to the primary. */

@@ -2,30 +2,30 @@
 
 import { newSessionCausality } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
-import { Freshness } from './freshness/freshness.ts';
-import type { SharedCommits } from './freshness/shared-commits.ts';
-import { Lanes } from './lanes/lanes.ts';
+import { FreshnessTracker } from './freshness/freshness.ts';
+import type { SharedCommitCounter } from './freshness/shared-commits.ts';
+import { LaneManager } from './lanes/lanes.ts';
 import type { RouterOptions } from './options.ts';
 import type { ServerAddress } from './servers/dial.ts';
-import { PoolUsers } from './servers/pool-users.ts';
-import { Pools } from './servers/pools.ts';
-import { Greetings } from './session/greetings.ts';
-import { TimeLimits } from './session/limits.ts';
-import { LongReads } from './session/long-reads.ts';
-import { Session, type SessionRequest } from './session/session.ts';
+import { PoolUserRegistry } from './servers/pool-users.ts';
+import { PoolManager } from './servers/pools.ts';
+import { ParameterStatusCache } from './session/greetings.ts';
+import { ClientTimeouts } from './session/limits.ts';
+import { LongReadMonitor } from './session/long-reads.ts';
+import { Session, type SessionOptions } from './session/session.ts';
 import type { SessionContext } from './session/session-context.ts';
-import { Databases } from './statements/databases.ts';
-import type { StatementWatch } from './telling/statement-watch.ts';
-import { InterruptedWork } from './telling/interrupted-work.ts';
-import type { StatsCounter } from './telling/stats.ts';
-import { ClusterWatch } from './topology/hold.ts';
+import { DatabaseRegistry } from './statements/databases.ts';
+import type { StatementSampler } from './telling/statement-watch.ts';
+import { InterruptedWorkReporter } from './telling/interrupted-work.ts';
+import type { RouterCounters } from './telling/stats.ts';
+import { TopologyTracker } from './topology/hold.ts';
 import type { RouterEvent, TopologySource } from './topology/ports.ts';
 
 /** Maximum time that startup waits for the servers to report their WAL positions. */
-const FIRST_POSITIONS_MS = 500;
+const INITIAL_POSITIONS_TIMEOUT_MS = 500;
 
 /** The configuration and services that the proxy or the in-process client provides to its router. */
-export interface RouterRequest {
+export interface RouterDependencies {
   /** Components read these options on every use. The owner may change them in place, and must then call {@link Router.onOptions}. */
   readonly options: RouterOptions;
   readonly source: TopologySource;
@@ -33,9 +33,9 @@ export interface RouterRequest {
   readonly onEvent: (event: RouterEvent) => void;
   /** Called after the router has applied a new topology. */
   readonly onTopology: () => void;
-  readonly stats: StatsCounter;
-  readonly statements: StatementWatch;
-  readonly commits: SharedCommits;
+  readonly stats: RouterCounters;
+  readonly statements: StatementSampler;
+  readonly commits: SharedCommitCounter;
   readonly peers: SessionContext['peers'];
   readonly tables: SessionContext['tables'];
 }
@@ -44,31 +44,31 @@ export interface RouterRequest {
 export class Router {
   readonly context: SessionContext;
   /** The user and database pairs for which sessions can be created. */
-  readonly users: PoolUsers;
-  readonly #longReads: LongReads;
-  readonly #limits: TimeLimits;
-  readonly #interrupted: InterruptedWork;
+  readonly users: PoolUserRegistry;
+  readonly #longReads: LongReadMonitor;
+  readonly #timeouts: ClientTimeouts;
+  readonly #interrupted: InterruptedWorkReporter;
   readonly #sessions = new Set<Session>();
   readonly #onTopology: () => void;
 
-  constructor({ options, source, parser, onEvent, onTopology, stats, statements, commits, peers, tables }: RouterRequest) {
-    const freshness: Freshness = new Freshness(options, source.current(), commits, server => pools.connectionsTo(server));
+  constructor({ options, source, parser, onEvent, onTopology, stats, statements, commits, peers, tables }: RouterDependencies) {
+    const freshness: FreshnessTracker = new FreshnessTracker(options, source.current(), commits, server => pools.connectionsTo(server));
     source.onSourcePosition?.((lsn, atMs) => freshness.lag.sample(lsn, atMs));
-    this.#interrupted = new InterruptedWork(stats.retries, (term, counts) => onEvent({ kind: 'interrupted', term, counts }));
-    const watch = new ClusterWatch(
+    this.#interrupted = new InterruptedWorkReporter(stats.retries, (term, counts) => onEvent({ kind: 'interrupted', term, counts }));
+    const watch = new TopologyTracker(
       source,
       options,
-      () => this.#follow(),
+      () => this.#applyTopology(),
       event => {
-        if (event.kind === 'switched') this.#interrupted.switched(event.term);
+        if (event.kind === 'switched') this.#interrupted.onPrimaryChange(event.term);
         onEvent(event);
       },
     );
-    const pools = new Pools(options, (member, need) => freshness.hasReplayed(member, need));
-    this.users = new PoolUsers(() => {
+    const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
+    this.users = new PoolUserRegistry(() => {
       // A change to these logins must reach a replica before that replica serves them.
       freshness.noteCommit(newSessionCausality());
-      return freshness.needNow();
+      return freshness.createBarrier();
     });
     this.context = {
       options,
@@ -78,24 +78,24 @@ export class Router {
       statements,
       peers,
       onEvent,
-      databases: new Databases(options, parser, () => this.addresses),
+      databases: new DatabaseRegistry(options, parser, () => this.addresses),
       pools,
-      lanes: new Lanes(pools, options),
-      greetings: new Greetings(),
-      longReads: { hold: () => this.#longReads.hold() },
+      lanes: new LaneManager(pools, options),
+      parameterStatusCache: new ParameterStatusCache(),
+      longReads: { protectFromDdl: () => this.#longReads.protectFromDdl() },
       tables,
     };
     this.#onTopology = onTopology;
-    this.#limits = new TimeLimits(options, () => this.#sessions);
-    this.#limits.start();
-    this.#longReads = new LongReads(this.context, () => this.#sessions);
+    this.#timeouts = new ClientTimeouts(options, () => this.#sessions);
+    this.#timeouts.start();
+    this.#longReads = new LongReadMonitor(this.context, () => this.#sessions);
     this.#longReads.start();
   }
 
   /** Starts polling the servers' WAL positions. Resolves when all have responded, or after a short timeout. */
   async start(): Promise<void> {
-    const impatient = new Promise<void>(resolve => setTimeout(resolve, FIRST_POSITIONS_MS).unref());
-    await Promise.race([this.context.freshness.start(), impatient]);
+    const timeout = new Promise<void>(resolve => setTimeout(resolve, INITIAL_POSITIONS_TIMEOUT_MS).unref());
+    await Promise.race([this.context.freshness.start(), timeout]);
   }
 
   /** Addresses of all servers, the primary first. */
@@ -105,13 +105,13 @@ export class Router {
   }
 
   /** Creates a session for an authenticated client. The session starts serving when its `begin` method is called. */
-  session(request: Omit<SessionRequest, 'context'>): Session {
+  createSession(sessionOptions: Omit<SessionOptions, 'context'>): Session {
     const session = new Session({
-      ...request,
+      ...sessionOptions,
       context: this.context,
       onEnd: () => {
         this.#sessions.delete(session);
-        request.onEnd();
+        sessionOptions.onEnd();
       },
     });
     this.#sessions.add(session);
@@ -121,7 +121,7 @@ export class Router {
   /** Applies options that were changed in place. */
   onOptions(): void {
     const { freshness, databases, pools } = this.context;
-    this.#limits.start();
+    this.#timeouts.start();
     freshness.onOptions();
     databases.onOptions();
     pools.onOptions();
@@ -130,7 +130,7 @@ export class Router {
   /** Closes all connections to the servers. The caller must end the sessions first. */
   stop(): void {
     const { watch, freshness, databases, lanes, pools } = this.context;
-    this.#limits.stop();
+    this.#timeouts.stop();
     this.#interrupted.stop();
     this.#longReads.stop();
     watch.stop();
@@ -140,10 +140,10 @@ export class Router {
     pools.stop();
   }
 
-  #follow(): void {
+  #applyTopology(): void {
     const { watch, freshness, pools, lanes, databases } = this.context;
     databases.onTopology();
-    freshness.follow(watch.topology);
+    freshness.onTopology(watch.topology);
     pools.onTopology(watch.topology);
     lanes.onTopology(watch.topology);
     for (const session of this.#sessions) session.onTopology();

@@ -23,15 +23,15 @@ if (!existsSync(main)) {
 }
 
 process.exitCode = 1;
-await (await import(freshest().href)).main();
+await (await import(chooseEntryPoint().href)).main();
 
 /** Prefers the bundle (see build.mjs), which starts faster, unless its inputs have been recompiled since it was built. */
-function freshest() {
+function chooseEntryPoint() {
   const bundle = new URL('../dist/bundle/cli-main.js', import.meta.url);
-  const madeAtMs = statSync(bundle, { throwIfNoEntry: false })?.mtimeMs ?? 0;
+  const bundledAtMs = statSync(bundle, { throwIfNoEntry: false })?.mtimeMs ?? 0;
   const isStale = ['../../core', '../../wire', '..'].some(folder => {
     const compiled = statSync(new URL(`${folder}/dist/.tsbuildinfo`, import.meta.url), { throwIfNoEntry: false });
-    return compiled !== undefined && compiled.mtimeMs > madeAtMs;
+    return compiled !== undefined && compiled.mtimeMs > bundledAtMs;
   });
-  return madeAtMs === 0 || isStale ? main : bundle;
+  return bundledAtMs === 0 || isStale ? main : bundle;
 }

@@ -3,35 +3,35 @@
 import { setTimeout as timeout } from 'node:timers/promises';
 
 /** Sleeps for `ms`, or until the signal is aborted. Never rejects. */
-export async function pause(ms: number, signal?: AbortSignal): Promise<void> {
+export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   await timeout(ms, undefined, signal ? { signal } : {}).catch(() => undefined);
 }
 
 /** Polls until `probe` returns a value other than null. Returns null on timeout. */
-export async function poll<T>(ask: () => Promise<T | null> | T | null, deadlineMs: number, everyMs: number): Promise<T | null> {
-  const until = performance.now() + deadlineMs;
+export async function poll<T>(probe: () => Promise<T | null> | T | null, timeoutMs: number, intervalMs: number): Promise<T | null> {
+  const endMs = performance.now() + timeoutMs;
   for (;;) {
-    const answer = await ask();
-    if (answer !== null || performance.now() > until) return answer;
-    await pause(everyMs);
+    const result = await probe();
+    if (result !== null || performance.now() > endMs) return result;
+    await sleep(intervalMs);
   }
 }
 
 /** Wakes a single waiter. A notification that arrives while nothing is waiting is kept for the next `wait`. */
-export class Doorbell {
-  #rung = false;
+export class WakeSignal {
+  #pending = false;
   #wake: (() => void) | null = null;
 
-  ring(): void {
-    this.#rung = true;
+  notify(): void {
+    this.#pending = true;
     this.#wake?.();
   }
 
-  async wait(limitMs: number): Promise<'ring' | 'silence'> {
-    if (!this.#rung) {
+  async wait(timeoutMs: number): Promise<'notified' | 'timeout'> {
+    if (!this.#pending) {
       await new Promise<void>(resolve => {
         // The timer must not keep the process alive.
-        const timer = setTimeout(resolve, limitMs).unref();
+        const timer = setTimeout(resolve, timeoutMs).unref();
         this.#wake = () => {
           clearTimeout(timer);
           resolve();
@@ -39,8 +39,8 @@ export class Doorbell {
       });
       this.#wake = null;
     }
-    const outcome = this.#rung ? 'ring' : 'silence';
-    this.#rung = false;
+    const outcome = this.#pending ? 'notified' : 'timeout';
+    this.#pending = false;
     return outcome;
   }
 }

@@ -15,7 +15,7 @@ export const BIND_COMPLETE: Buffer = empty(Backend.bindComplete);
 export const CLOSE_COMPLETE: Buffer = empty(Backend.closeComplete);
 export const NO_DATA: Buffer = empty(Backend.noData);
 
-export const READY: Readonly<Record<TransactionStatus, Buffer>> = {
+export const READY_FOR_QUERY: Readonly<Record<TransactionStatus, Buffer>> = {
   I: new MessageWriter().byte(0x49).frame(Backend.readyForQuery),
   T: new MessageWriter().byte(0x54).frame(Backend.readyForQuery),
   E: new MessageWriter().byte(0x45).frame(Backend.readyForQuery),

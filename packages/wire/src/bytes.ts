@@ -79,7 +79,7 @@ export class MessageReader {
     this.#end = end;
   }
 
-  get left(): number {
+  get remaining(): number {
     return this.#end - this.#at;
   }
 
@@ -101,7 +101,7 @@ export class MessageReader {
   }
 
   rest(): Buffer {
-    return this.bytes(this.left);
+    return this.bytes(this.remaining);
   }
 
   cstring(encoding: 'utf8' | 'latin1' = 'utf8'): string {

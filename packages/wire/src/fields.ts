@@ -26,7 +26,7 @@ const DETAIL = 0x44;
 const HINT = 0x48;
 /** The severity in the server's locale. */
 const LOCAL_SEVERITY = 0x53;
-const ACTED_UPON: readonly number[] = [SEVERITY, LOCAL_SEVERITY, CODE, MESSAGE, DETAIL, HINT];
+const NAMED_FIELDS: readonly number[] = [SEVERITY, LOCAL_SEVERITY, CODE, MESSAGE, DETAIL, HINT];
 
 /** Reads an ErrorResponse or NoticeResponse. Throws ProtocolError on a truncated message. */
 export function readErrorFields(frame: Buffer, start = 0, end: number = frame.length): ErrorFields {
@@ -38,7 +38,7 @@ export function readErrorFields(frame: Buffer, start = 0, end: number = frame.le
   const detail = found.get(DETAIL);
   const hint = found.get(HINT);
   const read = { severity, code: found.get(CODE) ?? 'XX000', message: found.get(MESSAGE) ?? '' };
-  for (const field of ACTED_UPON) found.delete(field);
+  for (const field of NAMED_FIELDS) found.delete(field);
   return {
     ...read,
     ...(detail === undefined ? {} : { detail }),
@@ -56,14 +56,14 @@ export function noticeResponse(fields: ErrorFields): Buffer {
 }
 
 /** A zero byte would end a field early, and messages can contain untrusted text. */
-const clean = (text: string): string => text.replaceAll('\0', '\uFFFD');
+const replaceZeroBytes = (text: string): string => text.replaceAll('\0', '\uFFFD');
 
 function writeFields(type: number, fields: ErrorFields): Buffer {
   const w = new MessageWriter();
   w.byte(LOCAL_SEVERITY).cstring(fields.severity).byte(SEVERITY).cstring(fields.severity);
-  w.byte(CODE).cstring(fields.code).byte(MESSAGE).cstring(clean(fields.message));
-  if (fields.detail !== undefined) w.byte(DETAIL).cstring(clean(fields.detail));
-  if (fields.hint !== undefined) w.byte(HINT).cstring(clean(fields.hint));
-  for (const [field, value] of fields.others ?? []) w.byte(field).cstring(clean(value));
+  w.byte(CODE).cstring(fields.code).byte(MESSAGE).cstring(replaceZeroBytes(fields.message));
+  if (fields.detail !== undefined) w.byte(DETAIL).cstring(replaceZeroBytes(fields.detail));
+  if (fields.hint !== undefined) w.byte(HINT).cstring(replaceZeroBytes(fields.hint));
+  for (const [field, value] of fields.others ?? []) w.byte(field).cstring(replaceZeroBytes(value));
   return w.byte(0).frame(type);
 }

@@ -38,7 +38,7 @@ export class FrameScanner {
   #pending: Buffer[] = [];
   #pendingBytes = 0;
   /** Full size of the incomplete frame, or 0 while its header is incomplete. */
-  #needBytes = 0;
+  #pendingFrameBytes = 0;
   /** Remaining bytes and type of the frame that is being streamed. */
   #streamLeft = 0;
   #streamType = 0;
@@ -68,7 +68,7 @@ export class FrameScanner {
       this.#handler.onFrame(type, chunk, at, end);
       at = end;
     }
-    if (at < length) this.#hold(chunk.subarray(at));
+    if (at < length) this.#addPending(chunk.subarray(at));
   }
 
   #continueStream(chunk: Buffer, at: number): number {
@@ -87,8 +87,8 @@ export class FrameScanner {
       this.#handler.onPart(type, chunk, at, chunk.length, false);
     } else {
       this.#checkAssembled(bytes);
-      this.#needBytes = bytes;
-      this.#hold(chunk.subarray(at));
+      this.#pendingFrameBytes = bytes;
+      this.#addPending(chunk.subarray(at));
     }
     return chunk.length;
   }
@@ -103,16 +103,16 @@ export class FrameScanner {
     }
   }
 
-  #hold(part: Buffer): void {
+  #addPending(part: Buffer): void {
     this.#pending.push(part);
     this.#pendingBytes += part.length;
   }
 
   #continuePending(chunk: Buffer, from: number): number {
     let at = from;
-    if (this.#needBytes === 0) {
+    if (this.#pendingFrameBytes === 0) {
       const take = Math.min(chunk.length - at, HEADER_BYTES - this.#pendingBytes);
-      if (take > 0) this.#hold(chunk.subarray(at, at + take));
+      if (take > 0) this.#addPending(chunk.subarray(at, at + take));
       at += take;
       if (this.#pendingBytes < HEADER_BYTES) return at;
       const header = this.#takePending();
@@ -124,14 +124,14 @@ export class FrameScanner {
         return this.#continueStream(chunk, at);
       }
       this.#checkAssembled(bytes);
-      this.#needBytes = bytes;
-      this.#hold(header);
+      this.#pendingFrameBytes = bytes;
+      this.#addPending(header);
     }
-    const take = Math.min(chunk.length - at, this.#needBytes - this.#pendingBytes);
-    if (take > 0) this.#hold(chunk.subarray(at, at + take));
+    const take = Math.min(chunk.length - at, this.#pendingFrameBytes - this.#pendingBytes);
+    if (take > 0) this.#addPending(chunk.subarray(at, at + take));
     at += take;
-    if (this.#pendingBytes === this.#needBytes) {
-      this.#needBytes = 0;
+    if (this.#pendingBytes === this.#pendingFrameBytes) {
+      this.#pendingFrameBytes = 0;
       const frame = this.#takePending();
       this.#handler.onFrame(frame[0] as number, frame, 0, frame.length);
     }
@@ -139,10 +139,10 @@ export class FrameScanner {
   }
 
   #takePending(): Buffer {
-    const whole = this.#pending.length === 1 ? (this.#pending[0] as Buffer) : Buffer.concat(this.#pending, this.#pendingBytes);
+    const joined = this.#pending.length === 1 ? (this.#pending[0] as Buffer) : Buffer.concat(this.#pending, this.#pendingBytes);
     this.#pending = [];
     this.#pendingBytes = 0;
-    return whole;
+    return joined;
   }
 }
 

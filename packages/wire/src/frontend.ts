@@ -103,11 +103,11 @@ export function parseHead(textBytes: number): Buffer {
 
 /** Returns the offset in a Bind after the portal and statement names, where the parameters start. */
 export function bindTailStart(chunk: Buffer, start: number, end: number): number {
-  return behindName(chunk, behindName(chunk, start + HEADER_BYTES, end), end);
+  return skipName(chunk, skipName(chunk, start + HEADER_BYTES, end), end);
 }
 
 /** Names are short or empty, so a loop is faster than `indexOf`. */
-function behindName(chunk: Buffer, from: number, end: number): number {
+function skipName(chunk: Buffer, from: number, end: number): number {
   for (let at = from; at < end; at++) if (chunk[at] === 0) return at + 1;
   throw new ProtocolError('a string of the message has no end');
 }
@@ -115,7 +115,7 @@ function behindName(chunk: Buffer, from: number, end: number): number {
 /** Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link bindTailStart}, so that parameters are not copied. */
 export function renamedBindHead(chunk: Buffer, start: number, end: number, statement: string): Buffer {
   const tailStart = bindTailStart(chunk, start, end);
-  const portalBytes = behindName(chunk, start + HEADER_BYTES, end) - start - HEADER_BYTES;
+  const portalBytes = skipName(chunk, start + HEADER_BYTES, end) - start - HEADER_BYTES;
   const head = Buffer.allocUnsafe(HEADER_BYTES + portalBytes + statement.length + 1);
   head[0] = Frontend.bind;
   head.writeInt32BE(head.length - 1 + end - tailStart, 1);

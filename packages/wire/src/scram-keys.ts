@@ -11,7 +11,7 @@ export interface ScramVerifier {
   readonly serverKey: Buffer;
 }
 
-export const KEY_BYTES = 32;
+export const SCRAM_KEY_BYTES = 32;
 
 const VERIFIER = /^SCRAM-SHA-256\$(\d{1,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)$/;
 
@@ -26,8 +26,8 @@ export function parseVerifier(secret: string): ScramVerifier | null {
     storedKey: Buffer.from(storedKey, 'base64'),
     serverKey: Buffer.from(serverKey, 'base64'),
   };
-  const sound = verifier.iterations > 0 && verifier.storedKey.length === KEY_BYTES && verifier.serverKey.length === KEY_BYTES;
-  return sound ? verifier : null;
+  const isValid = verifier.iterations > 0 && verifier.storedKey.length === SCRAM_KEY_BYTES && verifier.serverKey.length === SCRAM_KEY_BYTES;
+  return isValid ? verifier : null;
 }
 
 export function formatVerifier(v: ScramVerifier): string {
@@ -44,7 +44,7 @@ export interface ClientKeys {
 
 /** Derives the keys of a password. Slow by design (PBKDF2). */
 export function deriveKeys(password: string, salt: Buffer, iterations: number): ClientKeys & { readonly serverKey: Buffer } {
-  const salted = pbkdf2Sync(saslprep(password), salt, iterations, KEY_BYTES, 'sha256');
+  const salted = pbkdf2Sync(saslprep(password), salt, iterations, SCRAM_KEY_BYTES, 'sha256');
   return { clientKey: hmac(salted, 'Client Key'), serverKey: hmac(salted, 'Server Key') };
 }
 

@@ -3,7 +3,7 @@
 import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
 import { SCRAM_SHA_256, SCRAM_SHA_256_PLUS } from './scram-client.ts';
-import { type ClientKeys, hmac, KEY_BYTES, type ScramVerifier, sha256, xor } from './scram-keys.ts';
+import { type ClientKeys, hmac, SCRAM_KEY_BYTES, type ScramVerifier, sha256, xor } from './scram-keys.ts';
 
 /** The secret that a client is checked against. `mock` runs the full exchange for a role that does not exist or cannot log in, so that the responses do not reveal which roles exist. It never succeeds. */
 export type ScramSecret =
@@ -38,7 +38,7 @@ export class ScramServer {
     this.#verifier =
       secret.kind === 'verifier'
         ? secret.verifier
-        : { iterations: MOCK_ITERATIONS, salt: secret.salt, storedKey: Buffer.alloc(KEY_BYTES), serverKey: Buffer.alloc(KEY_BYTES) };
+        : { iterations: MOCK_ITERATIONS, salt: secret.salt, storedKey: Buffer.alloc(SCRAM_KEY_BYTES), serverKey: Buffer.alloc(SCRAM_KEY_BYTES) };
     this.#nonce = nonce;
     this.#channelBinding = channelBinding;
   }
@@ -84,13 +84,13 @@ export class ScramServer {
       Buffer.from(this.#gs2Header, 'utf8'),
       this.#plus && this.#channelBinding ? this.#channelBinding : Buffer.alloc(0),
     ]);
-    if (!same(Buffer.from(binding, 'base64'), expected)) throw new ProtocolError('SCRAM channel binding check failed');
-    if (!same(Buffer.from(nonce, 'utf8'), Buffer.from(this.#fullNonce, 'utf8'))) throw new ProtocolError('SCRAM nonce does not match');
+    if (!constantTimeEqual(Buffer.from(binding, 'base64'), expected)) throw new ProtocolError('SCRAM channel binding check failed');
+    if (!constantTimeEqual(Buffer.from(nonce, 'utf8'), Buffer.from(this.#fullNonce, 'utf8'))) throw new ProtocolError('SCRAM nonce does not match');
     const proof = Buffer.from(proofText, 'base64');
-    if (proof.length !== KEY_BYTES) throw new ProtocolError('malformed SCRAM message');
+    if (proof.length !== SCRAM_KEY_BYTES) throw new ProtocolError('malformed SCRAM message');
     const authMessage = `${this.#firstBare},${this.#serverFirst},${withoutProof}`;
     const clientKey = xor(proof, hmac(this.#verifier.storedKey, authMessage));
-    const proven = same(sha256(clientKey), this.#verifier.storedKey);
+    const proven = constantTimeEqual(sha256(clientKey), this.#verifier.storedKey);
     if (!proven || this.#mock) return { kind: 'refused' };
     const signature = hmac(this.#verifier.serverKey, authMessage);
     return {
@@ -102,6 +102,6 @@ export class ScramServer {
 }
 
 /** Compares in constant time. */
-function same(a: Buffer, b: Buffer): boolean {
+function constantTimeEqual(a: Buffer, b: Buffer): boolean {
   return a.length === b.length && timingSafeEqual(a, b);
 }

@@ -11,7 +11,7 @@ import { ProtocolError } from './frames.ts';
 export const MAX_STARTUP_BYTES = 10_000;
 
 /** The newest supported minor version of protocol 3. Version 3.1 was never used. */
-export const NEWEST_MINOR = 2;
+export const LATEST_PROTOCOL_MINOR = 2;
 
 const SSL_REQUEST_CODE = 80877103;
 const GSSENC_REQUEST_CODE = 80877104;
@@ -26,33 +26,33 @@ export type StartupPacket =
   | { readonly kind: 'cancel'; readonly key: BackendKey }
   | { readonly kind: 'startup'; readonly minor: number; readonly parameters: ReadonlyMap<string, string> };
 
-export type StartupRead =
+export type StartupReadResult =
   /** More bytes are needed. */
   { readonly kind: 'partial' } | { readonly kind: 'packet'; readonly packet: StartupPacket; readonly bytes: number };
 
 /** Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error, which the peer would not understand. */
-export class ForeignBytes extends ProtocolError {}
+export class InvalidStartupPacket extends ProtocolError {}
 
 /** Thrown for an unsupported protocol version. PostgreSQL reports this with SQLSTATE 0A000. */
 export class UnsupportedProtocol extends ProtocolError {
   constructor(code: number) {
-    super(`unsupported frontend protocol ${code >>> 16}.${code & 0xffff}: server supports 3.0 to 3.${NEWEST_MINOR}`);
+    super(`unsupported frontend protocol ${code >>> 16}.${code & 0xffff}: server supports 3.0 to 3.${LATEST_PROTOCOL_MINOR}`);
   }
 }
 
 /** Reads one startup-phase packet from the start of `data`. Throws ProtocolError as soon as the bytes cannot be a valid packet. */
-export function readStartup(data: Buffer): StartupRead {
+export function readStartup(data: Buffer): StartupReadResult {
   if (data.length < 4) return { kind: 'partial' };
   const bytes = data.readInt32BE(0);
-  if (bytes < 8 || bytes > MAX_STARTUP_BYTES) throw new ForeignBytes('invalid length of startup packet');
+  if (bytes < 8 || bytes > MAX_STARTUP_BYTES) throw new InvalidStartupPacket('invalid length of startup packet');
   if (data.length < 8) return { kind: 'partial' };
   const code = data.readInt32BE(4);
-  if (!isKnown(code)) throw new UnsupportedProtocol(code);
+  if (!isSupportedCode(code)) throw new UnsupportedProtocol(code);
   if (data.length < bytes) return { kind: 'partial' };
   return { kind: 'packet', packet: readPacket(code, new MessageReader(data, 8, bytes)), bytes };
 }
 
-function isKnown(code: number): boolean {
+function isSupportedCode(code: number): boolean {
   return code >>> 16 === 3 || code === SSL_REQUEST_CODE || code === GSSENC_REQUEST_CODE || code === CANCEL_REQUEST_CODE;
 }
 
@@ -62,27 +62,27 @@ function readPacket(code: number, r: MessageReader): StartupPacket {
   if (code === CANCEL_REQUEST_CODE) {
     const processId = r.int32();
     const secret = Buffer.from(r.rest());
-    if (secret.length < 4 || secret.length > 256) throw new ForeignBytes('invalid length of cancel request packet');
+    if (secret.length < 4 || secret.length > 256) throw new InvalidStartupPacket('invalid length of cancel request packet');
     return { kind: 'cancel', key: { processId, secret } };
   }
   const parameters = new Map<string, string>();
   for (let name = r.cstring(); name !== ''; name = r.cstring()) parameters.set(name, r.cstring());
-  if (r.left > 0) throw new ProtocolError('invalid startup packet layout: expected terminator as last byte');
+  if (r.remaining > 0) throw new ProtocolError('invalid startup packet layout: expected terminator as last byte');
   return { kind: 'startup', minor: code & 0xffff, parameters };
 }
 
 /** The negotiated minor version, the unrecognized options, and whether NegotiateProtocolVersion must be sent. */
-export interface Negotiated {
+export interface ProtocolNegotiation {
   readonly minor: number;
   readonly unknownOptions: readonly string[];
-  readonly mustTell: boolean;
+  readonly mustNotifyClient: boolean;
 }
 
 /** Negotiates the protocol version and options. Parameters named `_pq_.…` request protocol extensions, none of which is supported. */
-export function negotiate(minor: number, parameters: ReadonlyMap<string, string>): Negotiated {
+export function negotiateProtocol(minor: number, parameters: ReadonlyMap<string, string>): ProtocolNegotiation {
   const unknownOptions = [...parameters.keys()].filter(name => name.startsWith('_pq_.'));
-  const settled = Math.min(minor, NEWEST_MINOR);
-  return { minor: settled, unknownOptions, mustTell: minor > NEWEST_MINOR || unknownOptions.length > 0 };
+  const settled = Math.min(minor, LATEST_PROTOCOL_MINOR);
+  return { minor: settled, unknownOptions, mustNotifyClient: minor > LATEST_PROTOCOL_MINOR || unknownOptions.length > 0 };
 }
 
 export function startupMessage(parameters: ReadonlyMap<string, string>, minor = 0): Buffer {

@@ -33,12 +33,12 @@ function scan(chunks: readonly Buffer[], maxAssembledBytes = 1 << 20, streamedFr
 }
 
 function cut(stream: Buffer, cuts: readonly number[]): Buffer[] {
-  const places = [...new Set(cuts.map(c => c % (stream.length + 1)))].sort((a, b) => a - b);
+  const offsets = [...new Set(cuts.map(c => c % (stream.length + 1)))].sort((a, b) => a - b);
   const chunks: Buffer[] = [];
   let at = 0;
-  for (const place of [...places, stream.length]) {
-    chunks.push(stream.subarray(at, place));
-    at = place;
+  for (const offset of [...offsets, stream.length]) {
+    chunks.push(stream.subarray(at, offset));
+    at = offset;
   }
   return chunks;
 }
@@ -69,7 +69,7 @@ describe('FrameScanner', () => {
   });
 
   it('finds the same frames byte by byte', () => {
-    const frames = [frontend.query('select 1'), frontend.SYNC, backend.dataRow(['a', null, 'bc']), backend.READY.I];
+    const frames = [frontend.query('select 1'), frontend.SYNC, backend.dataRow(['a', null, 'bc']), backend.READY_FOR_QUERY.I];
     const stream = Buffer.concat(frames);
     expect(scan([...stream].map(byte => Buffer.of(byte))).frames).toEqual(frames.map(f => f.toString('hex')));
   });
@@ -85,7 +85,7 @@ describe('FrameScanner', () => {
   });
 
   it('does not copy a frame that is contained in one chunk', () => {
-    const chunk = Buffer.concat([backend.READY.I, backend.dataRow(['x'])]);
+    const chunk = Buffer.concat([backend.READY_FOR_QUERY.I, backend.dataRow(['x'])]);
     const seen: Buffer[] = [];
     const handler: FrameHandler = { onFrame: (_type, from) => seen.push(from), onPart: () => expect.unreachable() };
     new FrameScanner(handler, { streamed: STREAMED, streamedFromBytes: 0, maxAssembledBytes: 100 }).push(chunk);

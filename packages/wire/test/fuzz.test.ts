@@ -39,7 +39,7 @@ const SEEDS: readonly Buffer[] = [
   backend.rowDescription(['a', 'b']),
   backend.dataRow(['x', null]),
   backend.commandComplete('SELECT 1'),
-  backend.READY.I,
+  backend.READY_FOR_QUERY.I,
   errorResponse({ severity: 'ERROR', code: '42601', message: 'syntax error' }),
   startupMessage(new Map([['user', 'ann']])),
 ];

@@ -46,7 +46,7 @@ describe('frontend messages', () => {
 
 describe('backend messages', () => {
   it('reads what it writes', () => {
-    expect(backend.readReadyForQuery(backend.READY.T)).toBe('T');
+    expect(backend.readReadyForQuery(backend.READY_FOR_QUERY.T)).toBe('T');
     expect(backend.readCommandTag(backend.commandComplete('INSERT 0 1'))).toBe('INSERT 0 1');
     expect(backend.readParameterStatus(backend.parameterStatus('TimeZone', 'UTC'))).toEqual({ name: 'TimeZone', value: 'UTC' });
     expect(backend.readDataRow(backend.dataRow(['a', null, 'ü']))).toEqual(['a', null, 'ü']);

@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { cancelRequest, GSSENC_REQUEST, negotiate, ProtocolError, readStartup, SSL_REQUEST, startupMessage } from '../src/index.ts';
+import { cancelRequest, GSSENC_REQUEST, negotiateProtocol, ProtocolError, readStartup, SSL_REQUEST, startupMessage } from '../src/index.ts';
 
 const packet = (data: Buffer): unknown => {
   const read = readStartup(data);
@@ -56,8 +56,8 @@ describe('the startup phase', () => {
       ['user', 'ann'],
       ['_pq_.grease', 'x'],
     ]);
-    expect(negotiate(0, new Map())).toEqual({ minor: 0, unknownOptions: [], mustTell: false });
-    expect(negotiate(2, new Map())).toEqual({ minor: 2, unknownOptions: [], mustTell: false });
-    expect(negotiate(9999, options)).toEqual({ minor: 2, unknownOptions: ['_pq_.grease'], mustTell: true });
+    expect(negotiateProtocol(0, new Map())).toEqual({ minor: 0, unknownOptions: [], mustNotifyClient: false });
+    expect(negotiateProtocol(2, new Map())).toEqual({ minor: 2, unknownOptions: [], mustNotifyClient: false });
+    expect(negotiateProtocol(9999, options)).toEqual({ minor: 2, unknownOptions: ['_pq_.grease'], mustNotifyClient: true });
   });
 });

@@ -1,10 +1,10 @@
 // Generates PL/pgSQL functions with effects that the text of a calling statement does not reveal.
 
-import type { Random } from '../../../packages/core/test/sim/random.ts';
+import type { SeededRandom } from '../../../packages/core/test/sim/random.ts';
 import type { Feature } from './features.ts';
 
 /** The body of a PL/pgSQL function: what it does with its argument `x`, and the text that it returns. */
-interface Action {
+interface FunctionBody {
   readonly feature: Feature;
   /** `any`: the function may also be declared STABLE, because it does not matter how often the plan calls it. `volatile`: it must be VOLATILE, because PostgreSQL requires that or because the number of calls matters. */
   readonly as: 'any' | 'volatile';
@@ -12,7 +12,7 @@ interface Action {
   readonly returns: string;
 }
 
-export const ACTIONS: readonly Action[] = [
+export const FUNCTION_BODIES: readonly FunctionBody[] = [
   { feature: 'code-reads-settings', as: 'any', does: '', returns: `coalesce(nullif(current_setting('app¤.who', true), ''), 'nobody')` },
   { feature: 'code-reads-settings', as: 'any', does: '', returns: `coalesce((select name from item where id = x), 'none')` },
   { feature: 'code-reads-settings', as: 'any', does: '', returns: `current_setting('search_path') || current_setting('TimeZone')` },
@@ -58,16 +58,16 @@ export const ACTIONS: readonly Action[] = [
 ];
 
 /** A generated function with the signature `name(x int) returns text`. */
-export interface Code {
+export interface GeneratedFunction {
   readonly name: string;
-  readonly as: Action['as'];
+  readonly as: FunctionBody['as'];
   readonly sql: string;
 }
 
-export function makeCode(r: Random, name: string, actions: readonly Action[]): Code {
-  const { as, does, returns } = r.pick(actions);
+export function generateFunction(r: SeededRandom, name: string, bodies: readonly FunctionBody[]): GeneratedFunction {
+  const { as, does, returns } = r.pick(bodies);
   const volatility = as === 'any' ? r.pick(['stable', 'stable', 'volatile']) : 'volatile';
-  const more = r.chance(0.1) ? ' security definer' : '';
-  const sql = `create function ${name}(x int) returns text ${volatility}${more} language plpgsql as $$ begin ${does} return ${returns}; end $$`;
+  const security = r.chance(0.1) ? ' security definer' : '';
+  const sql = `create function ${name}(x int) returns text ${volatility}${security} language plpgsql as $$ begin ${does} return ${returns}; end $$`;
   return { name, as, sql };
 }

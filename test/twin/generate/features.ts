@@ -54,8 +54,8 @@ export type Feature = keyof typeof FEATURES;
 const ALL_FEATURES: readonly Feature[] = Object.keys(FEATURES) as Feature[];
 
 /** Returns the features in the comma-separated list `only` (or all, if it is undefined) minus those in `without`. Throws for an unknown name. */
-export function featuresOf(only: string | undefined, without = ''): ReadonlySet<Feature> {
-  const words = (list: string): Feature[] =>
+export function selectFeatures(only: string | undefined, without = ''): ReadonlySet<Feature> {
+  const parseList = (list: string): Feature[] =>
     list
       .split(',')
       .filter(word => word !== '')
@@ -63,6 +63,6 @@ export function featuresOf(only: string | undefined, without = ''): ReadonlySet<
         if (!(word in FEATURES)) throw new Error(`no feature is called ${word}; there are ${ALL_FEATURES.join(', ')}`);
         return word as Feature;
       });
-  const gone = new Set(words(without));
-  return new Set((only === undefined ? ALL_FEATURES : words(only)).filter(feature => !gone.has(feature)));
+  const excluded = new Set(parseList(without));
+  return new Set((only === undefined ? ALL_FEATURES : parseList(only)).filter(feature => !excluded.has(feature)));
 }

@@ -1,17 +1,17 @@
 // Generates a random multi-session scenario for the differential test from a seed.
 
-import { Random } from '../../../packages/core/test/sim/random.ts';
+import { SeededRandom } from '../../../packages/core/test/sim/random.ts';
 import type { Message, Scenario, Step } from '../scenario.ts';
 import type { Feature } from './features.ts';
-import { choose, DDL, PAST, type Place, READS, STATE, TRANSACTIONS, WRITES } from './statements.ts';
-import { makeWorld } from './world.ts';
+import { pickStatement, DDL, DIRECT_WRITES, type GeneratorContext, READS, SESSION_STATEMENTS, TRANSACTIONS, WRITES } from './statements.ts';
+import { generateSchema } from './world.ts';
 
 const SESSIONS = ['a', 'b', 'c', 'd'];
 const USERS = ['twin_app', 'twin_app', 'twin_app', 'twin_app', 'twin_owner', 'postgres'];
-const USERS_AND_OWN = [...USERS, 'r§', 'r§', 'r§', 'postgres'];
+const USERS_WITH_RUN_ROLE = [...USERS, 'r§', 'r§', 'r§', 'postgres'];
 
 /** The generator's model of a client. It need not be accurate, only good enough that most statements make sense. */
-interface Client {
+interface ClientModel {
   readonly name: string;
   user: string;
   inTransaction: boolean;
@@ -20,24 +20,24 @@ interface Client {
 }
 
 /** Returns the scenario for a seed. The result is deterministic. */
-export function generate(seed: number, features: ReadonlySet<Feature>): Scenario {
-  const r = new Random(seed, 0);
+export function generateScenario(seed: number, features: ReadonlySet<Feature>): Scenario {
+  const r = new SeededRandom(seed, 0);
   // A small subset of features interacts more often than the full set would, and a frequent bug masks fewer others.
   const share = r.pick([0.15, 0.3, 0.3, 0.5, 1]);
   const some = new Set([...features].filter(() => r.chance(share)));
   const on = (feature: Feature): boolean => some.has(feature);
-  const world = makeWorld(r, on);
-  const place: Place = { r, world, on };
-  const clients = SESSIONS.slice(0, r.int(1, 4)).map(name => ({ name, user: pickUser(place), inTransaction: false, prepared: new Map() }));
+  const world = generateSchema(r, on);
+  const context: GeneratorContext = { r, world, on };
+  const clients = SESSIONS.slice(0, r.int(1, 4)).map(name => ({ name, user: pickUser(context), inTransaction: false, prepared: new Map() }));
   const steps: Step[] = clients.map(client => connect(client, r));
   const turns = r.pick([20, 60, 180]);
-  for (let turn = 0; turn < turns; turn++) steps.push(...takeTurn(r.pick(clients), clients, place));
+  for (let turn = 0; turn < turns; turn++) steps.push(...takeTurn(r.pick(clients), clients, context));
   return { seed, setup: world.setup, steps };
 }
 
-const pickUser = ({ r, on }: Place): string => r.pick(on('role-defaults') ? USERS_AND_OWN : USERS);
+const pickUser = ({ r, on }: GeneratorContext): string => r.pick(on('role-defaults') ? USERS_WITH_RUN_ROLE : USERS);
 
-function connect(client: Client, r: Random): Step {
+function connect(client: ClientModel, r: SeededRandom): Step {
   client.inTransaction = false;
   client.prepared.clear();
   const settings: Record<string, string> = r.chance(0.6) ? { search_path: 'w§a' } : {};
@@ -45,29 +45,29 @@ function connect(client: Client, r: Random): Step {
   return { kind: 'connect', session: client.name, user: client.user, settings };
 }
 
-function takeTurn(client: Client, all: readonly Client[], place: Place): Step[] {
-  const { r, on } = place;
+function takeTurn(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): Step[] {
+  const { r, on } = context;
   if (on('hold') && r.chance(0.06)) return [{ kind: 'hold' }];
   if (on('hold') && r.chance(0.06)) return [{ kind: 'release' }];
-  if (on('past') && r.chance(0.06)) return [{ kind: 'past', sql: r.pick(PAST) }];
+  if (on('past') && r.chance(0.06)) return [{ kind: 'past', sql: r.pick(DIRECT_WRITES) }];
   if (on('comings') && r.chance(on('role-defaults') ? 0.15 : 0.07)) {
-    client.user = pickUser(place);
+    client.user = pickUser(context);
     return [{ kind: 'leave', session: client.name }, connect(client, r)];
   }
-  if (on('overtaken') && !client.inTransaction && r.chance(0.05)) return overtaken(client, place);
-  if (on('names') && !client.inTransaction && r.chance(0.08)) return [{ kind: 'say', session: client.name, messages: renaming(client, r) }];
-  const one = (): readonly Message[] => (on('extended') && r.chance(0.4) ? group(client, all, place) : simple(client, all, place));
+  if (on('overtaken') && !client.inTransaction && r.chance(0.05)) return generateLaggingTransaction(client, context);
+  if (on('names') && !client.inTransaction && r.chance(0.08)) return [{ kind: 'say', session: client.name, messages: generateNameReuse(client, r) }];
+  const one = (): readonly Message[] => (on('extended') && r.chance(0.4) ? generateExtendedGroups(client, all, context) : generateSimpleQuery(client, all, context));
   const messages = [...one()];
-  while (on('pipelines') && r.chance(0.4) && !messages.some(isOfCopy)) {
+  while (on('pipelines') && r.chance(0.4) && !messages.some(isCopyData)) {
     const next = one();
-    if (!next.some(isOfCopy)) messages.push(...next);
+    if (!next.some(isCopyData)) messages.push(...next);
   }
   // Servers and routers treat repeated statements differently, with generic plans and multiplexed connections.
   const times = r.chance(0.06) ? r.int(4, 7) : 1;
   return Array.from({ length: times }, () => ({ kind: 'say', session: client.name, messages }));
 }
 
-const OVERTAKEN = {
+const LAGGING_TRANSACTION_SQL = {
   begins: ['begin read only', 'begin read only', 'begin isolation level repeatable read read only'],
   before: ['select 1', 'select 1', `set local work_mem = '5MB'`, 'savepoint s', 'select 1 / 0', 'commit and chain'],
   around: ['', '', 'savepoint s', 'rollback to s', 'commit', 'rollback', 'commit and chain', 'commit; begin read only'],
@@ -75,32 +75,32 @@ const OVERTAKEN = {
 } as const;
 
 /** Generates a read-only transaction whose replica misses a write midway. The four steps needed would rarely occur in this order by chance. */
-function overtaken({ name: session }: Client, { r }: Place): Step[] {
-  const say = (sql: string): Step => ({ kind: 'say', session, messages: [{ type: 'Q', sql }] });
-  const texts = [r.pick(OVERTAKEN.around), r.pick(OVERTAKEN.reads), r.pick(OVERTAKEN.around)]
+function generateLaggingTransaction({ name: session }: ClientModel, { r }: GeneratorContext): Step[] {
+  const query = (sql: string): Step => ({ kind: 'say', session, messages: [{ type: 'Q', sql }] });
+  const texts = [r.pick(LAGGING_TRANSACTION_SQL.around), r.pick(LAGGING_TRANSACTION_SQL.reads), r.pick(LAGGING_TRANSACTION_SQL.around)]
     .flatMap(text => text.split('; '))
     .filter(Boolean);
   const flush: readonly Message[] = r.chance(0.5) ? [{ type: 'H' }] : [];
-  const extended = texts.flatMap((sql): Message[] => [{ type: 'P', name: '', sql }, ...run('', '', [], 0), ...flush]);
+  const extended = texts.flatMap((sql): Message[] => [{ type: 'P', name: '', sql }, ...bindAndExecute('', '', [], 0), ...flush]);
   const reading = r.pick<Step[]>([
-    texts.map(say),
-    [say(texts.join('; '))],
+    texts.map(query),
+    [query(texts.join('; '))],
     [{ kind: 'say', session, messages: [...extended, { type: 'S' }] }],
   ]);
   const missed: Step[] = [{ kind: 'hold' }, { kind: 'past', sql: `insert into w§a.log(what) values ('missed')` }];
-  const begun = [say(r.pick(OVERTAKEN.begins)), say(r.pick(OVERTAKEN.before))];
-  return [{ kind: 'release' }, ...begun, ...missed, ...reading, { kind: 'release' }, say('rollback')];
+  const begun = [query(r.pick(LAGGING_TRANSACTION_SQL.begins)), query(r.pick(LAGGING_TRANSACTION_SQL.before))];
+  return [{ kind: 'release' }, ...begun, ...missed, ...reading, { kind: 'release' }, query('rollback')];
 }
 
 /** COPY is not pipelined, because the tester waits for CopyInResponse and could not separate it from other responses. */
-const isOfCopy = ({ type }: Message): boolean => type === 'd';
+const isCopyData = ({ type }: Message): boolean => type === 'd';
 
-function statement(client: Client, all: readonly Client[], place: Place): string {
-  const { r } = place;
+function statement(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): string {
+  const { r } = context;
   const isAlone = all.every(other => !other.inTransaction || other === client);
   const kinds =
-    r.next() < 0.4 ? READS : r.next() < 0.3 ? WRITES : r.next() < 0.55 ? STATE : r.next() < 0.8 || !isAlone ? TRANSACTIONS : DDL;
-  const sql = choose(kinds, place) ?? choose(READS, place)!;
+    r.next() < 0.4 ? READS : r.next() < 0.3 ? WRITES : r.next() < 0.55 ? SESSION_STATEMENTS : r.next() < 0.8 || !isAlone ? TRANSACTIONS : DDL;
+  const sql = pickStatement(kinds, context) ?? pickStatement(READS, context)!;
   // DDL is generated only while no other session is in a transaction, because one side would wait for its table locks and the other would not.
   const last = sql.split('; ').at(-1)!;
   if (/^(begin|start)/.test(last) || last.endsWith('chain')) client.inTransaction = true;
@@ -108,15 +108,15 @@ function statement(client: Client, all: readonly Client[], place: Place): string
   return sql;
 }
 
-function simple(client: Client, all: readonly Client[], place: Place): readonly Message[] {
-  const { r, on } = place;
-  if (on('copy') && r.chance(0.05)) return copy(place);
+function generateSimpleQuery(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): readonly Message[] {
+  const { r, on } = context;
+  if (on('copy') && r.chance(0.05)) return generateCopy(context);
   const count = on('texts') && r.chance(0.12) ? r.int(2, 3) : 1;
-  const sql = Array.from({ length: count }, () => statement(client, all, place)).join('; ');
+  const sql = Array.from({ length: count }, () => statement(client, all, context)).join('; ');
   return [{ type: 'Q', sql }];
 }
 
-function copy({ r, world }: Place): readonly Message[] {
+function generateCopy({ r, world }: GeneratorContext): readonly Message[] {
   const over = world.writes.filter(sql => sql.startsWith('copy'));
   const into = over.length > 0 && r.chance(0.5) ? r.pick(over) : 'copy w§a.log(what) from stdin';
   const data = `${r.int(1, 3)}\n${r.int(1, 3)}\n`;
@@ -124,7 +124,7 @@ function copy({ r, world }: Place): readonly Message[] {
     [],
     [],
     [{ type: 'Q', sql: 'select count(*) from w§a.log' }],
-    [{ type: 'P', name: '', sql: 'select count(*) from w§a.log' }, ...run('', '', [], 0), { type: 'S' }],
+    [{ type: 'P', name: '', sql: 'select count(*) from w§a.log' }, ...bindAndExecute('', '', [], 0), { type: 'S' }],
   ]);
   return r.pick<readonly Message[]>([
     [{ type: 'Q', sql: `copy (select id, name from ${r.pick(world.relations)} order by id) to stdout` }],
@@ -135,18 +135,18 @@ function copy({ r, world }: Place): readonly Message[] {
   ]);
 }
 
-const run = (portal: string, statement: string, values: readonly string[], maxRows: number, binary = false): Message[] => [
+const bindAndExecute = (portal: string, statement: string, values: readonly string[], maxRows: number, binary = false): Message[] => [
   { type: 'B', portal, statement, values, binary },
   { type: 'E', portal, maxRows },
 ];
 
 /** Generates one or two extended-protocol groups that are sent together. */
-function group(client: Client, all: readonly Client[], place: Place): readonly Message[] {
-  const { r, on } = place;
+function generateExtendedGroups(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): readonly Message[] {
+  const { r, on } = context;
   const messages: Message[] = [];
   for (let groups = r.chance(0.15) ? 2 : 1; groups > 0; groups--) {
     for (let count = r.chance(0.2) ? r.int(2, 3) : 1; count > 0; count--) {
-      messages.push(...(on('prepared') && r.chance(0.5) ? useNamed(client, place) : useUnnamed(client, all, place)));
+      messages.push(...(on('prepared') && r.chance(0.5) ? useNamed(client, context) : useUnnamed(client, all, context)));
     }
     messages.push({ type: 'S' });
   }
@@ -164,26 +164,26 @@ const WITH_VALUES: readonly { readonly sql: string; readonly values: readonly (r
   { sql: 'select n from w§a.item where n = $1', values: [['0'], ['1']] },
 ];
 
-function useUnnamed(client: Client, all: readonly Client[], place: Place): Message[] {
-  const { r } = place;
-  const form = r.chance(0.3) ? r.pick(WITH_VALUES) : { sql: statement(client, all, place), values: [[]] };
+function useUnnamed(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): Message[] {
+  const { r } = context;
+  const form = r.chance(0.3) ? r.pick(WITH_VALUES) : { sql: statement(client, all, context), values: [[]] };
   const binary = r.chance(0.2);
-  const [bind, execute] = run('', '', r.pick(form.values), r.chance(0.1) ? 1 : 0, binary) as [Message, Message];
+  const [bind, execute] = bindAndExecute('', '', r.pick(form.values), r.chance(0.1) ? 1 : 0, binary) as [Message, Message];
   // Drivers describe either the statement before Bind or the portal after it.
   const described: readonly Message[] = r.chance(0.3) ? [{ type: 'D', of: 'S', name: '' }, bind] : [bind, { type: 'D', of: 'P', name: '' }];
   return [{ type: 'P', name: '', sql: form.sql }, ...described, execute];
 }
 
 /** Mimics drivers that cache statements: described once, then executed by name. */
-function useNamed({ prepared }: Client, place: Place): Message[] {
-  const { r, world } = place;
+function useNamed({ prepared }: ClientModel, context: GeneratorContext): Message[] {
+  const { r, world } = context;
   const name = r.pick(['s1', 's2', 's3']);
   const values = prepared.get(name);
   if (values !== undefined && r.chance(0.1)) {
     prepared.delete(name);
     return [{ type: 'C', of: 'S', name }];
   }
-  if (values !== undefined) return run('', name, values, 0, r.chance(0.4));
+  if (values !== undefined) return bindAndExecute('', name, values, 0, r.chance(0.4));
   const form = r.chance(0.7) ? r.pick(WITH_VALUES) : { sql: `select * from ${r.pick(world.relations)}`, values: [[]] };
   prepared.set(name, r.pick(form.values));
   return [
@@ -192,7 +192,7 @@ function useNamed({ prepared }: Client, place: Place): Message[] {
   ];
 }
 
-const ANYTHING = [
+const MIXED_STATEMENTS = [
   'select 1 as one',
   'select count(*) from w§a.item',
   'insert into w§a.log(what) values (1)',
@@ -202,14 +202,14 @@ const ANYTHING = [
 ];
 
 /** Generates pipelined groups that define, close and use statement names. The meaning of a name in one group depends on what failed in the earlier ones. */
-function renaming({ prepared }: Client, r: Random): readonly Message[] {
+function generateNameReuse({ prepared }: ClientModel, r: SeededRandom): readonly Message[] {
   const names = r.pick([[''], ['s1'], ['', 's1'], ['s1', 's2']]);
   for (const name of names) prepared.delete(name);
   const one = (): readonly Message[] => {
     const name = r.pick(names);
     if (r.chance(0.2)) return [{ type: r.pick(['C', 'D'] as const), of: 'S', name }];
-    const parse: readonly Message[] = r.chance(0.5) ? [{ type: 'P', name, sql: r.pick(ANYTHING) }] : [];
-    return [...parse, ...run('', name, [], 0)];
+    const parse: readonly Message[] = r.chance(0.5) ? [{ type: 'P', name, sql: r.pick(MIXED_STATEMENTS) }] : [];
+    return [...parse, ...bindAndExecute('', name, [], 0)];
   };
   const some = <T>(most: number, make: () => readonly T[]): readonly T[] => Array.from({ length: r.int(1, most) }, make).flat();
   return some(3, () => [...some(3, one), { type: 'S' }]);

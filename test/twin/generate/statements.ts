@@ -1,35 +1,35 @@
 // The weighted statement templates from which scenarios are generated.
 
-import type { Random } from '../../../packages/core/test/sim/random.ts';
+import type { SeededRandom } from '../../../packages/core/test/sim/random.ts';
 import type { Feature } from './features.ts';
-import type { World } from './world.ts';
+import type { GeneratedSchema } from './world.ts';
 
 /** The inputs for generating a statement. */
-export interface Place {
-  readonly r: Random;
-  readonly world: World;
+export interface GeneratorContext {
+  readonly r: SeededRandom;
+  readonly world: GeneratedSchema;
   readonly on: (feature: Feature) => boolean;
 }
 
-type Make = (place: Place) => string;
+type SqlGenerator = (context: GeneratorContext) => string;
 
 /** A statement template with its relative frequency and the feature it requires. */
-interface Kind {
+interface StatementTemplate {
   readonly feature: Feature | null;
   readonly weight: number;
-  readonly make: Make;
+  readonly make: SqlGenerator;
 }
 
-const of =
-  (...texts: readonly string[]): Make =>
+const oneOf =
+  (...texts: readonly string[]): SqlGenerator =>
   ({ r }) =>
     r.pick(texts);
 
-const relation: Make = ({ r, world }) => r.pick(world.relations);
-const value: Make = ({ r, world }) => (world.values.length === 0 ? `'v'` : r.pick(world.values));
-const id: Make = ({ r }) => String(r.int(1, 4));
+const relation: SqlGenerator = ({ r, world }) => r.pick(world.relations);
+const value: SqlGenerator = ({ r, world }) => (world.values.length === 0 ? `'v'` : r.pick(world.values));
+const id: SqlGenerator = ({ r }) => String(r.int(1, 4));
 
-export const READS: readonly Kind[] = [
+export const READS: readonly StatementTemplate[] = [
   { feature: null, weight: 8, make: p => `select * from ${relation(p)}` },
   { feature: null, weight: 3, make: p => `select name from ${relation(p)} where id = ${id(p)}` },
   { feature: null, weight: 2, make: p => `select count(*) from ${relation(p)}` },
@@ -41,7 +41,7 @@ export const READS: readonly Kind[] = [
   {
     feature: 'sequences',
     weight: 2,
-    make: of(
+    make: oneOf(
       'select last_value, is_called from w§a.seq',
       `select last_value from pg_sequences where schemaname = 'w§a' and sequencename = 'seq'`,
     ),
@@ -49,7 +49,7 @@ export const READS: readonly Kind[] = [
   {
     feature: 'settings',
     weight: 3,
-    make: of(
+    make: oneOf(
       `select current_setting('app¤.who', true) as who`,
       'show search_path',
       'show timezone',
@@ -81,7 +81,7 @@ export const READS: readonly Kind[] = [
   },
 ];
 
-export const WRITES: readonly Kind[] = [
+export const WRITES: readonly StatementTemplate[] = [
   {
     feature: null,
     weight: 4,
@@ -104,8 +104,8 @@ export const WRITES: readonly Kind[] = [
       p.world.writes.length === 0 ? `update w§b.item set n = n + 1` : p.r.pick(p.world.writes.filter(sql => !sql.startsWith('copy'))),
   },
   { feature: 'unlogged', weight: 1, make: p => `update w§a.scratch set id = id + ${id(p)} returning id` },
-  { feature: 'sequences', weight: 2, make: of(`select nextval('w§a.seq')`, `select nextval('w§a.seq')`, `select setval('w§a.seq', 7)`) },
-  { feature: 'notifications', weight: 1, make: of('notify c§', `notify c§, 'word'`, `select pg_notify('c§', 'called')`) },
+  { feature: 'sequences', weight: 2, make: oneOf(`select nextval('w§a.seq')`, `select nextval('w§a.seq')`, `select setval('w§a.seq', 7)`) },
+  { feature: 'notifications', weight: 1, make: oneOf('notify c§', `notify c§, 'word'`, `select pg_notify('c§', 'called')`) },
 ];
 
 const SETTINGS = [
@@ -122,14 +122,14 @@ const SETTINGS = [
   `application_name = 'name¤'`,
 ];
 
-export const STATE: readonly Kind[] = [
+export const SESSION_STATEMENTS: readonly StatementTemplate[] = [
   { feature: 'settings', weight: 6, make: p => `set ${p.r.pick(SETTINGS)}` },
   { feature: 'settings', weight: 2, make: p => `set local ${p.r.pick(SETTINGS)}` },
   { feature: 'settings', weight: 2, make: p => `reset ${p.r.pick(SETTINGS).split(' ')[0]}` },
   {
     feature: 'settings',
     weight: 2,
-    make: of(
+    make: oneOf(
       `select set_config('app¤.who', 'three', false)`,
       `select set_config('search_path', 'w§b', true)`,
       `select set_config('app¤.who', 'four', true)`,
@@ -138,27 +138,27 @@ export const STATE: readonly Kind[] = [
   {
     feature: 'settings',
     weight: 1,
-    make: of('set standard_conforming_strings = off', 'set standard_conforming_strings = on', `select 'a\\b' as s`),
+    make: oneOf('set standard_conforming_strings = off', 'set standard_conforming_strings = on', `select 'a\\b' as s`),
   },
   {
     feature: 'read-only',
     weight: 1,
-    make: of('set default_transaction_read_only = on', 'reset default_transaction_read_only', 'set default_transaction_read_only = off'),
+    make: oneOf('set default_transaction_read_only = on', 'reset default_transaction_read_only', 'set default_transaction_read_only = off'),
   },
   {
     feature: 'errors',
     weight: 1,
-    make: of('set session_replication_role = origin', 'reset session_replication_role', 'set log_statement = none'),
+    make: oneOf('set session_replication_role = origin', 'reset session_replication_role', 'set log_statement = none'),
   },
   {
     feature: 'messages',
     weight: 1,
-    make: of('set client_min_messages = debug1', 'set client_min_messages = log', 'reset client_min_messages', 'set log_duration = on'),
+    make: oneOf('set client_min_messages = debug1', 'set client_min_messages = log', 'reset client_min_messages', 'set log_duration = on'),
   },
   {
     feature: 'roles',
     weight: 3,
-    make: of(
+    make: oneOf(
       'set role twin_ann',
       'set role none',
       'reset role',
@@ -167,20 +167,20 @@ export const STATE: readonly Kind[] = [
       'reset session authorization',
     ),
   },
-  { feature: 'discard', weight: 1, make: of('discard all', 'discard temp', 'discard plans', 'discard sequences', 'reset all') },
-  { feature: 'sequences', weight: 2, make: of(`select currval('w§a.seq')`, 'select lastval()') },
+  { feature: 'discard', weight: 1, make: oneOf('discard all', 'discard temp', 'discard plans', 'discard sequences', 'reset all') },
+  { feature: 'sequences', weight: 2, make: oneOf(`select currval('w§a.seq')`, 'select lastval()') },
   {
     feature: 'locks',
     weight: 3,
     make: p =>
       `select ${p.r.pick(['pg_try_advisory_lock', 'pg_try_advisory_lock', 'pg_advisory_unlock', 'pg_try_advisory_xact_lock', 'pg_try_advisory_lock_shared'])}(¤, ${p.r.int(1, 2)})`,
   },
-  { feature: 'locks', weight: 1, make: of('select pg_advisory_unlock_all()') },
-  { feature: 'notifications', weight: 2, make: of('listen c§', 'listen c§', 'unlisten c§', 'unlisten *') },
+  { feature: 'locks', weight: 1, make: oneOf('select pg_advisory_unlock_all()') },
+  { feature: 'notifications', weight: 2, make: oneOf('listen c§', 'listen c§', 'unlisten c§', 'unlisten *') },
   {
     feature: 'temporary',
     weight: 3,
-    make: of(
+    make: oneOf(
       'create temp table mine(id int, name text)',
       `create temp table mine as select 5 as id, 'mine'::text as name`,
       `create temp table item as select 6 as id, 'hides'::text as name`,
@@ -194,7 +194,7 @@ export const STATE: readonly Kind[] = [
   {
     feature: 'sql-prepared',
     weight: 4,
-    make: of(
+    make: oneOf(
       'prepare q as select * from w§a.item order by id',
       'prepare q(int) as select name from item where id = $1',
       'execute q',
@@ -207,7 +207,7 @@ export const STATE: readonly Kind[] = [
   {
     feature: 'cursors',
     weight: 4,
-    make: of(
+    make: oneOf(
       'declare k cursor for select id from w§a.item order by id',
       'declare k cursor with hold for select id, name from w§a.item order by id',
       'declare k scroll cursor with hold for select generate_series(1, 5) as g',
@@ -222,7 +222,7 @@ export const STATE: readonly Kind[] = [
   {
     feature: 'snapshots',
     weight: 3,
-    make: of(
+    make: oneOf(
       'select pg_export_snapshot()',
       `begin isolation level repeatable read read only; set transaction snapshot '£'`,
       `set transaction snapshot '£'`,
@@ -231,7 +231,7 @@ export const STATE: readonly Kind[] = [
   {
     feature: 'role-defaults',
     weight: 4,
-    make: of(
+    make: oneOf(
       'alter role r§ set search_path = w§b',
       `alter role r§ set app¤.who = 'role'`,
       'alter role r§ set default_transaction_read_only = on',
@@ -243,7 +243,7 @@ export const STATE: readonly Kind[] = [
   {
     feature: 'errors',
     weight: 3,
-    make: of(
+    make: oneOf(
       'select 1 / 0',
       'selec 1',
       'select * from nowhere',
@@ -255,7 +255,7 @@ export const STATE: readonly Kind[] = [
   {
     feature: null,
     weight: 1,
-    make: of('select 1 as one', '', 'select', 'values (1), (2)', 'table w§a.item', 'explain (costs off) select 1'),
+    make: oneOf('select 1 as one', '', 'select', 'values (1), (2)', 'table w§a.item', 'explain (costs off) select 1'),
   },
 ];
 
@@ -278,27 +278,27 @@ const READ_ONLY = [
   'begin isolation level serializable read only deferrable',
 ];
 
-export const TRANSACTIONS: readonly Kind[] = [
-  { feature: 'transactions', weight: 6, make: of(...BEGINS) },
-  { feature: 'transactions', weight: 6, make: of('commit', 'commit', 'end', 'rollback') },
-  { feature: 'transactions', weight: 2, make: of('savepoint s', 'rollback to s', 'release s') },
-  { feature: 'read-only', weight: 4, make: of(...READ_ONLY) },
-  { feature: 'isolation', weight: 2, make: of(...ISOLATED) },
-  { feature: 'chains', weight: 2, make: of('commit and chain', 'rollback and chain', 'commit; begin', 'commit; begin read only') },
+export const TRANSACTIONS: readonly StatementTemplate[] = [
+  { feature: 'transactions', weight: 6, make: oneOf(...BEGINS) },
+  { feature: 'transactions', weight: 6, make: oneOf('commit', 'commit', 'end', 'rollback') },
+  { feature: 'transactions', weight: 2, make: oneOf('savepoint s', 'rollback to s', 'release s') },
+  { feature: 'read-only', weight: 4, make: oneOf(...READ_ONLY) },
+  { feature: 'isolation', weight: 2, make: oneOf(...ISOLATED) },
+  { feature: 'chains', weight: 2, make: oneOf('commit and chain', 'rollback and chain', 'commit; begin', 'commit; begin read only') },
 ];
 
 /** The writes that a job sends directly to the primary, bypassing the router. */
-export const PAST: readonly string[] = [
+export const DIRECT_WRITES: readonly string[] = [
   `insert into w§a.item(id, name) values (11, 'past') on conflict do nothing`,
   `insert into w§a.log(what) values ('past')`,
   `with w as (insert into w§a.log(what) values ('told') returning i) select pg_notify('c§', i::text) from w`,
 ];
 
-export const DDL: readonly Kind[] = [
+export const DDL: readonly StatementTemplate[] = [
   {
     feature: 'ddl',
     weight: 4,
-    make: of(
+    make: oneOf(
       `alter table w§a.item add column more text default 'm'`,
       'alter table w§a.item drop column more',
       'alter table w§a.item alter column n type real',
@@ -319,12 +319,12 @@ export const DDL: readonly Kind[] = [
 ];
 
 /** Generates a statement from a template chosen by weight. Returns null if no template is enabled. */
-export function choose(kinds: readonly Kind[], place: Place): string | null {
-  const open = kinds.filter(({ feature }) => feature === null || place.on(feature));
-  let at = place.r.next() * open.reduce((sum, { weight }) => sum + weight, 0);
-  for (const { weight, make } of open) {
+export function pickStatement(templates: readonly StatementTemplate[], context: GeneratorContext): string | null {
+  const enabled = templates.filter(({ feature }) => feature === null || context.on(feature));
+  let at = context.r.next() * enabled.reduce((sum, { weight }) => sum + weight, 0);
+  for (const { weight, make } of enabled) {
     at -= weight;
-    if (at < 0) return make(place);
+    if (at < 0) return make(context);
   }
   return null;
 }

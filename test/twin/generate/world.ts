@@ -1,11 +1,11 @@
 // Generates the schema of a scenario: tables, functions, and the views, operators, policies and triggers that call them.
 
-import type { Random } from '../../../packages/core/test/sim/random.ts';
-import { ACTIONS, type Code, makeCode } from './code.ts';
+import type { SeededRandom } from '../../../packages/core/test/sim/random.ts';
+import { FUNCTION_BODIES, type GeneratedFunction, generateFunction } from './code.ts';
 import type { Feature } from './features.ts';
 
 /** The statements that create a scenario's objects, and the ways in which sessions can use them. */
-export interface World {
+export interface GeneratedSchema {
   readonly setup: readonly string[];
   /** Scalar expressions of type text. */
   readonly values: readonly string[];
@@ -15,15 +15,15 @@ export interface World {
   readonly writes: readonly string[];
 }
 
-type Way = (code: Code, n: number, r: Random) => { setup: string[]; values?: string[]; relations?: string[]; writes?: string[] };
+type IndirectCall = (code: GeneratedFunction, n: number, r: SeededRandom) => { setup: string[]; values?: string[]; relations?: string[]; writes?: string[] };
 
 /** Picks a wrapper's volatility. It may be STABLE only if the number of calls does not matter. */
-const label = (code: Code, r: Random): string => (code.as === 'any' ? r.pick(['stable', 'stable', 'volatile']) : 'volatile');
+const pickVolatility = (code: GeneratedFunction, r: SeededRandom): string => (code.as === 'any' ? r.pick(['stable', 'stable', 'volatile']) : 'volatile');
 
 const rows = `select i, 1 + i % 2, 'n' || i from generate_series(1, 3) i`;
 
 /** The ways in which an ordinary statement can call a function without naming it. */
-const WAYS: Readonly<Partial<Record<Feature, readonly Way[]>>> = {
+const INDIRECT_CALLS: Readonly<Partial<Record<Feature, readonly IndirectCall[]>>> = {
   views: [
     ({ name }, n) => ({ setup: [`create view w§a.v${n} as select id, ${name}(id) as name from w§a.item`], relations: [`w§a.v${n}`] }),
     ({ name }, n) => ({ setup: [`create view w§a.v${n} as select 1 as id, ${name}(1) as name`], relations: [`w§a.v${n}`] }),
@@ -36,7 +36,7 @@ const WAYS: Readonly<Partial<Record<Feature, readonly Way[]>>> = {
     }),
     (code, n, r) => ({
       setup: [
-        `create function w§a.s${n}() returns table(id int, name text) ${label(code, r)} language sql as $$ select 1, ${code.name}(1) $$`,
+        `create function w§a.s${n}() returns table(id int, name text) ${pickVolatility(code, r)} language sql as $$ select 1, ${code.name}(1) $$`,
       ],
       relations: [`w§a.s${n}()`],
     }),
@@ -44,7 +44,7 @@ const WAYS: Readonly<Partial<Record<Feature, readonly Way[]>>> = {
   operators: [
     (code, n, r) => ({
       setup: [
-        `create function w§a.o${n}(a int, b int) returns text ${label(code, r)} language sql as $$ select ${code.name}(a + b) $$`,
+        `create function w§a.o${n}(a int, b int) returns text ${pickVolatility(code, r)} language sql as $$ select ${code.name}(a + b) $$`,
         `create operator w§a.@@${'@'.repeat(n)} (leftarg = int, rightarg = int, function = w§a.o${n})`,
       ],
       values: [`1 operator(w§a.@@${'@'.repeat(n)}) 1`],
@@ -52,20 +52,20 @@ const WAYS: Readonly<Partial<Record<Feature, readonly Way[]>>> = {
     (code, n, r) => ({
       setup: [
         `create type w§a.box${n} as (v int)`,
-        `create function w§a.c${n}(w§a.box${n}) returns text ${label(code, r)} language sql as $$ select ${code.name}($1.v) $$`,
+        `create function w§a.c${n}(w§a.box${n}) returns text ${pickVolatility(code, r)} language sql as $$ select ${code.name}($1.v) $$`,
         `create cast (w§a.box${n} as text) with function w§a.c${n}(w§a.box${n})`,
       ],
       values: [`row(2)::w§a.box${n}::text`],
     }),
     (code, n, r) => ({
       setup: [
-        `create function w§a.g${n}(text, int) returns text ${label(code, r)} language sql as $$ select ${code.name}($2) $$`,
+        `create function w§a.g${n}(text, int) returns text ${pickVolatility(code, r)} language sql as $$ select ${code.name}($2) $$`,
         `create aggregate w§a.a${n}(int) (sfunc = w§a.g${n}, stype = text)`,
       ],
       values: [`w§a.a${n}(1)`],
     }),
     (code, n, r) => ({
-      setup: [`create function w§a.h${n}(x text default ${code.name}(1)) returns text ${label(code, r)} language sql as $$ select x $$`],
+      setup: [`create function w§a.h${n}(x text default ${code.name}(1)) returns text ${pickVolatility(code, r)} language sql as $$ select x $$`],
       values: [`w§a.h${n}()`],
     }),
   ],
@@ -150,7 +150,7 @@ const WAYS: Readonly<Partial<Record<Feature, readonly Way[]>>> = {
   ],
 };
 
-const BASE = [
+const BASE_SETUP = [
   'create schema w§a authorization twin_owner',
   'create schema w§b authorization twin_owner',
   'set local role twin_owner',
@@ -167,22 +167,22 @@ const BASE = [
 ];
 
 /** Creates a role that is private to this run. */
-const OWN_ROLE = ['set local scram_iterations = 1', `create role r§ login password 'twin'`];
+const RUN_ROLE_SETUP = ['set local scram_iterations = 1', `create role r§ login password 'twin'`];
 
-export function makeWorld(r: Random, on: (feature: Feature) => boolean): World {
-  const setup = on('role-defaults') ? [...OWN_ROLE, ...BASE] : [...BASE];
+export function generateSchema(r: SeededRandom, on: (feature: Feature) => boolean): GeneratedSchema {
+  const setup = on('role-defaults') ? [...RUN_ROLE_SETUP, ...BASE_SETUP] : [...BASE_SETUP];
   const values: string[] = [];
   const relations = ['w§a.item', 'w§b.item', 'item'];
   const writes: string[] = [];
-  const actions = ACTIONS.filter(({ feature }) => on(feature));
-  const ways = (Object.keys(WAYS) as Feature[]).filter(on).map(feature => WAYS[feature]!);
-  const count = actions.length === 0 ? 0 : r.int(1, 4);
+  const bodies = FUNCTION_BODIES.filter(({ feature }) => on(feature));
+  const indirectCalls = (Object.keys(INDIRECT_CALLS) as Feature[]).filter(on).map(feature => INDIRECT_CALLS[feature]!);
+  const count = bodies.length === 0 ? 0 : r.int(1, 4);
   for (let n = 1; n <= count; n++) {
-    const code = makeCode(r, `w§a.f${n}`, actions);
+    const code = generateFunction(r, `w§a.f${n}`, bodies);
     setup.push(code.sql);
     values.push(`${code.name}(${r.int(1, 3)})`);
-    if (ways.length === 0) continue;
-    const made = r.pick(r.pick(ways))(code, n, r);
+    if (indirectCalls.length === 0) continue;
+    const made = r.pick(r.pick(indirectCalls))(code, n, r);
     setup.push(...made.setup);
     values.push(...(made.values ?? []));
     relations.push(...(made.relations ?? []));

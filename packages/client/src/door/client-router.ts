@@ -2,54 +2,54 @@
 
 import type { Socket } from 'node:net';
 import type { Address } from '@understudy/core/routing';
-import { continuityWish } from '@understudy/core/sql';
-import { SharedCommits } from '@understudy/router/freshness/shared-commits';
+import { parseContinuityMode } from '@understudy/core/sql';
+import { SharedCommitCounter } from '@understudy/router/freshness/shared-commits';
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
 import { Router } from '@understudy/router/router';
-import { UNKNOWN_LOGIN } from '@understudy/router/servers/login-facts';
-import { type PoolUser, PoolUsers } from '@understudy/router/servers/pool-users';
+import { UNKNOWN_LOGIN_PROFILE } from '@understudy/router/servers/login-facts';
+import { type PoolUser, PoolUserRegistry } from '@understudy/router/servers/pool-users';
 import { StatementRefused } from '@understudy/router/servers/refusals';
-import { sqlParser } from '@understudy/router/statements/sql-parser';
-import { StatementWatch } from '@understudy/router/telling/statement-watch';
-import { StatsCounter } from '@understudy/router/telling/stats';
-import { askedTopology } from '@understudy/router/topology/asked-topology';
+import { loadSqlParser } from '@understudy/router/statements/sql-parser';
+import { StatementSampler } from '@understudy/router/telling/statement-watch';
+import { RouterCounters } from '@understudy/router/telling/stats';
+import { createPolledTopology } from '@understudy/router/topology/asked-topology';
 import type { TopologySource } from '@understudy/router/topology/ports';
 import pg from 'pg';
-import { firstAddress, type RouterConfig } from '../config.ts';
-import { ClusterFeed } from '../topology/feed.ts';
-import { type LoginWish, loginByPg } from './login.ts';
+import { firstConfiguredAddress, type ResolvedClientConfig } from '../config.ts';
+import { ApiTopologySource } from '../topology/feed.ts';
+import { type LoginRouterSettings, createPgConnector } from './login.ts';
 
 /** The proxy's connection limits do not apply in process: the application's own pools bound the number of connections. */
 const UNBOUNDED = 1_000_000;
 const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum time that the first statement waits for the catalog to load. */
-const FIRST_LOOK_MS = 500;
+const CATALOG_LOAD_TIMEOUT_MS = 500;
 
-type Source = TopologySource & { start(): Promise<void>; stop(): void };
+type StartableSource = TopologySource & { start(): Promise<void>; stop(): void };
 
 /** The router shared by all clients in this process that use the same cluster, database and role. It starts when the first client needs it. */
-export class ClientRouter {
-  readonly config: RouterConfig;
-  readonly stats: StatsCounter = new StatsCounter();
+export class SharedRouter {
+  readonly config: ResolvedClientConfig;
+  readonly stats: RouterCounters = new RouterCounters();
   /** Statement counts by routing reason. */
   readonly reasons: Map<string, number> = new Map();
   readonly user: PoolUser;
   readonly #options: RouterOptions;
   readonly #sockets: Set<Socket> = new Set();
-  readonly #wish: LoginWish = { continuity: undefined };
+  readonly #loginSettings: LoginRouterSettings = { continuity: undefined };
   #starting: Promise<Router> | null = null;
-  #source: Source | null = null;
+  #source: StartableSource | null = null;
   #router: Router | null = null;
   #stopped = false;
 
-  constructor(config: RouterConfig) {
+  constructor(config: ResolvedClientConfig) {
     this.config = config;
     const { user = '', database = '' } = new pg.Client(config.base);
-    this.user = new PoolUsers(() => null).of({ user, keys: NO_KEYS }, database, new Map(), UNKNOWN_LOGIN);
+    this.user = new PoolUserRegistry(() => null).resolve({ user, keys: NO_KEYS }, database, new Map(), UNKNOWN_LOGIN_PROFILE);
     this.#options = {
       ...DEFAULT_ROUTER_OPTIONS,
       router: { user, password: '', database },
-      connect: loginByPg(config.base, this.#sockets, this.#wish),
+      connect: createPgConnector(config.base, this.#sockets, this.#loginSettings),
       connectTimeoutMs: config.base.connectionTimeoutMillis || CONNECT_TIMEOUT_MS,
       consistency: config.consistency,
       strongSees: config.strongSees,
@@ -69,7 +69,7 @@ export class ClientRouter {
 
   /** The `understudy.continuity` setting of the role or database, or the default until a server has reported it. */
   get continuity(): RouterOptions['continuity'] {
-    return continuityWish(this.#wish.continuity ?? '') ?? 'on';
+    return parseContinuityMode(this.#loginSettings.continuity ?? '') ?? 'on';
   }
 
   /** The router, or null if it has not started yet. */
@@ -84,9 +84,9 @@ export class ClientRouter {
   }
 
   async #start(): Promise<Router> {
-    const source = this.#sourceOf();
+    const source = this.#createSource();
     this.#source = source;
-    const [parser] = await Promise.all([sqlParser(), source.start()]);
+    const [parser] = await Promise.all([loadSqlParser(), source.start()]);
     const router = new Router({
       options: this.#options,
       source,
@@ -94,26 +94,26 @@ export class ClientRouter {
       onEvent: () => undefined,
       onTopology: () => undefined,
       stats: this.stats,
-      statements: new StatementWatch(),
-      commits: new SharedCommits(),
-      peers: { tell: () => undefined },
-      tables: { show: table => Promise.reject(isOfProxy(table)) },
+      statements: new StatementSampler(),
+      commits: new SharedCommitCounter(),
+      peers: { broadcast: () => undefined },
+      tables: { show: table => Promise.reject(proxyOnlyTableError(table)) },
     });
-    const { evidence } = router.context.databases.of(this.user.database, this.user.identity);
-    await Promise.all([router.start(), evidence.learned(FIRST_LOOK_MS)]);
+    const { catalog } = router.context.databases.get(this.user.database, this.user.identity);
+    await Promise.all([router.start(), catalog.waitForLoad(CATALOG_LOAD_TIMEOUT_MS)]);
     this.#router = router;
     if (this.#stopped) router.stop();
     return router;
   }
 
-  #sourceOf(): Source {
+  #createSource(): StartableSource {
     const { source } = this.config;
     switch (source.kind) {
       case 'understudy':
-        return new ClusterFeed(source.apis, source.transport);
+        return new ApiTopologySource(source.apis, source.transport);
       case 'addresses':
       case 'patroni':
-        return askedTopology(this.#options, source);
+        return createPolledTopology(this.#options, source);
       default:
         return source satisfies never;
     }
@@ -122,7 +122,7 @@ export class ClientRouter {
   /** If no server has ever been reached, attempts a connection and rejects with its error, so that a misconfigured client fails fast instead of waiting for a failover. */
   async checkReachable(): Promise<void> {
     if (this.#router?.context.watch.topology.term !== 0) return;
-    const address: Address = firstAddress(this.config.source);
+    const address: Address = firstConfiguredAddress(this.config.source);
     if (this.config.source.kind !== 'addresses')
       throw new Error(`no server of the cluster is known yet at ${address.host}:${address.port}`);
     const { connect, connectTimeoutMs } = this.#options;
@@ -133,7 +133,7 @@ export class ClientRouter {
   /** True if the statement `text`, which has just completed, may have committed a change. */
   mayCommit(text: string): boolean {
     const { database, identity } = this.user;
-    return this.#router?.context.databases.of(database, identity).classifier.classifyText(text).unit.demand !== 'replica';
+    return this.#router?.context.databases.get(database, identity).classifier.classifyText(text).parsed.demand !== 'replica';
   }
 
   /** Stops the router. Resolves when all its connections are closed. */
@@ -154,5 +154,5 @@ export class ClientRouter {
 /** No SCRAM keys are needed, because pg performs the login. */
 const NO_KEYS = { clientKey: Buffer.alloc(0), serverKey: null };
 
-const isOfProxy = (table: string): StatementRefused =>
+const proxyOnlyTableError = (table: string): StatementRefused =>
   new StatementRefused({ severity: 'ERROR', code: '0A000', message: `understudy.${table} is a table of the proxy; see pool.routes` });

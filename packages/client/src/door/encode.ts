@@ -6,38 +6,38 @@ import { Frontend, frontend } from '@understudy/wire';
 export type WireValue = string | Buffer | null;
 
 /** Maximum number of UTF-8 bytes for one UTF-16 code unit. */
-const MAX_BYTES_PER_UNIT = 3;
+const MAX_BYTES_PER_CODE_UNIT = 3;
 /** Fixed size of a Bind: type, length, two empty names and three counts. */
 const BIND_BYTES = 1 + 4 + 2 + 6;
 /** Limits of the Parse message cache: the number of texts, and the length of one text. */
-const MAX_KNOWN = 2_000;
-const MAX_KNOWN_LENGTH = 16 * 1024;
+const MAX_CACHED_TEXTS = 2_000;
+const MAX_CACHED_TEXT_LENGTH = 16 * 1024;
 
-const parses = new Map<string, Buffer>();
+const parseCache = new Map<string, Buffer>();
 /** Describe and Execute (all rows) of the unnamed portal, followed by Sync. */
-const END = Buffer.concat([frontend.describe({ kind: 'portal', name: '' }), frontend.execute(), frontend.SYNC]);
+const TRAILER = Buffer.concat([frontend.describe({ kind: 'portal', name: '' }), frontend.execute(), frontend.SYNC]);
 
 /** True if the Parse message for this text is cached. */
-export function isKnown(text: string): boolean {
-  return parses.has(text);
+export function hasCachedParse(text: string): boolean {
+  return parseCache.has(text);
 }
 
-function parseOf(text: string): Buffer {
-  let parse = parses.get(text);
+function getParseMessage(text: string): Buffer {
+  let parse = parseCache.get(text);
   if (parse !== undefined) return parse;
   parse = frontend.parse('', text);
-  if (text.length > MAX_KNOWN_LENGTH) return parse;
-  if (parses.size >= MAX_KNOWN) parses.clear();
-  parses.set(text, parse);
+  if (text.length > MAX_CACHED_TEXT_LENGTH) return parse;
+  if (parseCache.size >= MAX_CACHED_TEXTS) parseCache.clear();
+  parseCache.set(text, parse);
   return parse;
 }
 
 /** Encodes all messages of one unnamed query into one buffer. Buffers are sent as binary parameters and all other values as text. Results are requested as text. */
 export function encodeQuery(text: string, values: readonly WireValue[]): Buffer {
-  const parse = parseOf(text);
-  let room = parse.length + BIND_BYTES + values.length * 6 + END.length;
-  for (const value of values) if (value !== null) room += typeof value === 'string' ? value.length * MAX_BYTES_PER_UNIT : value.length;
-  const bytes = Buffer.allocUnsafe(room);
+  const parse = getParseMessage(text);
+  let capacity = parse.length + BIND_BYTES + values.length * 6 + TRAILER.length;
+  for (const value of values) if (value !== null) capacity += typeof value === 'string' ? value.length * MAX_BYTES_PER_CODE_UNIT : value.length;
+  const bytes = Buffer.allocUnsafe(capacity);
   let at = parse.copy(bytes);
   const bind = at;
   bytes[at] = Frontend.bind;
@@ -48,7 +48,7 @@ export function encodeQuery(text: string, values: readonly WireValue[]): Buffer 
   for (const value of values) at = writeValue(bytes, at, value);
   at = bytes.writeUInt16BE(0, at);
   bytes.writeInt32BE(at - bind - 1, bind + 1);
-  at += END.copy(bytes, at);
+  at += TRAILER.copy(bytes, at);
   return bytes.subarray(0, at);
 }
 

@@ -3,14 +3,14 @@
 import { Backend, backend, type FrameHandler, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
 import utils from 'pg/lib/utils.js';
-import { columnsOf, type Columns } from './columns.ts';
-import { encodeQuery, isKnown, type WireValue } from './encode.ts';
-import type { AnswerTaker, VirtualSocket } from './virtual-socket.ts';
+import { getResultColumns, type ResultColumns } from './columns.ts';
+import { encodeQuery, hasCachedParse, type WireValue } from './encode.ts';
+import type { ResponseInterceptor, VirtualSocket } from './virtual-socket.ts';
 
-export type Callback = (error: Error | null | undefined, result?: unknown) => void;
+export type QueryCallback = (error: Error | null | undefined, result?: unknown) => void;
 
 /** The object form of the argument of pg's `query()`. It is read property by property, because some libraries pass objects with getters. */
-export interface QueryObject {
+export interface PgQueryConfig {
   readonly text?: string;
   readonly name?: string;
   readonly values?: unknown;
@@ -21,17 +21,17 @@ export interface QueryObject {
   readonly rows?: number;
   readonly portal?: string;
   readonly query_timeout?: number;
-  readonly callback?: Callback;
+  readonly callback?: QueryCallback;
 }
 
 /** The part of pg's Connection that is used here. */
-interface Connection {
+interface PgConnection {
   readonly stream: VirtualSocket;
   emit(event: string, message: unknown): boolean;
 }
 
 /** Internal members of pg's Result. */
-interface OpenResult extends pg.QueryResult {
+interface PgResultInternals extends pg.QueryResult {
   _types: pg.CustomTypesConfig;
   _parsers: readonly ((text: string) => unknown)[];
   _prebuiltEmptyResultObject: object;
@@ -40,12 +40,12 @@ interface OpenResult extends pg.QueryResult {
 }
 
 /** Matches a single query or DML statement. Anything else is left to pg, because it may produce more than one result. */
-const ROWS = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
+const SINGLE_DML_PATTERN = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
 /** A Bind message stores the number of parameters in two bytes. */
 const MAX_VALUES = 0xffff;
 
 /** Converts parameters with pg's own rules. Returns null if they are invalid, so that pg reports the error. */
-function wireValues(values: unknown): readonly WireValue[] | null {
+function toWireValues(values: unknown): readonly WireValue[] | null {
   if (values === undefined || values === null) return [];
   if (!Array.isArray(values) || values.length > MAX_VALUES) return null;
   try {
@@ -56,46 +56,46 @@ function wireValues(values: unknown): readonly WireValue[] | null {
 }
 
 /** A query that pg's client can submit. It writes one buffer where pg writes five messages, and parses the response without allocating an object per message. Rows, fields and type parsers are pg's own. */
-export class QuickQuery implements AnswerTaker, FrameHandler {
+export class FastQuery implements ResponseInterceptor, FrameHandler {
   readonly text: string;
-  callback: Callback | undefined;
+  callback: QueryCallback | undefined;
   query_timeout: number | undefined;
-  readonly _result: OpenResult;
+  readonly _result: PgResultInternals;
   readonly #values: readonly WireValue[];
-  readonly #scanner: FrameScanner = new FrameScanner(this, WHOLE);
-  #connection: Connection | null = null;
-  #problem: Error | null = null;
+  readonly #scanner: FrameScanner = new FrameScanner(this, UNSTREAMED_LIMITS);
+  #connection: PgConnection | null = null;
+  #parseError: Error | null = null;
 
   /** Returns null if the query needs pg's own `Query`. */
-  static of(query: QueryObject): QuickQuery | null {
+  static tryCreate(query: PgQueryConfig): FastQuery | null {
     const { text, name, queryMode, binary, rows, portal } = query;
     if (typeof text !== 'string' || name || queryMode || binary || rows || portal || pg.defaults.binary) return null;
-    if (!isKnown(text) && !ROWS.test(text)) return null;
-    const values = wireValues(query.values);
-    return values === null ? null : new QuickQuery(text, values, query);
+    if (!hasCachedParse(text) && !SINGLE_DML_PATTERN.test(text)) return null;
+    const values = toWireValues(query.values);
+    return values === null ? null : new FastQuery(text, values, query);
   }
 
-  private constructor(text: string, values: readonly WireValue[], { rowMode, types }: QueryObject) {
+  private constructor(text: string, values: readonly WireValue[], { rowMode, types }: PgQueryConfig) {
     this.text = text;
     this.#values = values;
-    this._result = new pg.Result(rowMode as string, types as never) as unknown as OpenResult;
+    this._result = new pg.Result(rowMode as string, types as never) as unknown as PgResultInternals;
   }
 
   // ---- Interface that pg's client expects of a query
 
-  submit(connection: Connection): void {
+  submit(connection: PgConnection): void {
     this.#connection = connection;
     const { stream } = connection;
-    stream.taker = this;
-    stream.far.deliver(encodeQuery(this.text, this.#values));
+    stream.interceptor = this;
+    stream.routerSide.deliver(encodeQuery(this.text, this.#values));
   }
 
   handleError(error: Error): void {
-    this.callback?.(this.#problem ?? error);
+    this.callback?.(this.#parseError ?? error);
   }
 
   handleReadyForQuery(): void {
-    if (this.#problem !== null) return this.callback?.(this.#problem);
+    if (this.#parseError !== null) return this.callback?.(this.#parseError);
     try {
       this.callback?.(null, this._result);
     } catch (error) {
@@ -108,7 +108,7 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
 
   // ---- Response handling
 
-  take(chunk: Buffer): void {
+  consume(chunk: Buffer): void {
     this.#scanner.push(chunk);
   }
 
@@ -120,22 +120,22 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
       case Backend.emptyQueryResponse:
         return;
       case Backend.rowDescription:
-        return this.#describe(columnsOf(this.text, chunk, start, end));
+        return this.#onRowDescription(getResultColumns(this.text, chunk, start, end));
       case Backend.dataRow:
-        return this.#row(chunk, start);
+        return this.#onDataRow(chunk, start);
       case Backend.commandComplete:
         return this._result.addCommandComplete({ text: backend.readCommandTag(chunk, start, end) });
       case Backend.readyForQuery:
-        return this.#ready(backend.readReadyForQuery(chunk, start));
+        return this.#onReadyForQuery(backend.readReadyForQuery(chunk, start));
       default:
         // pg handles errors, notices and all other messages.
-        this.#pass(chunk.subarray(start, end));
+        this.#forwardToPg(chunk.subarray(start, end));
     }
   }
 
   onPart(): void {}
 
-  #describe({ fields, template }: Columns): void {
+  #onRowDescription({ fields, template }: ResultColumns): void {
     const result = this._result;
     result.fields = fields.slice();
     // Looked up for every result, because an application may change its type parsers at any time.
@@ -143,24 +143,24 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
     result._prebuiltEmptyResultObject = template;
   }
 
-  #row(chunk: Buffer, start: number): void {
-    if (this.#problem !== null) return;
+  #onDataRow(chunk: Buffer, start: number): void {
+    if (this.#parseError !== null) return;
     try {
       this._result.rows.push(this._result.parseRow(readRow(chunk, start)) as never);
     } catch (error) {
       // An application-supplied type parser threw.
-      this.#problem = error as Error;
+      this.#parseError = error as Error;
     }
   }
 
-  #ready(status: string): void {
+  #onReadyForQuery(status: string): void {
     const connection = this.#connection;
     if (connection === null) return;
-    connection.stream.taker = null;
+    connection.stream.interceptor = null;
     connection.emit('readyForQuery', { name: 'readyForQuery', length: 5, status });
   }
 
-  #pass(frame: Buffer): void {
+  #forwardToPg(frame: Buffer): void {
     const stream = this.#connection?.stream;
     if (stream === undefined) return;
     // Pushing to the stream bypasses the interceptor, so the message reaches pg's own parser.
@@ -168,12 +168,12 @@ export class QuickQuery implements AnswerTaker, FrameHandler {
   }
 }
 
-const WHOLE = { streamed: new Set<number>(), streamedFromBytes: Number.POSITIVE_INFINITY, maxAssembledBytes: 0x3fffffff };
-const HEADER_AND_COUNT = 7;
+const UNSTREAMED_LIMITS = { streamed: new Set<number>(), streamedFromBytes: Number.POSITIVE_INFINITY, maxAssembledBytes: 0x3fffffff };
+const DATA_ROW_HEADER_BYTES = 7;
 
 function readRow(chunk: Buffer, start: number): (string | null)[] {
-  const values = new Array<string | null>(chunk.readUInt16BE(start + HEADER_AND_COUNT - 2));
-  let at = start + HEADER_AND_COUNT;
+  const values = new Array<string | null>(chunk.readUInt16BE(start + DATA_ROW_HEADER_BYTES - 2));
+  let at = start + DATA_ROW_HEADER_BYTES;
   for (let i = 0; i < values.length; i++) {
     const length = chunk.readInt32BE(at);
     at += 4;

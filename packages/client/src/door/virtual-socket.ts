@@ -5,17 +5,17 @@ import { Duplex } from 'node:stream';
 import type { ClientSocket } from '@understudy/router/session/client-stream';
 
 /** Consumes a response in place of pg's parser. */
-export interface AnswerTaker {
-  take(chunk: Buffer): void;
+export interface ResponseInterceptor {
+  consume(chunk: Buffer): void;
 }
 
-const AS_LONG_AS_POSSIBLE_MS = 0x7fff_ffff;
+const MAX_TIMER_MS = 0x7fff_ffff;
 
 /** The client side of the pair, which pg uses as its socket. */
 export class VirtualSocket extends Duplex {
-  readonly far: SessionEnd = new SessionEnd(this);
+  readonly routerSide: RouterSideSocket = new RouterSideSocket(this);
   /** While set, responses go to the interceptor instead of pg's parser. */
-  taker: AnswerTaker | null = null;
+  interceptor: ResponseInterceptor | null = null;
   /** Keeps the process alive while the client is connected, as a real socket would. */
   #keepAlive: NodeJS.Timeout | null = null;
 
@@ -24,7 +24,7 @@ export class VirtualSocket extends Duplex {
   }
 
   connect(): this {
-    this.#keepAlive = setInterval(() => undefined, AS_LONG_AS_POSSIBLE_MS);
+    this.#keepAlive = setInterval(() => undefined, MAX_TIMER_MS);
     process.nextTick(() => this.emit('connect'));
     return this;
   }
@@ -49,99 +49,99 @@ export class VirtualSocket extends Duplex {
 
   /** Receives bytes from the session. Returns false to signal backpressure. */
   receive(bytes: Buffer): boolean {
-    if (this.taker === null) return this.push(bytes);
-    this.taker.take(bytes);
+    if (this.interceptor === null) return this.push(bytes);
+    this.interceptor.consume(bytes);
     return true;
   }
 
   override _read(): void {
-    this.far.drained();
+    this.routerSide.onClientDrain();
   }
 
-  override _write(chunk: Buffer, _encoding: string, taken: () => void): void {
-    this.far.deliver(chunk, taken);
+  override _write(chunk: Buffer, _encoding: string, onDelivered: () => void): void {
+    this.routerSide.deliver(chunk, onDelivered);
   }
 
-  override _writev(chunks: { readonly chunk: Buffer }[], taken: () => void): void {
-    this.far.deliver(Buffer.concat(chunks.map(({ chunk }) => chunk)), taken);
+  override _writev(chunks: { readonly chunk: Buffer }[], onDelivered: () => void): void {
+    this.routerSide.deliver(Buffer.concat(chunks.map(({ chunk }) => chunk)), onDelivered);
   }
 
   override _final(done: () => void): void {
-    this.far.closed();
+    this.routerSide.onClientClose();
     done();
   }
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
     if (this.#keepAlive !== null) clearInterval(this.#keepAlive);
-    this.far.closed();
+    this.routerSide.onClientClose();
     done(error);
   }
 }
 
-const nothing = (): void => undefined;
+const noop = (): void => undefined;
 
 /** The router side of the pair. Only the most recently registered `data` listener receives the client's bytes. */
-export class SessionEnd implements ClientSocket {
-  readonly #near: VirtualSocket;
+export class RouterSideSocket implements ClientSocket {
+  readonly #clientSide: VirtualSocket;
   readonly #events: EventEmitter = new EventEmitter();
-  #take: (chunk: Buffer) => void = nothing;
+  #dataListener: (chunk: Buffer) => void = noop;
   writable = true;
   writableNeedDrain = false;
   #isClosed = false;
   #paused = false;
-  #held: { readonly chunk: Buffer; readonly taken: () => void }[] = [];
+  #inbox: { readonly chunk: Buffer; readonly onDelivered: () => void }[] = [];
   /** True while the session is processing bytes from the client. Writes made during that time are deferred, so that a response never arrives before the client's write call returns. */
-  #isTaking = false;
-  #late: Buffer[] = [];
+  #isDelivering = false;
+  #deferredWrites: Buffer[] = [];
   /** True while the session is writing to the client. Bytes that the client sends in reaction are queued until that write returns. */
-  #isTelling = false;
+  #isSending = false;
 
-  constructor(near: VirtualSocket) {
-    this.#near = near;
+  constructor(clientSide: VirtualSocket) {
+    this.#clientSide = clientSide;
   }
 
   on(event: 'data', listener: (chunk: Buffer) => void): void;
   on(event: 'close' | 'drain' | 'error', listener: () => void): void;
   on(event: string, listener: (chunk: Buffer) => void): void {
-    if (event === 'data') this.#take = listener;
+    if (event === 'data') this.#dataListener = listener;
     else this.#events.on(event, listener);
   }
 
   /** Delivers bytes from the client, and calls `onDelivered` once the session has received them. */
-  deliver(chunk: Buffer, taken: () => void = nothing): void {
-    if (this.#paused || this.#isTelling || this.#held.length > 0) {
-      if (this.#isTelling && this.#held.length === 0) process.nextTick(() => this.#deliverHeld());
-      this.#held.push({ chunk, taken });
+  deliver(chunk: Buffer, onDelivered: () => void = noop): void {
+    if (this.#paused || this.#isSending || this.#inbox.length > 0) {
+      if (this.#isSending && this.#inbox.length === 0) process.nextTick(() => this.#flushInbox());
+      this.#inbox.push({ chunk, onDelivered });
       return;
     }
-    this.#hand(chunk, taken);
+    this.#dispatch(chunk, onDelivered);
   }
 
   /** Delivers queued chunks in order. The session may pause the socket after any of them. */
-  #deliverHeld(): void {
+  #flushInbox(): void {
     while (!this.#paused) {
-      const next = this.#held.shift();
+      const next = this.#inbox.shift();
       if (next === undefined) return;
-      this.#hand(next.chunk, next.taken);
+      this.#dispatch(next.chunk, next.onDelivered);
     }
   }
 
-  #hand(chunk: Buffer, taken: () => void): void {
-    this.#isTaking = true;
-    this.#take(chunk);
-    this.#isTaking = false;
-    taken();
+  #dispatch(chunk: Buffer, onDelivered: () => void): void {
+    this.#isDelivering = true;
+    this.#dataListener(chunk);
+    this.#isDelivering = false;
+    onDelivered();
   }
 
   /** Called when the client is ready to read again. */
-  drained(): void {
+  onClientDrain(): void {
     if (!this.writableNeedDrain) return;
     this.writableNeedDrain = false;
     this.#events.emit('drain');
   }
 
   /** Called when the client has ended or destroyed its side. */
-  closed(): void {
+  onClientClose(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.writable = false;
@@ -150,27 +150,27 @@ export class SessionEnd implements ClientSocket {
   }
 
   write(bytes: Buffer): boolean {
-    if (!this.#isTaking && this.#late.length === 0) return this.#send(bytes);
-    if (this.#late.length === 0) process.nextTick(() => this.#sendLate());
-    this.#late.push(bytes);
+    if (!this.#isDelivering && this.#deferredWrites.length === 0) return this.#send(bytes);
+    if (this.#deferredWrites.length === 0) process.nextTick(() => this.#flushDeferredWrites());
+    this.#deferredWrites.push(bytes);
     return true;
   }
 
-  #sendLate(): void {
-    const late = this.#late;
-    this.#late = [];
-    for (const bytes of late) this.#send(bytes);
+  #flushDeferredWrites(): void {
+    const deferred = this.#deferredWrites;
+    this.#deferredWrites = [];
+    for (const bytes of deferred) this.#send(bytes);
   }
 
   #send(bytes: Buffer): boolean {
-    if (this.#near.destroyed) return true;
-    this.#isTelling = true;
+    if (this.#clientSide.destroyed) return true;
+    this.#isSending = true;
     try {
-      const open = this.#near.receive(bytes);
-      this.writableNeedDrain ||= !open;
-      return open;
+      const canWriteMore = this.#clientSide.receive(bytes);
+      this.writableNeedDrain ||= !canWriteMore;
+      return canWriteMore;
     } finally {
-      this.#isTelling = false;
+      this.#isSending = false;
     }
   }
 
@@ -189,19 +189,19 @@ export class SessionEnd implements ClientSocket {
   resume(): void {
     if (!this.#paused) return;
     this.#paused = false;
-    this.#deliverHeld();
+    this.#flushInbox();
   }
 
   /** Signals end of stream to the client. */
   end(): void {
     this.writable = false;
     process.nextTick(() => {
-      if (!this.#near.destroyed) this.#near.push(null);
+      if (!this.#clientSide.destroyed) this.#clientSide.push(null);
     });
   }
 
   destroy(error?: Error): void {
-    this.#near.destroy(error);
+    this.#clientSide.destroy(error);
   }
 
   /** No-op: the peer is in this process, so it cannot leave the connection half closed. */

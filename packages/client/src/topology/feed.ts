@@ -1,26 +1,26 @@
 // Follows the topology of an Understudy cluster through its HTTP API.
 
 import { parseLsn } from '@understudy/core/cluster';
-import { type Address, NOTHING_FOUND, type Topology } from '@understudy/core/routing';
+import { type Address, UNDISCOVERED_TOPOLOGY, type Topology } from '@understudy/core/routing';
 import { type ApiTransport, getJson } from './http.ts';
 import type { TopologySource } from '@understudy/router/topology/ports';
 
 /** The API responds when the topology changes, or after this long. */
 const LONG_POLL_MS = 10_000;
-const ANSWER_TIMEOUT_MS = 15_000;
+const RESPONSE_TIMEOUT_MS = 15_000;
 const RETRY_MS = 200;
 /** How long `start` waits for the first response. After that, statements wait for it instead. */
-const FIRST_ANSWER_MS = 2_000;
+const FIRST_RESPONSE_TIMEOUT_MS = 2_000;
 
 /** A topology source that long-polls `GET /topology`, and moves on to the next API address after a failure. */
-export class ClusterFeed implements TopologySource {
+export class ApiTopologySource implements TopologySource {
   readonly #apis: readonly Address[];
   readonly #transport: ApiTransport;
   readonly #listeners: Set<(topology: Topology) => void> = new Set();
   readonly #abort: AbortController = new AbortController();
-  #topology: Topology = NOTHING_FOUND;
+  #topology: Topology = UNDISCOVERED_TOPOLOGY;
   #version = '';
-  #api = 0;
+  #apiIndex = 0;
 
   constructor(apis: readonly Address[], transport: ApiTransport) {
     this.#apis = apis;
@@ -38,7 +38,7 @@ export class ClusterFeed implements TopologySource {
 
   start(): Promise<void> {
     return new Promise(resolve => {
-      const timer = setTimeout(resolve, FIRST_ANSWER_MS);
+      const timer = setTimeout(resolve, FIRST_RESPONSE_TIMEOUT_MS);
       void this.#run(() => {
         clearTimeout(timer);
         resolve();
@@ -55,33 +55,33 @@ export class ClusterFeed implements TopologySource {
     const { signal } = this.#abort;
     while (!signal.aborted) {
       try {
-        await this.#ask();
+        await this.#poll();
         onFirst();
       } catch {
-        this.#api = (this.#api + 1) % this.#apis.length;
+        this.#apiIndex = (this.#apiIndex + 1) % this.#apis.length;
         await new Promise(resolve => setTimeout(resolve, RETRY_MS).unref());
       }
     }
   }
 
-  async #ask(): Promise<void> {
+  async #poll(): Promise<void> {
     const query = this.#version === '' ? '' : `?after=${encodeURIComponent(this.#version)}&wait=${LONG_POLL_MS}`;
-    const api = this.#apis[this.#api] as Address;
-    const answer = (await getJson(api, `/topology${query}`, ANSWER_TIMEOUT_MS, this.#transport, this.#abort.signal)) as Answer;
-    if (answer.version === this.#version) return;
-    this.#version = answer.version;
-    this.#topology = readTopology(answer.topology);
+    const api = this.#apis[this.#apiIndex] as Address;
+    const response = (await getJson(api, `/topology${query}`, RESPONSE_TIMEOUT_MS, this.#transport, this.#abort.signal)) as TopologyResponse;
+    if (response.version === this.#version) return;
+    this.#version = response.version;
+    this.#topology = parseTopology(response.topology);
     for (const listener of this.#listeners) listener(this.#topology);
   }
 }
 
-interface Answer {
+interface TopologyResponse {
   readonly version: string;
   readonly topology: unknown;
 }
 
 /** Converts the JSON form, in which LSNs are in PostgreSQL's text format. */
-function readTopology(wire: unknown): Topology {
+function parseTopology(wire: unknown): Topology {
   const topology = wire as Omit<Topology, 'history'> & { readonly history: readonly { timeline: number; endLsn: string }[] };
   return { ...topology, history: topology.history.map(({ timeline, endLsn }) => ({ timeline, endLsn: parseLsn(endLsn) })) };
 }

@@ -2,9 +2,9 @@
 
 import { get as getPlain } from 'node:http';
 import { get as getEncrypted } from 'node:https';
-import { type Address, addressName } from '@understudy/core/routing';
+import { type Address, formatAddress } from '@understudy/core/routing';
 
-const MAX_ANSWER_BYTES = 4 * 1024 * 1024;
+const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
 /** Plain HTTP, or HTTPS with the trusted CA certificates in PEM. If `ca` is null, Node.js's default CAs are used. */
 export type ApiTransport = { readonly kind: 'http' } | { readonly kind: 'https'; readonly ca: string | null };
@@ -26,11 +26,11 @@ export function getJson(
       response.on('data', (chunk: Buffer) => {
         bytes += chunk.length;
         chunks.push(chunk);
-        if (bytes > MAX_ANSWER_BYTES) request.destroy(new Error('the answer is too long'));
+        if (bytes > MAX_RESPONSE_BYTES) request.destroy(new Error('the answer is too long'));
       });
       response.on('error', reject);
       response.on('end', () => {
-        if (response.statusCode !== 200) return reject(new Error(`${addressName({ host, port })}${path}: status ${response.statusCode}`));
+        if (response.statusCode !== 200) return reject(new Error(`${formatAddress({ host, port })}${path}: status ${response.statusCode}`));
         try {
           resolve(JSON.parse(Buffer.concat(chunks).toString('utf8')));
         } catch (error) {

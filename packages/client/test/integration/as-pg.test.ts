@@ -20,7 +20,7 @@ const withPool = async <T>(module: Module, config: pg.PoolConfig, use: (pool: pg
   }
 };
 
-const told = async (work: Promise<unknown>): Promise<unknown> =>
+const errorOf = async (work: Promise<unknown>): Promise<unknown> =>
   work.then(
     () => 'no error',
     (error: pg.DatabaseError) => ({
@@ -31,7 +31,7 @@ const told = async (work: Promise<unknown>): Promise<unknown> =>
     }),
   );
 
-const shown = ({ rows, rowCount, command, fields }: pg.QueryResult | pg.QueryArrayResult): unknown => ({
+const summarize = ({ rows, rowCount, command, fields }: pg.QueryResult | pg.QueryArrayResult): unknown => ({
   rows,
   rowCount,
   command,
@@ -42,16 +42,16 @@ const shown = ({ rows, rowCount, command, fields }: pg.QueryResult | pg.QueryArr
 const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
   'pool.query: text, values, config objects, results': (m, c) =>
     withPool(m, c, async pool => [
-      shown(await pool.query('select 1 as one, null as nothing, now() is null as never')),
-      shown(await pool.query('select $1::text as a, $2::int4[] as b, $3::jsonb as c', ['x', [1, 2], { d: 1 }])),
-      shown(await pool.query({ text: 'select $1::int8 as big', values: ['9007199254740993'] })),
-      shown(await pool.query({ text: 'select $1::int as a, 2 as b', values: [1], rowMode: 'array' })),
-      shown(await pool.query({ name: 'named', text: 'select $1::int as a', values: [3] })),
-      shown(await pool.query('')),
+      summarize(await pool.query('select 1 as one, null as nothing, now() is null as never')),
+      summarize(await pool.query('select $1::text as a, $2::int4[] as b, $3::jsonb as c', ['x', [1, 2], { d: 1 }])),
+      summarize(await pool.query({ text: 'select $1::int8 as big', values: ['9007199254740993'] })),
+      summarize(await pool.query({ text: 'select $1::int as a, 2 as b', values: [1], rowMode: 'array' })),
+      summarize(await pool.query({ name: 'named', text: 'select $1::int as a', values: [3] })),
+      summarize(await pool.query('')),
     ]),
   'several statements in one text give several results': (m, c) =>
     withPool(m, c, async pool =>
-      (pool.query('select 1 as a; select 2 as b') as unknown as Promise<pg.QueryResult[]>).then(r => r.map(shown)),
+      (pool.query('select 1 as a; select 2 as b') as unknown as Promise<pg.QueryResult[]>).then(r => r.map(summarize)),
     ),
   'callbacks of pool.query, with and without values': (m, c) =>
     withPool(m, c, async pool => {
@@ -80,12 +80,12 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
   },
   'errors of SQL, of values and of arguments': (m, c) =>
     withPool(m, c, async pool => [
-      await told(pool.query('select nonsense')),
-      await told(pool.query('select $1::int', ['x'])),
-      await told(pool.query('syntax error')),
-      await told(pool.query({ text: 'select $1::text', values: 'not an array' } as never)),
-      await told((async () => pool.query(null as never))()),
-      await told((async () => pool.query((() => undefined) as never))()),
+      await errorOf(pool.query('select nonsense')),
+      await errorOf(pool.query('select $1::int', ['x'])),
+      await errorOf(pool.query('syntax error')),
+      await errorOf(pool.query({ text: 'select $1::text', values: 'not an array' } as never)),
+      await errorOf((async () => pool.query(null as never))()),
+      await errorOf((async () => pool.query((() => undefined) as never))()),
     ]),
   'events and counters of a pool, in order': async (m, c) => {
     const seen: string[] = [];
@@ -120,7 +120,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
       const client = await pool.connect();
       const results = [await client.query('select 1 as a'), await client.query({ text: 'select $1::text as b', values: ['x'] })];
       client.release();
-      return [results.map(shown), await told((async () => client.release())())];
+      return [results.map(summarize), await errorOf((async () => client.release())())];
     }),
   'pool.connect with a callback': (m, c) =>
     withPool(
@@ -149,7 +149,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
       const client = await pool.connect();
       const states = [client.getTransactionStatus()];
       for (const text of ['begin', 'savepoint a', 'select nonsense', 'select 1', 'rollback to a', 'select 1', 'rollback', 'select 1']) {
-        const outcome = await told(client.query(text));
+        const outcome = await errorOf(client.query(text));
         // pg reports an error before the following transaction status has arrived.
         states.push(outcome === 'no error' ? client.getTransactionStatus() : null, outcome as never);
       }
@@ -166,7 +166,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
       const failing = client.query(new pg.Query('select nonsense'));
       const [error] = await once(failing, 'error').catch((failure: unknown) => [failure]);
       seen.push((error as pg.DatabaseError).code);
-      seen.push(shown(await client.query('select 1 as after')));
+      seen.push(summarize(await client.query('select 1 as after')));
       client.release();
       return seen;
     }),
@@ -184,8 +184,8 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
     }),
   query_timeout: (m, c) =>
     withPool(m, { ...c, query_timeout: 60_000 }, async pool => [
-      await told(pool.query({ text: 'select pg_sleep(5)', query_timeout: 100 } as pg.QueryConfig)),
-      await told(pool.query('select 1')),
+      await errorOf(pool.query({ text: 'select pg_sleep(5)', query_timeout: 100 } as pg.QueryConfig)),
+      await errorOf(pool.query('select 1')),
     ]),
   'statement_timeout, application_name and options reach the servers': (m, c) =>
     withPool(
@@ -208,8 +208,8 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
       },
     ),
   'a wrong password, a database that is not there': async (m, c) => [
-    await withPool(m, { ...c, password: 'wrong' }, pool => told(pool.query('select 1'))),
-    await withPool(m, { ...c, database: 'nowhere' }, pool => told(pool.connect())),
+    await withPool(m, { ...c, password: 'wrong' }, pool => errorOf(pool.query('select 1'))),
+    await withPool(m, { ...c, database: 'nowhere' }, pool => errorOf(pool.connect())),
   ],
   'connectionTimeoutMillis while all clients are taken': (m, c) =>
     withPool(m, { ...c, max: 1, connectionTimeoutMillis: 60_000 }, async pool => {
@@ -217,7 +217,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
       // Shortened only now, because it also limits the first client's login.
       const given = pool.options.connectionTimeoutMillis;
       pool.options.connectionTimeoutMillis = 100;
-      const refused = await told(pool.connect());
+      const refused = await errorOf(pool.connect());
       client.release();
       return [given, refused];
     }),
@@ -225,7 +225,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
     const pool = new m.Pool(c);
     await pool.query('select 1');
     await pool.end();
-    return [pool.ending, pool.ended, await told(pool.query('select 1')), await told(pool.connect()), await told(pool.end())];
+    return [pool.ending, pool.ended, await errorOf(pool.query('select 1')), await errorOf(pool.connect()), await errorOf(pool.end())];
   },
   'a client by itself': async (m, c) => {
     const client = new m.Client(c);
@@ -233,12 +233,12 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
     const before = client.query('select 1 as early');
     await client.connect();
     await connected;
-    const again = await told(client.connect());
-    const seen = [shown(await before), shown(await client.query('select 2 as a')), again];
+    const again = await errorOf(client.connect());
+    const seen = [summarize(await before), summarize(await client.query('select 2 as a')), again];
     const ended = once(client, 'end');
     await client.end();
     await ended;
-    return [seen, await told(client.query('select 1'))];
+    return [seen, await errorOf(client.query('select 1'))];
   },
   escaping: async (m, c) => {
     const client = new m.Client(c);
@@ -247,19 +247,19 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
 };
 
 describe("pg's own documented behaviours", () => {
-  let on: ClientBench;
+  let cluster: ClientBench;
   let config: pg.PoolConfig;
 
   beforeAll(async () => {
-    on = await openClientBench(1);
-    const { port } = on.primary.spec.settings;
+    cluster = await openClientBench(1);
+    const { port } = cluster.primary.spec.settings;
     config = { host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres', max: 4 };
   });
-  afterAll(() => on.close());
+  afterAll(() => cluster.close());
 
   it.each(Object.keys(BEHAVIOURS))('%s', async name => {
     const behaviour = BEHAVIOURS[name] as Behaviour;
-    const replicas = on.replicas.map(replica => `127.0.0.1:${replica.spec.settings.port}`);
+    const replicas = cluster.replicas.map(replica => `127.0.0.1:${replica.spec.settings.port}`);
     const expected = await behaviour(pg, config);
     expect(await behaviour(routed as unknown as Module, { ...config, servers: replicas, freshWaitMs: 5_000 } as pg.PoolConfig)).toEqual(
       expected,

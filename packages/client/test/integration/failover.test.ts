@@ -1,28 +1,28 @@
 import { once } from 'node:events';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest';
-import { sleepOn, whenAsleep } from '../../../server/test/integration/failing-over.ts';
-import { eventually, type Member, sql } from '../../../server/test/integration/postgres-fixture.ts';
-import { StoppedCluster } from '../../../server/test/integration/stopped-cluster.ts';
+import { sleepOnlyOn, waitForSleepingQueries } from '../../../server/test/integration/failing-over.ts';
+import { eventually, type TestMember, sql } from '../../../server/test/integration/postgres-fixture.ts';
+import { ClusterTemplate } from '../../../server/test/integration/stopped-cluster.ts';
 import { addressOf, type ClientBench, clientBenchOn, type RoutedPool } from './fixture.ts';
 
 describe('a failover that the pool is not notified of', () => {
-  let stopped: StoppedCluster;
-  let on: ClientBench;
+  let stopped: ClusterTemplate;
+  let cluster: ClientBench;
   let pool: RoutedPool;
-  let n2: Member;
+  let n2: TestMember;
 
   beforeAll(async () => {
-    stopped = await StoppedCluster.make(1, primary => sql(primary, 'create table t(i int)'));
+    stopped = await ClusterTemplate.create(1, primary => sql(primary, 'create table t(i int)'));
   });
   afterAll(() => stopped?.close());
 
   beforeEach(async () => {
-    on = clientBenchOn(await stopped.open());
-    n2 = on.replicas[0] as Member;
+    cluster = clientBenchOn(await stopped.startCopy());
+    n2 = cluster.replicas[0] as TestMember;
     // A promotion can be slow on a busy machine.
-    pool = on.pool({ holdTimeoutMs: 120_000 });
+    pool = cluster.pool({ holdTimeoutMs: 120_000 });
   });
-  afterEach(() => on.close());
+  afterEach(() => cluster.close());
 
   /** Waits until the replica has all commits, so that the promotion loses nothing. */
   async function caughtUp(): Promise<void> {
@@ -40,7 +40,7 @@ describe('a failover that the pool is not notified of', () => {
     const client = await pool.connect();
     await client.query('insert into t values (1)');
     await caughtUp();
-    await on.primary.server.fence();
+    await cluster.primary.server.fence();
     expect((await client.query('select i, pg_is_in_recovery() as r from t')).rows).toEqual([{ i: 1, r: true }]);
     const writing = client.query('insert into t values (2)');
     const other = pool.query('insert into t values (3)');
@@ -55,23 +55,23 @@ describe('a failover that the pool is not notified of', () => {
   it('enables continuity unless the role or database overrides it', async () => {
     const continuity = async (of: RoutedPool): Promise<unknown> => Object.values((await of.query('show understudy.continuity')).rows[0])[0];
     expect(await continuity(pool)).toBe('on');
-    await sql(on.primary, "alter role postgres set understudy.continuity = 'commits'");
+    await sql(cluster.primary, "alter role postgres set understudy.continuity = 'commits'");
     // A session that starts before any server has reported the setting gets the default.
-    const later = on.pool({ holdTimeoutMs: 119_000 });
-    const asked = async (): Promise<true | null> => {
+    const later = cluster.pool({ holdTimeoutMs: 119_000 });
+    const check = async (): Promise<true | null> => {
       const client = await later.connect();
-      const told = Object.values((await client.query('show understudy.continuity')).rows[0])[0];
+      const reported = Object.values((await client.query('show understudy.continuity')).rows[0])[0];
       client.release(true);
-      return told === 'commits' ? true : null;
+      return reported === 'commits' ? true : null;
     };
-    await eventually(asked, 'a new client has what its role wants');
+    await eventually(check, 'a new client has what its role wants');
   });
 
   it('continues an open transaction on the new primary', async () => {
     const client = await pool.connect();
     await client.query('begin');
     await client.query('insert into t values (1)');
-    await on.primary.server.fence();
+    await cluster.primary.server.fence();
     await promote();
     await client.query('insert into t values (2)');
     await client.query('commit');
@@ -84,7 +84,7 @@ describe('a failover that the pool is not notified of', () => {
     await client.query("set understudy.continuity = 'off'");
     await client.query('begin');
     await client.query('insert into t values (1)');
-    await on.primary.server.fence();
+    await cluster.primary.server.fence();
     await promote();
     await expect(client.query('insert into t values (2)')).rejects.toMatchObject({ code: '57P01' });
     await expect(client.query('insert into t values (3)')).rejects.toMatchObject({ code: '25P02' });
@@ -95,9 +95,9 @@ describe('a failover that the pool is not notified of', () => {
   });
 
   it('applies an in-flight write exactly once on the new primary, and retries an in-flight read', async () => {
-    const writing = pool.query(`insert into t select 1 from ${sleepOn(on.primary)}`);
-    await whenAsleep([on.primary]);
-    await on.primary.server.fence();
+    const writing = pool.query(`insert into t select 1 from ${sleepOnlyOn(cluster.primary)}`);
+    await waitForSleepingQueries([cluster.primary]);
+    await cluster.primary.server.fence();
     const reading = pool.query('select pg_is_in_recovery() as r, pg_sleep(0.2)');
     await promote();
     expect([(await writing).rowCount, (await reading).rows.length]).toEqual([1, 1]);
@@ -108,8 +108,8 @@ describe('a failover that the pool is not notified of', () => {
     const client = await pool.connect();
     await client.query("set understudy.continuity = 'off'");
     const failed = expect(client.query('insert into t select 1 from pg_sleep(60)')).rejects.toMatchObject({ code: '08007' });
-    await whenAsleep([on.primary]);
-    await on.primary.server.fence();
+    await waitForSleepingQueries([cluster.primary]);
+    await cluster.primary.server.fence();
     await failed;
     client.release();
   });
@@ -119,11 +119,11 @@ describe('a failover that the pool is not notified of', () => {
     const [held, free] = [await pool.connect(), await pool.connect()];
     await held.query('begin');
     const lost = (await held.query(insert)).rows[0].pid;
-    const told = once(held, 'error');
+    const reported = once(held, 'error');
     // As with pg, a second error event reports that the connection has closed.
     held.on('error', () => undefined);
-    await sql(on.primary, `select pg_terminate_backend(${lost})`);
-    expect((await told)[0]).toMatchObject({ code: '57P01' });
+    await sql(cluster.primary, `select pg_terminate_backend(${lost})`);
+    expect((await reported)[0]).toMatchObject({ code: '57P01' });
     expect((await free.query(insert)).rowCount).toBe(1);
     held.release();
     free.release();

@@ -1,14 +1,14 @@
 // Fixtures for the client's integration tests.
 
-import { type Bench, CREDENTIALS, type Member } from '../../../server/test/integration/postgres-fixture.ts';
-import { openCluster, type OpenCluster } from '../../../server/test/integration/proxy-fixture.ts';
+import { type Sandbox, CREDENTIALS, type TestMember } from '../../../server/test/integration/postgres-fixture.ts';
+import { startTestCluster, type RunningCluster } from '../../../server/test/integration/proxy-fixture.ts';
 import { Pool, type PoolConfig, type RouteInfo } from '../../src/index.ts';
 
 /** A plain primary with streaming replicas, not managed by Understudy, and a factory for pools on it. */
 export interface ClientBench {
-  readonly bench: Bench;
-  readonly primary: Member;
-  readonly replicas: readonly Member[];
+  readonly bench: Sandbox;
+  readonly primary: TestMember;
+  readonly replicas: readonly TestMember[];
   /** A connection string that lists all servers. */
   readonly url: string;
   pool(config?: PoolConfig): RoutedPool;
@@ -30,19 +30,19 @@ export class RoutedPool extends Pool {
   }
 }
 
-export const addressOf = (member: Member): string => `127.0.0.1:${member.spec.settings.port}`;
+export const addressOf = (member: TestMember): string => `127.0.0.1:${member.spec.settings.port}`;
 
 export async function openClientBench(replicaCount: number): Promise<ClientBench> {
-  return clientBenchOn(await openCluster(replicaCount));
+  return clientBenchOn(await startTestCluster(replicaCount));
 }
 
 /** Wraps running servers. Closing the result stops them. */
-export function clientBenchOn({ bench, primary, replicas }: OpenCluster): ClientBench {
+export function clientBenchOn({ sandbox, primary, replicas }: RunningCluster): ClientBench {
   const hosts = [...replicas, primary].map(addressOf).join(',');
   const url = `postgres://postgres:${encodeURIComponent(CREDENTIALS.superuser)}@${hosts}/postgres`;
   const pools: RoutedPool[] = [];
   return {
-    bench,
+    bench: sandbox,
     primary,
     replicas,
     url,
@@ -54,7 +54,7 @@ export function clientBenchOn({ bench, primary, replicas }: OpenCluster): Client
     },
     close: async () => {
       await Promise.all(pools.map(pool => (pool.ended ? undefined : pool.end())));
-      await bench.close();
+      await sandbox.close();
     },
   };
 }

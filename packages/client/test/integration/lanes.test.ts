@@ -33,15 +33,15 @@ describe('shared connections', () => {
     await untilShared(pool, READ, [1]);
     const many = Array.from({ length: 200 }, (_, i) => i + 1);
     // If the machine stalls, some or all reads move to dedicated connections.
-    const answers = await eventually(async () => {
+    const results = await eventually(async () => {
       const before = pool.routes.shared;
       const all = await Promise.all(many.map(id => pool.query(READ, [id])));
       return pool.routes.shared > before ? all : null;
     }, 'answers from a shared connection');
-    answers.forEach((answer, i) => {
-      expect(answer).toBeInstanceOf(pg.Result);
-      expect(answer).toMatchObject({ command: 'SELECT', rowCount: 1, rows: [{ id: i + 1, label: `item ${i + 1}` }] });
-      expect(answer.fields.map(({ name, dataTypeID }) => [name, dataTypeID])).toEqual([
+    results.forEach((result, i) => {
+      expect(result).toBeInstanceOf(pg.Result);
+      expect(result).toMatchObject({ command: 'SELECT', rowCount: 1, rows: [{ id: i + 1, label: `item ${i + 1}` }] });
+      expect(result.fields.map(({ name, dataTypeID }) => [name, dataTypeID])).toEqual([
         ['id', 23],
         ['label', 25],
       ]);
@@ -57,8 +57,8 @@ describe('shared connections', () => {
     // After a slow response, the next reads use dedicated connections.
     const { rows } = await eventually(async () => {
       const before = pool.routes.shared;
-      const answer = await pool.query(text, values);
-      return pool.routes.shared === before + 1 ? answer : null;
+      const result = await pool.query(text, values);
+      return pool.routes.shared === before + 1 ? result : null;
     }, 'an answer from a shared connection');
     expect(rows).toEqual([{ list: [1, 2], bytes: Buffer.from([0, 255]), at: new Date(0), doc: { a: ['ü'] }, nothing: null, yes: true }]);
     const asArrays = await pool.query({ text, values, rowMode: 'array' } as pg.QueryArrayConfig);
@@ -141,8 +141,8 @@ describe('shared connections', () => {
     await killer.query('SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = $1', [
       'client backend',
     ]);
-    const answers = await Promise.all(reads);
-    answers.forEach(({ rows }, i) => expect(rows[0].id).toBe(i + 1));
+    const results = await Promise.all(reads);
+    results.forEach(({ rows }, i) => expect(rows[0].id).toBe(i + 1));
     await killer.end();
   });
 

@@ -1,21 +1,21 @@
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { whenAsleep } from '../../../server/test/integration/failing-over.ts';
+import { waitForSleepingQueries } from '../../../server/test/integration/failing-over.ts';
 import { eventually, sql } from '../../../server/test/integration/postgres-fixture.ts';
 import { defineCluster } from '../../src/index.ts';
 import { ROUTES } from '../../../router/test/session/routes.ts';
 import { addressOf, type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
 
 describe('a pool over an unmanaged primary and two replicas', () => {
-  let on: ClientBench;
+  let cluster: ClientBench;
   let pool: RoutedPool;
 
   beforeAll(async () => {
-    on = await openClientBench(2);
-    pool = on.pool();
+    cluster = await openClientBench(2);
+    pool = cluster.pool();
     await pool.query('create table posts(id int primary key, title text)');
   });
-  afterAll(() => on.close());
+  afterAll(() => cluster.close());
 
   it('is a pg.Pool, and its clients are pg.Clients', async () => {
     expect(pool).toBeInstanceOf(pg.Pool);
@@ -26,7 +26,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
 
   it('discovers which server is the primary', async () => {
     await pool.query('insert into posts values (0, $1)', ['who']);
-    expect(pool.last).toMatchObject({ role: 'primary', server: addressOf(on.primary) });
+    expect(pool.last).toMatchObject({ role: 'primary', server: addressOf(cluster.primary) });
   });
 
   it('sends reads to replicas, with read-your-writes consistency', async () => {
@@ -39,7 +39,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     // The faster replica may have served all reads so far.
     await eventually(async () => {
       await pool.query('select title from posts where id = 1');
-      return on.replicas.every(replica => pool.seen.slice(before).some(({ server }) => server === addressOf(replica)));
+      return cluster.replicas.every(replica => pool.seen.slice(before).some(({ server }) => server === addressOf(replica)));
     }, 'each replica has answered');
   });
 
@@ -111,9 +111,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   });
 
   it('uses all servers of a defined cluster when given one of them', async () => {
-    const alone = addressOf(on.primary);
-    defineCluster({ servers: [alone, ...on.replicas.map(addressOf)], freshWaitMs: 5_000 });
-    const small = on.pool({ connectionString: on.url.replace(/@[^/]+/, `@${alone}`) });
+    const alone = addressOf(cluster.primary);
+    defineCluster({ servers: [alone, ...cluster.replicas.map(addressOf)], freshWaitMs: 5_000 });
+    const small = cluster.pool({ connectionString: cluster.url.replace(/@[^/]+/, `@${alone}`) });
     expect((await small.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: true }]);
     expect(small.last?.role).toBe('replica');
   });
@@ -125,17 +125,17 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     expect((await client.query('select count(*)::int as n, pg_is_in_recovery() as replica from mine')).rows).toEqual([
       { n: 1, replica: false },
     ]);
-    const told: string[] = [];
-    const heard = new Promise<void>(resolve => {
+    const payloads: string[] = [];
+    const notified = new Promise<void>(resolve => {
       client.on('notification', ({ payload }) => {
-        told.push(payload ?? '');
+        payloads.push(payload ?? '');
         resolve();
       });
     });
     await client.query('listen news');
     await pool.query("select pg_notify('news', 'extra')");
-    await heard;
-    expect(told).toEqual(['extra']);
+    await notified;
+    expect(payloads).toEqual(['extra']);
     client.release();
     const next = await pool.connect();
     await expect(next.query('select * from mine')).rejects.toMatchObject({ code: '42P01' });
@@ -165,7 +165,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     const pid = (client as unknown as { processID: number }).processID;
     const sleeping = client.query('select pg_sleep(60), 1 from posts limit 1');
     const failed = expect(sleeping).rejects.toMatchObject({ code: '57014' });
-    await whenAsleep([on.primary, ...on.replicas]);
+    await waitForSleepingQueries([cluster.primary, ...cluster.replicas]);
     expect((await pool.query('select pg_cancel_backend($1) as done', [pid])).rows).toEqual([{ done: true }]);
     await failed;
     client.release();
@@ -195,19 +195,19 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   });
 
   it('serves reads from the primary when no replica is fresh enough', async () => {
-    await Promise.all(on.replicas.map(replica => sql(replica, 'select pg_wal_replay_pause()')));
-    const hasty = on.pool({ freshWaitMs: 0 });
-    await hasty.query("insert into posts values (2000, 'late')");
-    expect((await hasty.query('select title, pg_is_in_recovery() as replica from posts where id = 2000')).rows).toEqual([
+    await Promise.all(cluster.replicas.map(replica => sql(replica, 'select pg_wal_replay_pause()')));
+    const noWaitPool = cluster.pool({ freshWaitMs: 0 });
+    await noWaitPool.query("insert into posts values (2000, 'late')");
+    expect((await noWaitPool.query('select title, pg_is_in_recovery() as replica from posts where id = 2000')).rows).toEqual([
       { title: 'late', replica: false },
     ]);
-    await hasty.end();
-    await Promise.all(on.replicas.map(replica => sql(replica, 'select pg_wal_replay_resume()')));
+    await noWaitPool.end();
+    await Promise.all(cluster.replicas.map(replica => sql(replica, 'select pg_wal_replay_resume()')));
   });
 
   it('explains a route without running the statement', async () => {
     await eventually(async () => (await pool.explain('select * from posts')).role === 'replica', 'replicas are known to replay again');
-    expect(await pool.explain('delete from posts')).toMatchObject({ role: 'primary', server: addressOf(on.primary) });
+    expect(await pool.explain('delete from posts')).toMatchObject({ role: 'primary', server: addressOf(cluster.primary) });
     expect((await pool.query('select count(*)::int as n from posts')).rows[0].n).toBeGreaterThan(50);
   });
 
@@ -217,7 +217,7 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   });
 
   it('keeps working without errors when the replicas are down', async () => {
-    await Promise.all(on.replicas.map(replica => replica.server.fence()));
+    await Promise.all(cluster.replicas.map(replica => replica.server.fence()));
     for (let i = 0; i < 10; i++) {
       expect((await pool.query('select count(*)::int as n from posts where id between 1 and 50')).rows).toEqual([{ n: 50 }]);
     }

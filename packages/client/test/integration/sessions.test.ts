@@ -1,37 +1,37 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { replicasCaughtUp } from '../../../server/test/integration/failing-over.ts';
+import { waitForReplicaCatchUp } from '../../../server/test/integration/failing-over.ts';
 import { eventually, sql } from '../../../server/test/integration/postgres-fixture.ts';
 import { currentSession, honoSessions, jobPayload, outsideSessions, runJob, type Session, withSession } from '../../src/index.ts';
 import { type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
 
 describe('sessions across requests and processes', () => {
-  let on: ClientBench;
+  let cluster: ClientBench;
   /** Two pools with separate routers, which stand in for two processes. */
   let here: RoutedPool;
   let there: RoutedPool;
 
   beforeAll(async () => {
-    on = await openClientBench(1);
-    here = on.pool({ application_name: 'here', consistency: 'session', freshWaitMs: 20 });
-    there = on.pool({ application_name: 'there', consistency: 'session', freshWaitMs: 0 });
+    cluster = await openClientBench(1);
+    here = cluster.pool({ application_name: 'here', consistency: 'session', freshWaitMs: 20 });
+    there = cluster.pool({ application_name: 'there', consistency: 'session', freshWaitMs: 0 });
     await here.query('create table posts(id int primary key)');
-    await replicasCaughtUp(on);
+    await waitForReplicaCatchUp(cluster);
     // This pool never waits, so it reads on the primary until it has discovered the replica and the table.
     await eventually(async () => (await reads(there.session(), 0)).r, 'a read on the replica');
   });
-  afterAll(() => on.close());
+  afterAll(() => cluster.close());
 
   /** A delayed replica still serves reads that do not need recent data, whereas a paused one serves none. */
   const delayReplay = async (by: string): Promise<void> => {
-    for (const replica of on.replicas) {
+    for (const replica of cluster.replicas) {
       await sql(replica, `alter system set recovery_min_apply_delay = '${by}'`);
       await sql(replica, 'select pg_reload_conf()');
-      const told = async (): Promise<boolean> =>
+      const isApplied = async (): Promise<boolean> =>
         (await sql(replica, 'show recovery_min_apply_delay'))[0]?.['recovery_min_apply_delay'] === by;
-      await eventually(told, `a delay of ${by}`);
+      await eventually(isApplied, `a delay of ${by}`);
     }
   };
-  const late = async (work: () => Promise<void>): Promise<void> => {
+  const withDelayedReplay = async (work: () => Promise<void>): Promise<void> => {
     await delayReplay('1h');
     await work().finally(() => delayReplay('0'));
   };
@@ -40,7 +40,7 @@ describe('sessions across requests and processes', () => {
       .rows[0]!;
 
   it('a token makes a write visible to another process, which may miss it otherwise', async () => {
-    await late(async () => {
+    await withDelayedReplay(async () => {
       const author = here.session();
       expect(author.token).toBe(null);
       await author.query('insert into posts values (1)');
@@ -53,7 +53,7 @@ describe('sessions across requests and processes', () => {
   });
 
   it('a transaction inside run() belongs to the session', async () => {
-    await late(async () => {
+    await withDelayedReplay(async () => {
       const session = here.session();
       await session.run(async () => {
         const client = await here.connect();
@@ -79,7 +79,7 @@ describe('sessions across requests and processes', () => {
   });
 
   it('a job sees the writes of the session that created it, and the next job does not inherit them', async () => {
-    await late(async () => {
+    await withDelayedReplay(async () => {
       const maker = here.session();
       await maker.query('insert into posts values (3)');
       const payload = JSON.parse(JSON.stringify(await jobPayload(maker, { id: 3 })));
@@ -101,12 +101,12 @@ describe('sessions across requests and processes', () => {
       if (request.method === 'POST') await here.query('insert into posts values ($1)', [id]);
       return Response.json(await reads(request.method === 'POST' ? here : there, id));
     };
-    await late(async () => {
+    await withDelayedReplay(async () => {
       const written = await withSession(here, handler)(new Request('http://app/?id=4', { method: 'POST' }));
       const cookie = (written.headers.get('set-cookie') ?? '').split(';')[0] ?? '';
       expect(cookie).toMatch(/^understudy=u1%3A/);
-      const asked = new Request('http://app/?id=4', { headers: { cookie: `other=1; ${cookie}` } });
-      expect(await (await withSession(there, handler)(asked)).json()).toEqual({ n: 1, r: false });
+      const readRequest = new Request('http://app/?id=4', { headers: { cookie: `other=1; ${cookie}` } });
+      expect(await (await withSession(there, handler)(readRequest)).json()).toEqual({ n: 1, r: false });
       expect(await (await withSession(there, handler)(new Request('http://app/?id=4'))).json()).toEqual({ n: 0, r: true });
 
       const set: string[] = [];

@@ -3,8 +3,8 @@
 import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
 
 /** A running PostgreSQL server that Understudy does not manage yet, or whose adoption is incomplete. */
-export interface FoundServer {
-  readonly standing: FoundPrimary | FoundReplica;
+export interface InspectedServer {
+  readonly replication: InspectedPrimary | InspectedReplica;
   /** Major version of the running server. */
   readonly major: number;
   readonly version: string;
@@ -29,20 +29,20 @@ export interface FoundServer {
   /** Roles with MD5 passwords, which cannot log in through a router. */
   readonly md5Roles: readonly string[];
   /** Errors in the server's configuration files as they are on disk now. */
-  readonly fileFaults: readonly string[];
+  readonly configErrors: readonly string[];
   /** Why the server cannot be reached at the member's host and port, or null if it can. */
   readonly unreachable: string | null;
   /** Path of Debian's start.conf if that file starts the server at boot, otherwise null. */
-  readonly startsByItself: string | null;
+  readonly autoStartFile: string | null;
 }
 
-interface FoundPrimary {
+interface InspectedPrimary {
   readonly kind: 'primary';
   readonly timeline: number;
   readonly senders: readonly { readonly name: string; readonly address: string; readonly state: string }[];
 }
 
-interface FoundReplica {
+interface InspectedReplica {
   readonly kind: 'replica';
   readonly timeline: number;
   /** The end of the replica's WAL, or null if it is not known yet. */
@@ -51,12 +51,12 @@ interface FoundReplica {
 }
 
 /** The result of opening a replication connection from this machine to the primary that a replica is to follow. */
-export type LeaderAnswer =
-  | { readonly kind: 'answers'; readonly systemId: string; readonly end: WalPosition & { readonly history: TimelineHistory } }
-  | { readonly kind: 'silent'; readonly why: string };
+export type PrimaryIdentification =
+  | { readonly kind: 'reachable'; readonly systemId: string; readonly end: WalPosition & { readonly history: TimelineHistory } }
+  | { readonly kind: 'unreachable'; readonly why: string };
 
 /** How Understudy would run the server, according to the member's configuration file and the PostgreSQL binaries on this machine. */
-export interface AdoptionWish {
+export interface AdoptionOptions {
   readonly member: string;
   readonly host: string;
   readonly port: number;

@@ -1,6 +1,6 @@
 // Adoption turns a running PostgreSQL server into a cluster member. This module has the pure part: the checks that come first, and the initial cluster state.
 
-export type { Finding } from './finding.ts';
+export type { AdoptionCheck } from './finding.ts';
 export * from './found.ts';
 export * from './judge.ts';
 export * from './state.ts';

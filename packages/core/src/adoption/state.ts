@@ -1,6 +1,6 @@
 // Builds the first cluster state when a running primary is adopted.
 
-import type { ClusterState, Durability, MemberSpec, Rule } from '../cluster/index.ts';
+import type { ClusterState, Durability, MemberSpec, ReplicationRule } from '../cluster/index.ts';
 
 export interface AdoptedPrimary {
   readonly name: string;
@@ -19,10 +19,10 @@ export interface AdoptedPrimary {
  *
  * @param before The state in the store, if any. Terms never decrease, so the new term is above all of its terms.
  */
-export function adoptedState(before: ClusterState | null, primary: AdoptedPrimary): ClusterState {
+export function createAdoptedState(before: ClusterState | null, primary: AdoptedPrimary): ClusterState {
   const { name, spec, durability, systemId, timeline, promisedTerm, atMs } = primary;
   const term = Math.max(before?.proposal?.term ?? 0, before?.rule?.term ?? 0, promisedTerm) + 1;
-  const rule: Rule = { term, primary: spec.id, cohort: [], acks: 0, timeline, established: true, before: [] };
+  const rule: ReplicationRule = { term, primary: spec.id, cohort: [], acks: 0, timeline, established: true, before: [] };
   const record = {
     term,
     primary: spec.id,

@@ -3,7 +3,7 @@
 import type { Lsn } from '../cluster/index.ts';
 
 /** A committed transaction that removed relation files: it dropped, truncated or rewrote tables. */
-export interface Removal {
+export interface RelationDrop {
   readonly transaction: number;
   /** Commit time, by the primary's clock. */
   readonly atMs: number;
@@ -13,73 +13,73 @@ export interface Removal {
 }
 
 /** Sizes of the page headers (XLogPageHeaderData and XLogLongPageHeaderData in xlog_internal.h). */
-const [SHORT_HEADER, LONG_HEADER] = [24, 40];
-const PAGE = { isContinued: 1, isLong: 2, isOverwritten: 8 } as const;
+const [SHORT_PAGE_HEADER_BYTES, LONG_PAGE_HEADER_BYTES] = [24, 40];
+const PAGE_FLAGS = { isContinued: 1, isLong: 2, isOverwritten: 8 } as const;
 /** Size of XLogRecord in xlogrecord.h: length, transaction, previous record, info, resource manager, checksum. */
-const RECORD_HEADER = 24;
-const XACT_MANAGER = 1;
+const RECORD_HEADER_BYTES = 24;
+const RM_XACT_ID = 1;
 /** The xl_info bits of a commit record, followed by the xinfo flags that mark its optional sections (xact.h). */
-const [OPERATION, COMMIT, HAS_XINFO] = [0x70, 0x00, 0x80];
+const [XLOG_XACT_OPMASK, XLOG_XACT_COMMIT, XLOG_XACT_HAS_INFO] = [0x70, 0x00, 0x80];
 const [HAS_DATABASE, HAS_SUBTRANSACTIONS, HAS_FILES] = [1, 2, 4];
 /** IDs of the headers that precede a record's main data. */
-const [DATA_SHORT, DATA_LONG, ORIGIN, TOPLEVEL] = [255, 254, 253, 252];
+const [BLOCK_ID_DATA_SHORT, BLOCK_ID_DATA_LONG, BLOCK_ID_ORIGIN, BLOCK_ID_TOPLEVEL_XID] = [255, 254, 253, 252];
 /** PostgreSQL's epoch, 2000-01-01, as Unix time. */
-const EPOCH_MS = 946_684_800_000;
+const POSTGRES_EPOCH_MS = 946_684_800_000;
 
 /** Reads consecutive WAL segments and finds the transactions that removed relation files. */
-export class RemovalFinder {
+export class RelationDropScanner {
   /** A record that continues on the next page. */
-  #open: { readonly lsn: Lsn; readonly bytes: Uint8Array; have: number } | null = null;
+  #partialRecord: { readonly lsn: Lsn; readonly bytes: Uint8Array; bytesRead: number } | null = null;
 
   /** Scans the next segment. The scan may start at any segment; a record that began before the first one is skipped. */
-  read(segment: Uint8Array, startLsn: Lsn): readonly Removal[] {
-    const found: Removal[] = [];
-    const view = viewOf(segment);
+  read(segment: Uint8Array, startLsn: Lsn): readonly RelationDrop[] {
+    const drops: RelationDrop[] = [];
+    const view = toDataView(segment);
     // The first page of a segment has the long header, which contains the page size.
-    if (segment.length < LONG_HEADER || (view.getUint16(2, true) & PAGE.isLong) === 0) return found;
+    if (segment.length < LONG_PAGE_HEADER_BYTES || (view.getUint16(2, true) & PAGE_FLAGS.isLong) === 0) return drops;
     const pageBytes = view.getUint32(36, true);
     for (let page = 0; page + pageBytes <= segment.length; page += pageBytes) {
       const info = view.getUint16(page + 2, true);
       // End of valid WAL: the page is unwritten, or left over from a recycled segment.
       if (view.getUint16(page, true) === 0 || view.getBigUint64(page + 8, true) !== startLsn + BigInt(page)) break;
       const end = page + pageBytes;
-      let at = page + ((info & PAGE.isLong) === 0 ? SHORT_HEADER : LONG_HEADER);
-      if ((info & PAGE.isContinued) === 0 || (info & PAGE.isOverwritten) !== 0) this.#open = null;
+      let at = page + ((info & PAGE_FLAGS.isLong) === 0 ? SHORT_PAGE_HEADER_BYTES : LONG_PAGE_HEADER_BYTES);
+      if ((info & PAGE_FLAGS.isContinued) === 0 || (info & PAGE_FLAGS.isOverwritten) !== 0) this.#partialRecord = null;
       else {
         const rest = view.getUint32(page + 16, true);
-        at = this.#continue(segment, at, Math.min(at + rest, end), found);
+        at = this.#readContinuation(segment, at, Math.min(at + rest, end), drops);
       }
-      this.#records(segment, view, { at, end, startLsn }, found);
+      this.#readRecords(segment, view, { at, end, startLsn }, drops);
     }
-    return found;
+    return drops;
   }
 
-  #continue(segment: Uint8Array, from: number, to: number, found: Removal[]): number {
-    const record = this.#open;
+  #readContinuation(segment: Uint8Array, from: number, to: number, drops: RelationDrop[]): number {
+    const record = this.#partialRecord;
     if (record) {
-      const part = segment.subarray(from, from + Math.min(to - from, record.bytes.length - record.have));
-      record.bytes.set(part, record.have);
-      record.have += part.length;
-      if (record.have === record.bytes.length) {
-        this.#open = null;
-        found.push(...readRemoval(record.bytes, record.lsn));
+      const part = segment.subarray(from, from + Math.min(to - from, record.bytes.length - record.bytesRead));
+      record.bytes.set(part, record.bytesRead);
+      record.bytesRead += part.length;
+      if (record.bytesRead === record.bytes.length) {
+        this.#partialRecord = null;
+        drops.push(...parseRelationDrop(record.bytes, record.lsn));
       }
     }
     return align(to);
   }
 
-  #records(segment: Uint8Array, view: DataView, { at, end, startLsn }: { at: number; end: number; startLsn: Lsn }, found: Removal[]): void {
+  #readRecords(segment: Uint8Array, view: DataView, { at, end, startLsn }: { at: number; end: number; startLsn: Lsn }, drops: RelationDrop[]): void {
     for (let next = at; next < end; ) {
       const length = view.getUint32(next, true);
-      if (length < RECORD_HEADER) return;
+      if (length < RECORD_HEADER_BYTES) return;
       const lsn = startLsn + BigInt(next);
-      const isWhole = next + length <= end;
+      const fitsOnPage = next + length <= end;
       // Most records are not commits, so inspect them in place without copying.
-      if (isWhole && segment[next + 17] === XACT_MANAGER) found.push(...readRemoval(segment.subarray(next, next + length), lsn));
-      if (!isWhole) {
+      if (fitsOnPage && segment[next + 17] === RM_XACT_ID) drops.push(...parseRelationDrop(segment.subarray(next, next + length), lsn));
+      if (!fitsOnPage) {
         const bytes = new Uint8Array(length);
         bytes.set(segment.subarray(next, end));
-        this.#open = { lsn, bytes, have: end - next };
+        this.#partialRecord = { lsn, bytes, bytesRead: end - next };
         return;
       }
       next = align(next + length);
@@ -88,16 +88,16 @@ export class RemovalFinder {
 }
 
 const align = (at: number): number => (at + 7) & ~7;
-const viewOf = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+const toDataView = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 
 /** Returns one element if the record is a commit that removed files, otherwise none. */
-function readRemoval(record: Uint8Array, lsn: Lsn): readonly Removal[] {
-  const view = viewOf(record);
+function parseRelationDrop(record: Uint8Array, lsn: Lsn): readonly RelationDrop[] {
+  const view = toDataView(record);
   const info = record[16]!;
-  if (record[17] !== XACT_MANAGER || (info & OPERATION) !== COMMIT || (info & HAS_XINFO) === 0) return [];
-  let at = dataOf(record);
+  if (record[17] !== RM_XACT_ID || (info & XLOG_XACT_OPMASK) !== XLOG_XACT_COMMIT || (info & XLOG_XACT_HAS_INFO) === 0) return [];
+  let at = findMainDataOffset(record);
   if (at === null) return [];
-  const atMs = Number(view.getBigInt64(at, true) / 1000n) + EPOCH_MS;
+  const atMs = Number(view.getBigInt64(at, true) / 1000n) + POSTGRES_EPOCH_MS;
   const xinfo = view.getUint32(at + 8, true);
   at += 12;
   if ((xinfo & HAS_FILES) === 0) return [];
@@ -112,13 +112,13 @@ function readRemoval(record: Uint8Array, lsn: Lsn): readonly Removal[] {
 }
 
 /** Returns the offset of the record's main data, or null if it has none. */
-function dataOf(record: Uint8Array): number | null {
-  for (let at = RECORD_HEADER; at < record.length; ) {
+function findMainDataOffset(record: Uint8Array): number | null {
+  for (let at = RECORD_HEADER_BYTES; at < record.length; ) {
     const id = record[at];
-    if (id === DATA_SHORT) return at + 2;
-    if (id === DATA_LONG) return at + 5;
-    if (id === ORIGIN) at += 3;
-    else if (id === TOPLEVEL) at += 5;
+    if (id === BLOCK_ID_DATA_SHORT) return at + 2;
+    if (id === BLOCK_ID_DATA_LONG) return at + 5;
+    if (id === BLOCK_ID_ORIGIN) at += 3;
+    else if (id === BLOCK_ID_TOPLEVEL_XID) at += 5;
     else return null;
   }
   return null;

@@ -1,12 +1,12 @@
 // The pure logic of the WAL archive: object names, where to resume archiving, backup scheduling, recovery planning and retention. The server package performs the I/O.
 
-export { exactText, type LocalOffset, type Moment, type MomentResult, momentText, parseMoment } from './moment.ts';
-export { historyName, parseWalObject, segmentName, segmentStart, walFolder, walObjectName, type WalObject } from './names.ts';
-export { chain, nextPart } from './parts.ts';
-export { type ArchivedPosition, gaplessSince, resumeAt } from './position.ts';
+export { formatRecoveryTarget, type UtcOffsetLookup, type RecoveryTarget, type RecoveryTargetResult, formatRecoveryTargetTime, parseRecoveryTarget } from './moment.ts';
+export { timelineHistoryFileName, parseWalObjectName, walSegmentName, walSegmentStart, walFolder, walObjectName, type WalObject } from './names.ts';
+export { findContiguousParts, planPartialSegment } from './parts.ts';
+export { type ArchivedPosition, computeGaplessStartLsn, findArchiveResumePoint } from './position.ts';
 export type * from './recovery.ts';
 export { planRecovery } from './recovery.ts';
-export { type Expired, findExpired } from './retention.ts';
-export { chooseBase, isBackupDue, isUsable } from './schedule.ts';
+export { type ExpiredArchiveObjects, findExpiredObjects } from './retention.ts';
+export { chooseIncrementalBase, isBackupDue, isBackupUsable } from './schedule.ts';
 export type { ArchiveStatus } from './status.ts';
-export { type Removal, RemovalFinder } from './dropped-tables.ts';
+export { type RelationDrop, RelationDropScanner } from './dropped-tables.ts';

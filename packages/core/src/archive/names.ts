@@ -11,17 +11,17 @@ export interface WalObject {
   readonly endLsn: Lsn;
 }
 
-const PER_FILE = 0x1_0000_0000n;
+const BYTES_PER_XLOG_ID = 0x1_0000_0000n;
 
 /** Returns PostgreSQL's file name for the segment that contains `lsn` (XLogFileName in xlog_internal.h). */
-export function segmentName(timeline: number, lsn: Lsn, segmentBytes: number): string {
-  const number = lsn / BigInt(segmentBytes);
-  const perFile = PER_FILE / BigInt(segmentBytes);
-  return [BigInt(timeline), number / perFile, number % perFile].map(hex).join('');
+export function walSegmentName(timeline: number, lsn: Lsn, segmentBytes: number): string {
+  const segmentNumber = lsn / BigInt(segmentBytes);
+  const segmentsPerXlogId = BYTES_PER_XLOG_ID / BigInt(segmentBytes);
+  return [BigInt(timeline), segmentNumber / segmentsPerXlogId, segmentNumber % segmentsPerXlogId].map(hex).join('');
 }
 
 /** Returns the LSN at which the segment that contains `lsn` starts. */
-export function segmentStart(lsn: Lsn, segmentBytes: number): Lsn {
+export function walSegmentStart(lsn: Lsn, segmentBytes: number): Lsn {
   return lsn - (lsn % BigInt(segmentBytes));
 }
 
@@ -36,19 +36,19 @@ export function walFolder(timeline: number): string {
 
 /** Returns the object name for a range within one segment, without the compression suffix. */
 export function walObjectName({ timeline, startLsn, endLsn }: Omit<WalObject, 'name'>, segmentBytes: number): string {
-  const begin = segmentStart(startLsn, segmentBytes);
-  const name = `${walFolder(timeline)}${segmentName(timeline, startLsn, segmentBytes)}`;
+  const begin = walSegmentStart(startLsn, segmentBytes);
+  const name = `${walFolder(timeline)}${walSegmentName(timeline, startLsn, segmentBytes)}`;
   return endLsn - startLsn === BigInt(segmentBytes) ? name : `${name}.${hex(startLsn - begin)}-${hex(endLsn - begin)}`;
 }
 
-const WAL_OBJECT = /^wal\/([0-9A-F]{8})\/\1([0-9A-F]{8})([0-9A-F]{8})(?:\.([0-9A-F]{8})-([0-9A-F]{8}))?\.(?:gz|zst)$/;
+const WAL_OBJECT_PATTERN = /^wal\/([0-9A-F]{8})\/\1([0-9A-F]{8})([0-9A-F]{8})(?:\.([0-9A-F]{8})-([0-9A-F]{8}))?\.(?:gz|zst)$/;
 
 /** Parses a WAL object's name, including its compression suffix. Returns null for any other name. */
-export function parseWalObject(name: string, segmentBytes: number): WalObject | null {
-  const match = WAL_OBJECT.exec(name);
+export function parseWalObjectName(name: string, segmentBytes: number): WalObject | null {
+  const match = WAL_OBJECT_PATTERN.exec(name);
   if (!match) return null;
   const [, timeline = '', log, segment, from, to] = match;
-  const begin = (BigInt(`0x${log}`) * (PER_FILE / BigInt(segmentBytes)) + BigInt(`0x${segment}`)) * BigInt(segmentBytes);
+  const begin = (BigInt(`0x${log}`) * (BYTES_PER_XLOG_ID / BigInt(segmentBytes)) + BigInt(`0x${segment}`)) * BigInt(segmentBytes);
   return {
     name,
     timeline: Number.parseInt(timeline, 16),
@@ -58,6 +58,6 @@ export function parseWalObject(name: string, segmentBytes: number): WalObject | 
 }
 
 /** Returns PostgreSQL's name for a timeline's history file. */
-export function historyName(timeline: number): string {
+export function timelineHistoryFileName(timeline: number): string {
   return `${hex(BigInt(timeline))}.history`;
 }

@@ -2,7 +2,7 @@
 
 import type { Lsn } from '../cluster/index.ts';
 
-interface Stretch {
+interface LsnRange {
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
 }
@@ -15,7 +15,7 @@ interface Stretch {
  * @param parts The segment's existing parts, contiguous and in order.
  * @returns The start of the new part, and the existing parts that it replaces.
  */
-export function nextPart<T extends Stretch>(parts: readonly T[], begin: Lsn, endLsn: Lsn): { startLsn: Lsn; replaces: readonly T[] } {
+export function planPartialSegment<T extends LsnRange>(parts: readonly T[], begin: Lsn, endLsn: Lsn): { startLsn: Lsn; replaces: readonly T[] } {
   let kept = parts.length;
   let startLsn = parts.at(-1)?.endLsn ?? begin;
   for (let last = parts[kept - 1]; last && last.endLsn - last.startLsn <= endLsn - startLsn; last = parts[kept - 1]) {
@@ -26,16 +26,16 @@ export function nextPart<T extends Stretch>(parts: readonly T[], begin: Lsn, end
 }
 
 /** Returns, in order, the ranges that cover as much WAL as possible from `begin` without a gap. Where ranges overlap, the one that reaches furthest is chosen. */
-export function chain<T extends Stretch>(stretches: readonly T[], begin: Lsn): readonly T[] {
+export function findContiguousParts<T extends LsnRange>(ranges: readonly T[], begin: Lsn): readonly T[] {
   const found: T[] = [];
   for (let at = begin; ; ) {
-    const next = furthest(stretches.filter(each => each.startLsn <= at && each.endLsn > at));
+    const next = findFurthestRange(ranges.filter(range => range.startLsn <= at && range.endLsn > at));
     if (!next) return found;
     found.push(next);
     at = next.endLsn;
   }
 }
 
-function furthest<T extends Stretch>(stretches: readonly T[]): T | null {
-  return stretches.reduce<T | null>((best, each) => (best === null || each.endLsn > best.endLsn ? each : best), null);
+function findFurthestRange<T extends LsnRange>(ranges: readonly T[]): T | null {
+  return ranges.reduce<T | null>((best, range) => (best === null || range.endLsn > best.endLsn ? range : best), null);
 }

@@ -2,8 +2,8 @@
 //
 // After a failover the archive may contain WAL of the old timeline that the new primary never received, so archiving cannot simply continue at the last archived LSN. It resumes at the last LSN that both histories share, rounded down to a segment boundary. Object names include the timeline, so the abandoned WAL is never overwritten, and writing an object again is harmless.
 
-import { commonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
-import { segmentStart } from './names.ts';
+import { findLastCommonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
+import { walSegmentStart } from './names.ts';
 
 /** The position up to which the archive is complete. */
 export interface ArchivedPosition extends WalPosition {
@@ -18,13 +18,13 @@ export interface ArchivedPosition extends WalPosition {
  *
  * @param known The archive's recorded position, or null if the archive is new.
  */
-export function gaplessSince(known: Pick<ArchivedPosition, 'sinceLsn'> | null, from: Lsn): Lsn {
+export function computeGaplessStartLsn(known: Pick<ArchivedPosition, 'sinceLsn'> | null, from: Lsn): Lsn {
   return known === null || known.sinceLsn > from ? from : known.sinceLsn;
 }
 
 /** Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the archive and the primary, on the timeline that the primary's history has there. Archived WAL beyond the fork point is kept, but not continued. */
-export function resumeAt(archived: WalPosition, primary: WalPosition, segmentBytes: number): { timeline: number; lsn: Lsn } {
-  const common = commonLsn(archived, primary);
+export function findArchiveResumePoint(archived: WalPosition, primary: WalPosition, segmentBytes: number): { timeline: number; lsn: Lsn } {
+  const common = findLastCommonLsn(archived, primary);
   const timeline = primary.history.find(({ endLsn }) => endLsn > common)?.timeline ?? primary.timeline;
-  return { timeline, lsn: segmentStart(common, segmentBytes) };
+  return { timeline, lsn: walSegmentStart(common, segmentBytes) };
 }

@@ -5,9 +5,9 @@
 // The plan lists all available segments, not only those up to the target: PostgreSQL stops at the target by itself. `endsAtGap` lets the caller distinguish the true end of the archive from missing WAL.
 
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';
-import type { Moment } from './moment.ts';
-import { historyName, segmentName, segmentStart, type WalObject } from './names.ts';
-import { chain } from './parts.ts';
+import type { RecoveryTarget } from './moment.ts';
+import { timelineHistoryFileName, walSegmentName, walSegmentStart, type WalObject } from './names.ts';
+import { findContiguousParts } from './parts.ts';
 import type { ArchivedPosition } from './position.ts';
 
 /** A base backup in the archive. */
@@ -25,7 +25,7 @@ export interface ArchivedBackup {
 }
 
 /** Records an in-place restore: at `atMs` the cluster abandoned its history and continued from an earlier point on `timeline`. */
-export interface SetBack {
+export interface InPlaceRestore {
   readonly timeline: number;
   readonly atMs: number;
 }
@@ -36,7 +36,7 @@ export interface ArchiveListing {
   readonly backups: readonly ArchivedBackup[];
   readonly wal: readonly WalObject[];
   readonly histories: ReadonlyMap<number, TimelineHistory>;
-  readonly setBacks: readonly SetBack[];
+  readonly inPlaceRestores: readonly InPlaceRestore[];
   /** Null if no WAL has been archived yet. */
   readonly position: ArchivedPosition | null;
 }
@@ -64,69 +64,69 @@ export interface RecoveryPlan {
 }
 
 /** The reason why a recovery target cannot be reached. */
-export type RecoveryFault =
+export type RecoveryPlanError =
   | { readonly kind: 'empty' }
   | { readonly kind: 'before-first'; readonly firstMs: number; readonly firstLsn: Lsn }
   | { readonly kind: 'after-last'; readonly lastMs: number; readonly lastLsn: Lsn };
 
-export type RecoveryResult = { readonly ok: true; readonly plan: RecoveryPlan } | { readonly ok: false; readonly fault: RecoveryFault };
+export type RecoveryPlanResult = { readonly ok: true; readonly plan: RecoveryPlan } | { readonly ok: false; readonly fault: RecoveryPlanError };
 
 /** Plans the recovery to `target`: the newest base backup that was complete by then, and all later WAL along the target timeline. Fails if the archive has no usable backup, or if the target is outside the range that the archive covers. */
-export function planRecovery(listing: ArchiveListing, moment: Moment): RecoveryResult {
+export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): RecoveryPlanResult {
   const { backups, position, segmentBytes } = listing;
   if (backups.length === 0 || position === null) return { ok: false, fault: { kind: 'empty' } };
-  if (moment.kind === 'time' && moment.atMs > position.atMs)
+  if (target.kind === 'time' && target.atMs > position.atMs)
     return { ok: false, fault: { kind: 'after-last', lastMs: position.atMs, lastLsn: position.lsn } };
-  const timeline = timelineAt(listing, moment);
-  const ways = backups
-    .filter(backup => leadsTo(listing, backup, timeline))
-    .map(backup => ({ backup, ...walAfter(listing, backup, timeline) }))
+  const timeline = chooseTargetTimeline(listing, target);
+  const candidates = backups
+    .filter(backup => isBackupOnTimelineHistory(listing, backup, timeline))
+    .map(backup => ({ backup, ...collectSegments(listing, backup, timeline) }))
     // The backup's own WAL ends in an incomplete segment, so the archive must have that segment.
     .filter(({ segments }) => segments.length > 0)
     .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
-  const way = ways.findLast(({ backup }) => isBefore(backup, moment));
-  const first = ways[0]?.backup;
-  if (!first) return { ok: false, fault: { kind: 'empty' } };
-  if (!way) return { ok: false, fault: { kind: 'before-first', firstMs: first.endedAtMs, firstLsn: first.endLsn } };
-  const end = way.segments.at(-1)?.parts.at(-1)?.endLsn ?? segmentStart(way.backup.endLsn, segmentBytes);
-  if (moment.kind === 'lsn' && moment.lsn > end) return { ok: false, fault: { kind: 'after-last', lastMs: position.atMs, lastLsn: end } };
-  const histories = [...listing.histories.keys()].filter(each => each <= timeline).map(historyName);
-  return { ok: true, plan: { ...way, timeline, newestTimeline: Math.max(...timelinesOf(listing)), histories } };
+  const chosen = candidates.findLast(({ backup }) => endsBeforeTarget(backup, target));
+  const oldest = candidates[0]?.backup;
+  if (!oldest) return { ok: false, fault: { kind: 'empty' } };
+  if (!chosen) return { ok: false, fault: { kind: 'before-first', firstMs: oldest.endedAtMs, firstLsn: oldest.endLsn } };
+  const end = chosen.segments.at(-1)?.parts.at(-1)?.endLsn ?? walSegmentStart(chosen.backup.endLsn, segmentBytes);
+  if (target.kind === 'lsn' && target.lsn > end) return { ok: false, fault: { kind: 'after-last', lastMs: position.atMs, lastLsn: end } };
+  const histories = [...listing.histories.keys()].filter(each => each <= timeline).map(timelineHistoryFileName);
+  return { ok: true, plan: { ...chosen, timeline, newestTimeline: Math.max(...listTimelines(listing)), histories } };
 }
 
-function isBefore(backup: ArchivedBackup, moment: Moment): boolean {
-  switch (moment.kind) {
+function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boolean {
+  switch (target.kind) {
     case 'newest':
       return true;
     case 'time':
-      return backup.endedAtMs <= moment.atMs;
+      return backup.endedAtMs <= target.atMs;
     case 'lsn':
-      return backup.endLsn <= moment.lsn;
+      return backup.endLsn <= target.lsn;
     default:
-      return moment satisfies never;
+      return target satisfies never;
   }
 }
 
 /** Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged commit, while unacknowledged ones may exist only on the old timeline. Commits from before an in-place restore, however, are on the timelines that preceded the restore. */
-function timelineAt(listing: ArchiveListing, moment: Moment): number {
-  const { setBacks } = listing;
-  const later = moment.kind === 'time' ? setBacks.filter(({ atMs }) => atMs > moment.atMs).map(({ timeline }) => timeline) : [];
-  const limit = Math.min(...later, Number.POSITIVE_INFINITY);
-  return Math.max(...timelinesOf(listing).filter(timeline => timeline < limit));
+function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
+  const { inPlaceRestores } = listing;
+  const laterRestoreTimelines = target.kind === 'time' ? inPlaceRestores.filter(({ atMs }) => atMs > target.atMs).map(({ timeline }) => timeline) : [];
+  const limit = Math.min(...laterRestoreTimelines, Number.POSITIVE_INFINITY);
+  return Math.max(...listTimelines(listing).filter(timeline => timeline < limit));
 }
 
-function timelinesOf({ wal, histories }: ArchiveListing): readonly number[] {
+function listTimelines({ wal, histories }: ArchiveListing): readonly number[] {
   return [...new Set([...wal.map(({ timeline }) => timeline), ...histories.keys()])];
 }
 
 /** Returns true if the history of `timeline` includes the end of the backup. */
-function leadsTo({ histories }: ArchiveListing, backup: ArchivedBackup, timeline: number): boolean {
+function isBackupOnTimelineHistory({ histories }: ArchiveListing, backup: ArchivedBackup, timeline: number): boolean {
   if (backup.timeline === timeline) return true;
   return (histories.get(timeline) ?? []).some(end => end.timeline === backup.timeline && end.endLsn >= backup.endLsn);
 }
 
 /** Collects the segments from the end of the backup onward. PostgreSQL starts a timeline with a copy of the segment in which the previous one ended. If a segment exists on several timelines, the newest is therefore used, as PostgreSQL does (XLogFileReadAnyTLI in xlogrecovery.c). */
-function walAfter(
+function collectSegments(
   listing: ArchiveListing,
   backup: ArchivedBackup,
   timeline: number,
@@ -135,22 +135,22 @@ function walAfter(
   const path = [...(listing.histories.get(timeline) ?? []), { timeline, endLsn: null }];
   const bySegment = new Map<string, WalObject[]>();
   for (const object of wal) {
-    const name = segmentName(object.timeline, object.startLsn, segmentBytes);
+    const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
     bySegment.set(name, [...(bySegment.get(name) ?? []), object]);
   }
   const segments: SegmentSource[] = [];
-  for (let startLsn = segmentStart(backup.endLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
+  for (let startLsn = walSegmentStart(backup.endLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
     const onPath = path.filter((_, i) => i === 0 || path[i - 1]!.endLsn! < startLsn + BigInt(segmentBytes)).toReversed();
     const found = onPath
-      .map(each => segmentName(each.timeline, startLsn, segmentBytes))
-      .map(name => ({ name, startLsn, parts: chain(bySegment.get(name) ?? [], startLsn) }))
+      .map(each => walSegmentName(each.timeline, startLsn, segmentBytes))
+      .map(name => ({ name, startLsn, parts: findContiguousParts(bySegment.get(name) ?? [], startLsn) }))
       .find(({ parts }) => parts.length > 0);
     if (found) segments.push(found);
     if (!found || found.parts.at(-1)!.endLsn < startLsn + BigInt(segmentBytes)) {
       const end = found?.parts.at(-1)?.endLsn ?? startLsn;
       const { position } = listing;
-      const isShort = position?.timeline === timeline && end < position.lsn;
-      return { segments, endsAtGap: isShort || wal.some(object => object.timeline === timeline && object.startLsn > end) };
+      const endsBeforeArchivedPosition = position?.timeline === timeline && end < position.lsn;
+      return { segments, endsAtGap: endsBeforeArchivedPosition || wal.some(object => object.timeline === timeline && object.startLsn > end) };
     }
   }
 }

@@ -4,18 +4,18 @@ import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery.ts';
 
 /** Returns true if replay can go from the backup to the archive's current position. The backup must end after the last gap, and on the history of the current timeline. */
-export function isUsable({ timeline, endLsn }: ArchivedBackup, position: ArchivedPosition): boolean {
+export function isBackupUsable({ timeline, endLsn }: ArchivedBackup, position: ArchivedPosition): boolean {
   const isOnPath = timeline === position.timeline || position.history.some(end => end.timeline === timeline && end.endLsn >= endLsn);
   return isOnPath && endLsn >= position.sinceLsn;
 }
 
 /** Returns true if there is no usable base backup newer than `everyMs`. */
 export function isBackupDue(backups: readonly ArchivedBackup[], position: ArchivedPosition, everyMs: number, nowMs: number): boolean {
-  return !backups.some(backup => isUsable(backup, position) && backup.endedAtMs > nowMs - everyMs);
+  return !backups.some(backup => isBackupUsable(backup, position) && backup.endedAtMs > nowMs - everyMs);
 }
 
 /** Shorter than the ten days for which PostgreSQL keeps WAL summaries by default (wal_summary_keep_time). */
-const FULL_EVERY_MS = 7 * 86_400_000;
+const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
 
 /**
  * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup should be full.
@@ -24,13 +24,13 @@ const FULL_EVERY_MS = 7 * 86_400_000;
  *
  * @param backups All backups, oldest first.
  */
-export function chooseBase(
+export function chooseIncrementalBase(
   backups: readonly (ArchivedBackup & { readonly bytes: number })[],
   position: ArchivedPosition,
   keepMs: number,
   nowMs: number,
 ): string | null {
   const full = backups.findLast(({ basedOn }) => basedOn === undefined);
-  if (!full || !isUsable(full, position) || nowMs - full.endedAtMs >= Math.min(keepMs, FULL_EVERY_MS)) return null;
+  if (!full || !isBackupUsable(full, position) || nowMs - full.endedAtMs >= Math.min(keepMs, FULL_BACKUP_INTERVAL_MS)) return null;
   return backups.some(({ basedOn, bytes }) => basedOn === full.id && bytes > full.bytes / 2) ? null : full.id;
 }

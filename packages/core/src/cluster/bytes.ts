@@ -2,11 +2,11 @@
 
 const UNITS: Readonly<Record<string, number>> = { '': 1, b: 1, kb: 1024, mb: 1024 ** 2, gb: 1024 ** 3, tb: 1024 ** 4 };
 
-const SIZE_TEXT = /^(\d+(?:\.\d+)?)\s*(b|kb|mb|gb|tb)?$/i;
+const SIZE_PATTERN = /^(\d+(?:\.\d+)?)\s*(b|kb|mb|gb|tb)?$/i;
 
 /** Parses a size in PostgreSQL's notation: a number with B, kB, MB, GB or TB (powers of 1024), or bytes without a unit. Returns null for anything else. */
 export function parseBytes(text: string): number | null {
-  const match = SIZE_TEXT.exec(text.trim());
+  const match = SIZE_PATTERN.exec(text.trim());
   if (!match) return null;
   const bytes = Number(match[1]) * UNITS[(match[2] ?? '').toLowerCase()]!;
   return Number.isSafeInteger(Math.round(bytes)) ? Math.round(bytes) : null;

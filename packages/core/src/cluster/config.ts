@@ -22,7 +22,7 @@ export interface FailoverConfig {
   readonly repairAttempts: number;
 }
 
-export const DEFAULT_FAILOVER: FailoverConfig = {
+export const DEFAULT_FAILOVER_CONFIG: FailoverConfig = {
   heartbeatMs: 250,
   leaseMs: 1000,
   hangTimeoutMs: 1500,

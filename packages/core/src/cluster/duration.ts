@@ -10,6 +10,6 @@ export function parseDuration(text: string): number | null {
 
 /** Formats a duration for display, in the largest unit that gives a whole number. */
 export function formatDuration(ms: number): string {
-  const [unit, size] = Object.entries(UNITS_MS).findLast(([, each]) => ms % each === 0) ?? ['ms', 1];
+  const [unit, size] = Object.entries(UNITS_MS).findLast(([, unitMs]) => ms % unitMs === 0) ?? ['ms', 1];
   return ms === 0 ? '0 s' : `${ms / size} ${unit}`;
 }

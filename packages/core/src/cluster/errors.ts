@@ -1,12 +1,12 @@
 // The catalog of user-facing errors, and the exit codes of the command line.
 
 /** Exit codes shared by all commands (see docs/reference). */
-export const EXIT = { ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4, timedOut: 5, refused: 6 } as const;
+export const EXIT_CODES = { ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4, timedOut: 5, refused: 6 } as const;
 
-export type ExitCode = (typeof EXIT)[keyof typeof EXIT];
+export type ExitCode = (typeof EXIT_CODES)[keyof typeof EXIT_CODES];
 
 /** Every error that a user can encounter: its message (`{name}` is replaced by a detail), the suggested action, the exit code, and the SQLSTATE if it can be sent to a PostgreSQL client. docs/errors.md is generated from this catalog. */
-export const ERRORS = {
+export const ERROR_CATALOG = {
   'port-taken': {
     message: 'Port {port} on {host} is already in use.',
     action: 'Stop the program that uses it, or choose another port with {flag}.',
@@ -409,7 +409,7 @@ export const ERRORS = {
   },
 } as const;
 
-export type ErrorCode = keyof typeof ERRORS;
+export type ErrorCode = keyof typeof ERROR_CATALOG;
 
 /** An error from `ERROR_CATALOG`, with its details filled in. */
 export class UnderstudyError extends Error {
@@ -417,7 +417,7 @@ export class UnderstudyError extends Error {
   readonly details: Readonly<Record<string, string | number>>;
 
   constructor(code: ErrorCode, details: Readonly<Record<string, string | number>> = {}, options?: ErrorOptions) {
-    super(fill(ERRORS[code].message, details), options);
+    super(fillTemplate(ERROR_CATALOG[code].message, details), options);
     this.name = 'UnderstudyError';
     this.code = code;
     this.details = details;
@@ -425,14 +425,14 @@ export class UnderstudyError extends Error {
 
   /** The suggested action for the user. */
   get action(): string {
-    return fill(ERRORS[this.code].action, this.details);
+    return fillTemplate(ERROR_CATALOG[this.code].action, this.details);
   }
 
   get exit(): ExitCode {
-    return EXIT[ERRORS[this.code].exit];
+    return EXIT_CODES[ERROR_CATALOG[this.code].exit];
   }
 }
 
-function fill(template: string, details: Readonly<Record<string, string | number>>): string {
-  return template.replace(/\{(\w+)\}/g, (whole, name: string) => (name in details ? String(details[name]) : whole));
+function fillTemplate(template: string, details: Readonly<Record<string, string | number>>): string {
+  return template.replace(/\{(\w+)\}/g, (placeholder, name: string) => (name in details ? String(details[name]) : placeholder));
 }

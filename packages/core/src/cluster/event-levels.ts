@@ -6,7 +6,7 @@ import type { EventKind } from './events.ts';
 export const LOG_LEVELS = ['debug', 'info', 'warn', 'error'] as const;
 export type LogLevel = (typeof LOG_LEVELS)[number];
 
-const LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
+const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   alarm: 'error',
   'data-lost': 'error',
   'protection-lost': 'error',
@@ -28,6 +28,6 @@ const LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
 };
 
 /** Returns the level at which events of this kind are logged. */
-export function levelOf(kind: EventKind): LogLevel {
-  return LEVELS[kind] ?? 'info';
+export function getEventLogLevel(kind: EventKind): LogLevel {
+  return EVENT_LOG_LEVELS[kind] ?? 'info';
 }

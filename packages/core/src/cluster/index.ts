@@ -20,4 +20,4 @@ export * from './event-levels.ts';
 export * from './events.ts';
 export type * from './store.ts';
 export { decodeState, encodeState } from './state-text.ts';
-export { type ChangeCause, eventsOfChange } from './changes.ts';
+export { type StateChangeCause, deriveStateChangeEvents } from './changes.ts';

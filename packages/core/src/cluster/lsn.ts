@@ -3,7 +3,7 @@
 /** A byte position in the write-ahead log, like PostgreSQL's pg_lsn: an unsigned 64-bit number. It is a bigint because positions can exceed 2^53. */
 export type Lsn = bigint;
 
-const LSN_TEXT = /^([0-9A-Fa-f]{1,8})\/([0-9A-Fa-f]{1,8})$/;
+const LSN_PATTERN = /^([0-9A-Fa-f]{1,8})\/([0-9A-Fa-f]{1,8})$/;
 
 /**
  * Parses PostgreSQL's text form `XXXXXXXX/XXXXXXXX`.
@@ -11,7 +11,7 @@ const LSN_TEXT = /^([0-9A-Fa-f]{1,8})\/([0-9A-Fa-f]{1,8})$/;
  * @throws RangeError if the text has any other form.
  */
 export function parseLsn(text: string): Lsn {
-  const match = LSN_TEXT.exec(text);
+  const match = LSN_PATTERN.exec(text);
   if (!match) throw new RangeError(`not an LSN: ${JSON.stringify(text)}`);
   return (BigInt(`0x${match[1]}`) << 32n) | BigInt(`0x${match[2]}`);
 }
@@ -36,10 +36,10 @@ export function lagBytes(ahead: Lsn, behind: Lsn): number {
 
 const PAGE_BYTES = 8192n;
 /** Header sizes of an ordinary WAL page and of a segment's first page (SizeOfXLogShortPHD and SizeOfXLogLongPHD in xlog_internal.h). */
-const PAGE_HEADERS_BYTES: ReadonlySet<Lsn> = new Set([24n, 40n]);
+const PAGE_HEADER_SIZES: ReadonlySet<Lsn> = new Set([24n, 40n]);
 
 /** Converts a primary's insert LSN to the highest LSN that a replica can reach. After a record fills its page, or after a segment switch, the insert LSN points past the header of an empty page, and a header alone is neither flushed nor replayed. */
 export function endOfLastRecord(insertLsn: Lsn): Lsn {
-  const inPage = insertLsn % PAGE_BYTES;
-  return PAGE_HEADERS_BYTES.has(inPage) ? insertLsn - inPage : insertLsn;
+  const pageOffset = insertLsn % PAGE_BYTES;
+  return PAGE_HEADER_SIZES.has(pageOffset) ? insertLsn - pageOffset : insertLsn;
 }

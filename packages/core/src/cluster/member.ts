@@ -3,10 +3,10 @@
 /** A member's name: a lower-case letter followed by letters and digits (n1, n2, … by default). It is limited to 16 characters because it is part of application_name. */
 export type MemberId = string;
 
-const MEMBER_ID = /^[a-z][a-z0-9]{0,15}$/;
+const MEMBER_ID_PATTERN = /^[a-z][a-z0-9]{0,15}$/;
 
 export function isMemberId(text: string): boolean {
-  return MEMBER_ID.test(text);
+  return MEMBER_ID_PATTERN.test(text);
 }
 
 /** The operator's configuration of a member. It is part of the cluster state, and changes only by compare-and-swap. */
@@ -40,54 +40,54 @@ export function isElectable({ nofailover, applyDelayMs }: MemberSpec): boolean {
 }
 
 /** Returns true if the member's configuration allows it to be a synchronous standby. */
-export function isSynchronous({ nosync, applyDelayMs, follows }: MemberSpec): boolean {
+export function isSyncEligible({ nosync, applyDelayMs, follows }: MemberSpec): boolean {
   return !nosync && applyDelayMs === 0 && follows === null;
 }
 
-const APPLICATION_NAME = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
+const STREAM_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
 
 /** Returns the application_name under which a replica streams from the primary. PostgreSQL matches synchronous standbys by name only. Including the term ensures that an old primary's synchronous_standby_names cannot match a replica that has promised a newer term. */
-export function streamName(id: MemberId, term: number): string {
+export function formatStreamName(id: MemberId, term: number): string {
   return `${id}_t${term}`;
 }
 
 /** Parses a name made by `formatStreamName`. Returns null for any other name. */
 export function parseStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
-  const match = APPLICATION_NAME.exec(name);
+  const match = STREAM_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
 }
 
-const CASCADE_NAME = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
+const CASCADE_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
 
 /** Returns the application_name under which a cascading replica streams from another replica. `parseStreamName` deliberately rejects it, so the connection never counts as an acknowledgement or as proof that a primary is alive, even if the upstream is promoted. */
-export function cascadeName(id: MemberId, term: number, upstream: MemberId): string {
-  return `${streamName(id, term)}_from_${upstream}`;
+export function formatCascadeStreamName(id: MemberId, term: number, upstream: MemberId): string {
+  return `${formatStreamName(id, term)}_from_${upstream}`;
 }
 
-const STANDBY_NAME = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
+const STANDBY_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
 
 /** Returns the application_name under which a standby leader streams from the source cluster. `parseStreamName` deliberately rejects it: the source may use the same member names and term numbers, and must never mistake this connection for one of its synchronous standbys. */
-export function standbyStreamName(id: MemberId, term: number): string {
+export function formatStandbyStreamName(id: MemberId, term: number): string {
   return `${id}_t${term}_standby`;
 }
 
 /** Parses a name made by `formatStandbyStreamName`. Returns null for any other name. */
 export function parseStandbyStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
-  const match = STANDBY_NAME.exec(name);
+  const match = STANDBY_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
 }
 
 /** Parses any of the three forms of replication application_name into member, term and upstream. Returns null for a name that Understudy did not generate. */
-export function parseFollowName(name: string): FollowName | null {
+export function parseReplicationName(name: string): ReplicationName | null {
   const direct = parseStreamName(name);
   if (direct) return { ...direct, upstream: null };
   const standby = parseStandbyStreamName(name);
   if (standby) return { ...standby, upstream: 'source' };
-  const match = CASCADE_NAME.exec(name);
+  const match = CASCADE_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]), upstream: { member: match[3]! } } : null;
 }
 
-export interface FollowName {
+export interface ReplicationName {
   readonly id: MemberId;
   readonly term: number;
   /** Where the replica streams from: another member, the `source` cluster of a standby cluster, or (null) the primary of the term. */

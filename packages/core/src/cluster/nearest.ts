@@ -1,17 +1,17 @@
 // Suggests the intended name for a misspelled command, setting or value.
 
 /** The largest edit distance that still counts as a typo, as a fraction of the longer word's length. */
-const CLOSE_ENOUGH = 0.4;
+const MAX_RELATIVE_DISTANCE = 0.4;
 
 /** Returns the name that `word` is most likely a misspelling of, or null if none is close. Ignores case and the separators - and _. */
-export function nearestName(word: string, names: Iterable<string>): string | null {
-  const plain = simplify(word);
+export function findClosestName(word: string, names: Iterable<string>): string | null {
+  const normalized = normalizeName(word);
   let best: string | null = null;
   let bestDistance = Number.POSITIVE_INFINITY;
   for (const name of names) {
-    const candidate = simplify(name);
-    const distance = editDistance(plain, candidate);
-    if (distance < bestDistance && distance <= Math.max(plain.length, candidate.length) * CLOSE_ENOUGH) {
+    const candidate = normalizeName(name);
+    const distance = editDistance(normalized, candidate);
+    if (distance < bestDistance && distance <= Math.max(normalized.length, candidate.length) * MAX_RELATIVE_DISTANCE) {
       best = name;
       bestDistance = distance;
     }
@@ -21,11 +21,11 @@ export function nearestName(word: string, names: Iterable<string>): string | nul
 
 /** Returns ` Did you mean X?` (with a leading space) for appending to a message, or an empty string. */
 export function didYouMean(word: string, names: Iterable<string>): string {
-  const name = nearestName(word, names);
+  const name = findClosestName(word, names);
   return name === null ? '' : ` Did you mean ${name}?`;
 }
 
-function simplify(text: string): string {
+function normalizeName(text: string): string {
   return text.toLowerCase().replaceAll(/[-_]/g, '');
 }
 

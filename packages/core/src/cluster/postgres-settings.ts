@@ -4,7 +4,7 @@
 export type PostgresSettings = Readonly<Record<string, string>>;
 
 /** The explanations shown to an operator who tries to set a managed setting. */
-const REASONS = {
+const MANAGED_REASONS = {
   address: 'the address of each member comes from `host` and `memberPort`',
   files: 'Understudy manages these files in the data directory',
   login: 'members and routers log in with SCRAM and with certificates of the cluster',
@@ -16,10 +16,10 @@ const REASONS = {
   directive: 'it is not a setting: put the content of that file here',
 } as const;
 
-type Reason = keyof typeof REASONS;
+type ManagedReason = keyof typeof MANAGED_REASONS;
 
 /** Every setting that understudy.conf sets, plus those that would conflict with it. */
-const OWNED: Readonly<Record<string, Reason>> = {
+const MANAGED_SETTINGS: Readonly<Record<string, ManagedReason>> = {
   listen_addresses: 'address',
   port: 'address',
   unix_socket_directories: 'address',
@@ -70,31 +70,31 @@ const OWNED: Readonly<Record<string, Reason>> = {
 };
 
 /** Returns true if Understudy manages this setting itself. `name` must be lower case. */
-export function isOwnedSetting(name: string): boolean {
-  return Object.hasOwn(OWNED, name);
+export function isManagedSetting(name: string): boolean {
+  return Object.hasOwn(MANAGED_SETTINGS, name);
 }
 
 /** Names of extension settings contain a dot. */
-const NAME = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?$/;
+const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?$/;
 /** The maximum number of entries in the `postgres:` section. */
-export const POSTGRES_SETTINGS_LIMIT = 200;
-const VALUE_LIMIT = 1000;
+export const MAX_POSTGRES_SETTINGS = 200;
+const MAX_VALUE_LENGTH = 1000;
 
 /** Checks one setting as far as is possible without a server. Returns the problem as a phrase that follows the setting's name in a sentence, or null if there is none. */
-export function postgresSettingFault(name: string, value: string): string | null {
-  if (!NAME.test(name)) return 'is not the name of a PostgreSQL setting';
-  const owner = OWNED[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);
-  if (owner !== null) return `is set by Understudy itself: ${REASONS[owner]}`;
-  if (value.length > VALUE_LIMIT) return `is longer than ${VALUE_LIMIT} characters`;
+export function validatePostgresSetting(name: string, value: string): string | null {
+  if (!SETTING_NAME_PATTERN.test(name)) return 'is not the name of a PostgreSQL setting';
+  const managedReason = MANAGED_SETTINGS[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);
+  if (managedReason !== null) return `is set by Understudy itself: ${MANAGED_REASONS[managedReason]}`;
+  if (value.length > MAX_VALUE_LENGTH) return `is longer than ${MAX_VALUE_LENGTH} characters`;
   return /[\n\r\0]/.test(value) ? 'must be one line' : null;
 }
 
 /** Converts names to lower case, and booleans and numbers to strings. Values of other types are left for the schema to reject. */
-export function normalPostgresSettings(map: Readonly<Record<string, unknown>>): Record<string, unknown> {
-  return Object.fromEntries(Object.entries(map).map(([name, value]) => [name.toLowerCase(), textOf(value)]));
+export function normalizePostgresSettings(map: Readonly<Record<string, unknown>>): Record<string, unknown> {
+  return Object.fromEntries(Object.entries(map).map(([name, value]) => [name.toLowerCase(), toSettingText(value)]));
 }
 
-function textOf(value: unknown): unknown {
+function toSettingText(value: unknown): unknown {
   if (typeof value === 'boolean') return value ? 'on' : 'off';
   return typeof value === 'number' ? String(value) : value;
 }

@@ -13,7 +13,7 @@ export interface AckRule {
 }
 
 /** The authoritative record of which member is the primary. It changes only by compare-and-swap. */
-export interface Rule extends AckRule {
+export interface ReplicationRule extends AckRule {
   /** The timeline that this term's primary writes. Timeline numbers are allocated through the store, so they are unique and increase with the term. Left to PostgreSQL, two promoted servers that never communicated could pick the same number, and their histories would be indistinguishable. */
   readonly timeline: number;
   /** True once `acks` members of the cohort have flushed the promotion point. Until then, an election must also satisfy the rules in `before`. */
@@ -23,19 +23,19 @@ export interface Rule extends AckRule {
 }
 
 /** Returns true if these voters both prevent the rule's primary from acknowledging further commits, and have every commit that it acknowledged. That is the case if they include the primary itself, or so many cohort members that the rest cannot reach `acks`. */
-export function suffices(rule: AckRule, recruits: ReadonlySet<MemberId>): boolean {
-  if (recruits.has(rule.primary)) return true;
+export function isRevocationQuorum(rule: AckRule, voters: ReadonlySet<MemberId>): boolean {
+  if (voters.has(rule.primary)) return true;
   if (rule.acks === 0) return false;
-  const recruited = rule.cohort.filter(id => recruits.has(id)).length;
-  return recruited >= rule.cohort.length - rule.acks + 1;
+  const cohortVotes = rule.cohort.filter(id => voters.has(id)).length;
+  return cohortVotes >= rule.cohort.length - rule.acks + 1;
 }
 
 /** Returns true if these voters may elect a new primary. They must form a revocation quorum for the current rule and, if that is not established, for the earlier rules too. The check stops at the first rule whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected. */
-export function mayElect(rule: Rule, recruits: ReadonlySet<MemberId>): boolean {
-  const chain: readonly AckRule[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
-  for (const each of chain) {
-    if (!suffices(each, recruits)) return false;
-    if (recruits.has(each.primary)) return true;
+export function hasElectionQuorum(rule: ReplicationRule, voters: ReadonlySet<MemberId>): boolean {
+  const rules: readonly AckRule[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
+  for (const current of rules) {
+    if (!isRevocationQuorum(current, voters)) return false;
+    if (voters.has(current.primary)) return true;
   }
   return true;
 }

@@ -2,17 +2,17 @@
 
 import * as z from 'zod';
 import { parseBytes } from './bytes.ts';
-import { DEFAULT_FAILOVER, type FailoverConfig } from './config.ts';
+import { DEFAULT_FAILOVER_CONFIG, type FailoverConfig } from './config.ts';
 import { parseDuration } from './duration.ts';
 import { LOG_LEVELS } from './event-levels.ts';
-import { nearestName } from './nearest.ts';
-import { normalPostgresSettings, POSTGRES_SETTINGS_LIMIT, postgresSettingFault } from './postgres-settings.ts';
-import { parseSource } from './standby.ts';
+import { findClosestName } from './nearest.ts';
+import { normalizePostgresSettings, MAX_POSTGRES_SETTINGS, validatePostgresSetting } from './postgres-settings.ts';
+import { parseSourceConninfo } from './standby.ts';
 import { CONSISTENCY_LEVELS, REPLICAS_MAX, REPLICAS_MIN, type Settings, TLS_MODES } from './settings.ts';
 
 /** An integer in a range. Also accepts digits as a string, which is how environment variables and quoted YAML carry numbers. */
-function whole(min: number, max: number): z.ZodType<number> {
-  const error = (issue: { readonly input?: unknown }): string => `must be a whole number from ${min} to ${max}${butIs(issue.input)}`;
+function integerBetween(min: number, max: number): z.ZodType<number> {
+  const error = (issue: { readonly input?: unknown }): string => `must be a whole number from ${min} to ${max}${formatActualValue(issue.input)}`;
   return z.preprocess(
     value => (typeof value === 'string' && /^\d{1,15}$/.test(value.trim()) ? Number(value) : value),
     z.number({ error }).int({ error }).min(min, { error }).max(max, { error }),
@@ -27,29 +27,29 @@ const size: z.ZodType<number> = z.preprocess(
 function oneOf<const T extends readonly string[]>(values: T): z.ZodType<T[number]> {
   return z.enum(values, {
     error: ({ input }) => {
-      const meant = typeof input === 'string' ? nearestName(input, values) : null;
-      return `must be one of ${values.join(', ')}${butIs(input)}${meant === null ? '' : ` (did you mean ${meant}?)`}`;
+      const suggestion = typeof input === 'string' ? findClosestName(input, values) : null;
+      return `must be one of ${values.join(', ')}${formatActualValue(input)}${suggestion === null ? '' : ` (did you mean ${suggestion}?)`}`;
     },
   });
 }
 
 /** Formats the rejected value, truncated, as the end of an error message. */
-function butIs(input: unknown): string {
+function formatActualValue(input: unknown): string {
   return typeof input === 'string' || typeof input === 'number' ? `, not ${JSON.stringify(input).slice(0, 40)}` : '';
 }
 
-const port = whole(1, 65_535);
+const port = integerBetween(1, 65_535);
 const host = z.string('must be a host name or an address').min(1, 'must not be empty').max(253, 'is too long');
 const path = z.string('must be a path').min(1, 'must not be empty');
-const milliseconds = whole(0, 3_600_000);
-const longTime = whole(0, 604_800_000);
+const milliseconds = integerBetween(0, 3_600_000);
+const longMilliseconds = integerBetween(0, 604_800_000);
 const timing = (name: keyof FailoverConfig, description: string) =>
-  whole(1, 86_400_000).default(DEFAULT_FAILOVER[name]).describe(description);
+  integerBetween(1, 86_400_000).default(DEFAULT_FAILOVER_CONFIG[name]).describe(description);
 
 /** A YAML list, or comma-separated names in an environment variable. */
 const names = z
   .preprocess(
-    value => (typeof value === 'string' ? words(value) : value),
+    value => (typeof value === 'string' ? splitList(value) : value),
     z
       .array(z.string('must be a name').min(1, 'must not be empty').max(127, 'is too long'), 'must be a list of names')
       .max(1000, 'is too long'),
@@ -59,7 +59,7 @@ const names = z
 /** A YAML map, or comma-separated `name=level` pairs in an environment variable. */
 const levels = z
   .preprocess(
-    value => (typeof value === 'string' ? Object.fromEntries(words(value).map(word => word.split('=', 2))) : value),
+    value => (typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value),
     z.record(z.string().min(1, 'must not be empty').max(63, 'is too long'), oneOf(CONSISTENCY_LEVELS), 'must be a map of names to levels'),
   )
   .default({});
@@ -68,29 +68,29 @@ const levels = z
 const postgres = z
   .preprocess(
     value => {
-      const map = typeof value === 'string' ? Object.fromEntries(words(value).map(assignment)) : value;
-      return typeof map === 'object' && map !== null && !Array.isArray(map) ? normalPostgresSettings(map as Record<string, unknown>) : map;
+      const map = typeof value === 'string' ? Object.fromEntries(splitList(value).map(parseAssignment)) : value;
+      return typeof map === 'object' && map !== null && !Array.isArray(map) ? normalizePostgresSettings(map as Record<string, unknown>) : map;
     },
     z
       .record(z.string(), z.string('must be a string, a number, on or off'), 'must be a map of names to values')
       .superRefine((map, context) => {
         const entries = Object.entries(map);
-        if (entries.length > POSTGRES_SETTINGS_LIMIT)
-          context.addIssue({ code: 'custom', message: `has more than ${POSTGRES_SETTINGS_LIMIT} settings` });
+        if (entries.length > MAX_POSTGRES_SETTINGS)
+          context.addIssue({ code: 'custom', message: `has more than ${MAX_POSTGRES_SETTINGS} settings` });
         for (const [name, value] of entries) {
-          const fault = postgresSettingFault(name, value);
-          if (fault !== null) context.addIssue({ code: 'custom', message: fault, path: [name] });
+          const problem = validatePostgresSetting(name, value);
+          if (problem !== null) context.addIssue({ code: 'custom', message: problem, path: [name] });
         }
       }),
   )
   .default({});
 
-const assignment = (text: string): readonly [string, string] => {
+const parseAssignment = (text: string): readonly [string, string] => {
   const at = text.indexOf('=');
   return at === -1 ? [text.trim(), ''] : [text.slice(0, at).trim(), text.slice(at + 1).trim()];
 };
 
-const words = (text: string): string[] =>
+const splitList = (text: string): string[] =>
   text
     .split(',')
     .map(word => word.trim())
@@ -163,30 +163,30 @@ const routing = z.strictObject({
 });
 
 const proxy = z.strictObject({
-  workers: whole(1, 64)
+  workers: integerBetween(1, 64)
     .nullable()
     .default(null)
     .describe('Number of threads that serve clients; one by default. They share the limits below.'),
-  maxClients: whole(1, 100_000).default(10_000).describe('Maximum number of client connections.'),
-  maxHeld: whole(1, 100_000).default(10_000).describe('Maximum number of statements that wait for a primary.'),
+  maxClients: integerBetween(1, 100_000).default(10_000).describe('Maximum number of client connections.'),
+  maxHeld: integerBetween(1, 100_000).default(10_000).describe('Maximum number of statements that wait for a primary.'),
   holdTimeoutMs: milliseconds.default(30_000).describe('How long a statement waits for a primary before the client gets an error.'),
   poolMode: oneOf(['auto', 'transaction', 'session'])
     .default('auto')
     .describe(
       'When a client returns its server connection: after each transaction unless it has session state (auto), after each transaction, or when it disconnects.',
     ),
-  poolSize: whole(1, 10_000).default(50).describe('Maximum number of connections to one server for one user and database.'),
-  maxServerConnections: whole(1, 10_000).default(150).describe('Maximum number of connections to one server in total.'),
+  poolSize: integerBetween(1, 10_000).default(50).describe('Maximum number of connections to one server for one user and database.'),
+  maxServerConnections: integerBetween(1, 10_000).default(150).describe('Maximum number of connections to one server in total.'),
   queueTimeoutMs: milliseconds.default(30_000).describe('How long a client waits for a server connection before it gets an error.'),
   lanes: oneOf(['on', 'off']).default('on').describe('Whether quick reads of several clients share server connections.'),
   serverIdleMs: milliseconds.default(60_000).describe('A server connection that is not used for this long is closed.'),
-  serverLifetimeMs: whole(1_000, 604_800_000)
+  serverLifetimeMs: integerBetween(1_000, 604_800_000)
     .default(3_600_000)
     .describe('A server connection that is older than this is closed as soon as it is free.'),
-  loginTimeoutMs: whole(100, 3_600_000).default(60_000).describe('How long a client may take to log in.'),
-  idleTimeoutMs: longTime.default(0).describe('A client that is idle for this long is disconnected; 0 means never.'),
-  idleInTransactionTimeoutMs: longTime.default(0).describe('The same for a client that is idle in a transaction.'),
-  queryTimeoutMs: longTime.default(0).describe('A statement that takes longer than this, including waiting, is cancelled; 0 means never.'),
+  loginTimeoutMs: integerBetween(100, 3_600_000).default(60_000).describe('How long a client may take to log in.'),
+  idleTimeoutMs: longMilliseconds.default(0).describe('A client that is idle for this long is disconnected; 0 means never.'),
+  idleInTransactionTimeoutMs: longMilliseconds.default(0).describe('The same for a client that is idle in a transaction.'),
+  queryTimeoutMs: longMilliseconds.default(0).describe('A statement that takes longer than this, including waiting, is cancelled; 0 means never.'),
   drainTimeoutMs: milliseconds.default(10_000).describe('How long a proxy service that is stopping waits for open transactions to end.'),
 });
 
@@ -213,7 +213,7 @@ const standby = z.strictObject({
   of: z
     .string('must be a connection string')
     .superRefine((text, context) => {
-      const result = parseSource(text);
+      const result = parseSourceConninfo(text);
       if (!result.ok) context.addIssue({ code: 'custom', message: result.why });
     })
     .nullable()
@@ -273,13 +273,13 @@ const schema = z.strictObject({
   httpHost: host.default('127.0.0.1').describe('Address on which the HTTP API listens.'),
   httpPort: port.default(8008).describe('Port of the HTTP API. If the default port is in use, the next free one is taken.'),
   memberPort: port.default(5433).describe('First port for the PostgreSQL servers. Each member takes the next free one.'),
-  replicas: whole(REPLICAS_MIN, REPLICAS_MAX).default(2).describe('How many replicas a new cluster has.'),
+  replicas: integerBetween(REPLICAS_MIN, REPLICAS_MAX).default(2).describe('How many replicas a new cluster has.'),
   provider: oneOf(['embedded', 'system', 'conda'])
     .default('embedded')
     .describe(
       'Where the programs of PostgreSQL come from: this package, your system, or conda-forge (installed once, by micromamba, mamba or conda).',
     ),
-  postgresMajor: whole(14, 19)
+  postgresMajor: integerBetween(14, 19)
     .nullable()
     .default(null)
     .describe(
@@ -292,7 +292,7 @@ const schema = z.strictObject({
   durability: oneOf(['quorum', 'async'])
     .default('quorum')
     .describe('quorum: a commit waits until replicas have it. async: it does not wait, and a failover can lose the last writes.'),
-  acks: whole(1, REPLICAS_MAX).default(1).describe('With quorum: how many replicas must have a commit before it is acknowledged.'),
+  acks: integerBetween(1, REPLICAS_MAX).default(1).describe('With quorum: how many replicas must have a commit before it is acknowledged.'),
   whenAlone: oneOf(['continue', 'block'])
     .default('continue')
     .describe('What happens to writes when no replica is left: continue without protection, or block.'),
@@ -328,12 +328,12 @@ export type SettingsResult =
 /** Validates a configuration from a file, the environment or flags, and fills in the defaults. Issues name their setting with a dotted key such as `failover.leaseMs`. */
 export function parseSettings(value: unknown): SettingsResult {
   const result = schema.safeParse(value);
-  if (result.success) return inconsistent(result.data) ?? { ok: true, settings: result.data };
-  return { ok: false, issues: result.error.issues.flatMap(issuesOf) };
+  if (result.success) return checkSettingsConsistency(result.data) ?? { ok: true, settings: result.data };
+  return { ok: false, issues: result.error.issues.flatMap(toSettingsIssues) };
 }
 
 /** Checks for values that are valid individually but conflict with each other. Returns null if there are none. */
-function inconsistent(settings: Settings): SettingsResult | null {
+function checkSettingsConsistency(settings: Settings): SettingsResult | null {
   const issue = (key: string, why: string): SettingsResult => ({ ok: false, issues: [{ kind: 'bad-value', key, why }] });
   if (settings.acks > settings.replicas) {
     return issue('acks', `must not be more than the number of replicas (${settings.replicas})`);
@@ -349,7 +349,7 @@ function inconsistent(settings: Settings): SettingsResult | null {
   return null;
 }
 
-function issuesOf(issue: z.core.$ZodIssue): readonly SettingsIssue[] {
+function toSettingsIssues(issue: z.core.$ZodIssue): readonly SettingsIssue[] {
   const at = issue.path.map(String);
   if (issue.code !== 'unrecognized_keys') return [{ kind: 'bad-value', key: at.join('.'), why: issue.message }];
   return issue.keys.map(key => ({ kind: 'unknown-key', key: [...at, key].join('.') }));

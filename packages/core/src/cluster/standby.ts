@@ -27,7 +27,7 @@ export interface SourceSpec {
 }
 
 /** Marks a cluster as the standby of another cluster. It accepts no writes until it is promoted. */
-export interface StandbyOf {
+export interface StandbyClusterSpec {
   readonly source: SourceSpec;
   /** When the cluster became a standby. Wall-clock time, for display only. */
   readonly sinceMs: number;
@@ -36,33 +36,33 @@ export interface StandbyOf {
 /** The maximum number of hosts in a source's connection string. */
 export const SOURCE_HOSTS_MAX = 16;
 
-export type SourceResult = { readonly ok: true; readonly source: SourceSpec } | { readonly ok: false; readonly why: string };
+export type ParseSourceResult = { readonly ok: true; readonly source: SourceSpec } | { readonly ok: false; readonly why: string };
 
 const TLS_MODES: readonly string[] = ['disable', 'require', 'verify-ca', 'verify-full'] satisfies readonly SourceTls['mode'][];
-const KEYS: readonly string[] = ['host', 'port', 'user', 'sslmode', 'sslrootcert', 'sslcert', 'sslkey'];
+const ALLOWED_KEYS: readonly string[] = ['host', 'port', 'user', 'sslmode', 'sslrootcert', 'sslcert', 'sslkey'];
 
 /** Parses a libpq connection string such as `host=10.1.0.1,10.1.0.2 port=5433 sslmode=verify-full sslrootcert=/etc/ca.crt`. Only the address, user and TLS options are supported. Any other option is rejected rather than silently ignored. */
-export function parseSource(text: string): SourceResult {
-  const refused = (why: string): SourceResult => ({ ok: false, why });
-  const options = optionsOf(text);
-  if (options === null) return refused('must be a connection string such as "host=10.1.0.1,10.1.0.2 port=5433"');
-  if (options.has('password')) return refused('must not hold a password: name a file with standby.passwordFile');
-  const unknown = [...options.keys()].find(key => !KEYS.includes(key));
-  if (unknown !== undefined) return refused(`must not set ${unknown}; it may set ${KEYS.join(', ')}`);
-  const hosts = hostsOf(options.get('host') ?? '', options.get('port') ?? '5432');
-  if (typeof hosts === 'string') return refused(hosts);
+export function parseSourceConninfo(text: string): ParseSourceResult {
+  const failure = (why: string): ParseSourceResult => ({ ok: false, why });
+  const options = parseConninfoOptions(text);
+  if (options === null) return failure('must be a connection string such as "host=10.1.0.1,10.1.0.2 port=5433"');
+  if (options.has('password')) return failure('must not hold a password: name a file with standby.passwordFile');
+  const unknown = [...options.keys()].find(key => !ALLOWED_KEYS.includes(key));
+  if (unknown !== undefined) return failure(`must not set ${unknown}; it may set ${ALLOWED_KEYS.join(', ')}`);
+  const hosts = parseHosts(options.get('host') ?? '', options.get('port') ?? '5432');
+  if (typeof hosts === 'string') return failure(hosts);
   const mode = options.get('sslmode') ?? null;
-  if (mode !== null && !TLS_MODES.includes(mode)) return refused(`sslmode must be one of ${TLS_MODES.join(', ')}`);
+  if (mode !== null && !TLS_MODES.includes(mode)) return failure(`sslmode must be one of ${TLS_MODES.join(', ')}`);
   const files = { rootCert: options.get('sslrootcert') ?? null, cert: options.get('sslcert') ?? null, key: options.get('sslkey') ?? null };
-  if (mode === null && Object.values(files).some(file => file !== null)) return refused('must say sslmode beside certificates');
-  if ((mode === 'verify-ca' || mode === 'verify-full') && files.rootCert === null) return refused(`must name sslrootcert for ${mode}`);
-  if ((files.cert === null) !== (files.key === null)) return refused('must name both sslcert and sslkey, or neither');
+  if (mode === null && Object.values(files).some(file => file !== null)) return failure('must say sslmode beside certificates');
+  if ((mode === 'verify-ca' || mode === 'verify-full') && files.rootCert === null) return failure(`must name sslrootcert for ${mode}`);
+  if ((files.cert === null) !== (files.key === null)) return failure('must name both sslcert and sslkey, or neither');
   const tls = mode === null ? null : { mode: mode as SourceTls['mode'], ...files };
   return { ok: true, source: { hosts, user: options.get('user') || null, tls } };
 }
 
 /** Parses `key=value` pairs with libpq's quoting rules. Returns null if the text has another form. */
-function optionsOf(text: string): Map<string, string> | null {
+function parseConninfoOptions(text: string): Map<string, string> | null {
   const options = new Map<string, string>();
   const rest = text.replace(/\s*(\w+)\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|[^\s\\'])*))(?=\s|$)/gsy, (_all, key: string, quoted, plain) => {
     options.set(key, ((quoted ?? plain ?? '') as string).replace(/\\(.)/gs, '$1'));
@@ -71,7 +71,7 @@ function optionsOf(text: string): Map<string, string> | null {
   return rest.trim() === '' && options.size > 0 ? options : null;
 }
 
-function hostsOf(hostList: string, portList: string): readonly SourceAddress[] | string {
+function parseHosts(hostList: string, portList: string): readonly SourceAddress[] | string {
   const names = hostList.split(',').map(name => name.trim());
   const ports = portList.split(',').map(port => port.trim());
   if (names.some(name => name === '' || name.length > 253 || name.startsWith('/'))) return 'must name one host or more, parted by commas';
@@ -79,17 +79,17 @@ function hostsOf(hostList: string, portList: string): readonly SourceAddress[] |
   if (ports.length !== 1 && ports.length !== names.length) return 'must name one port, or as many as hosts';
   if (ports.some(port => !/^\d{1,5}$/.test(port) || Number(port) < 1 || Number(port) > 65_535)) return 'must name ports from 1 to 65535';
   const hosts = names.map((host, i) => ({ host, port: Number(ports.length === 1 ? ports[0] : ports[i]) }));
-  return new Set(hosts.map(addressText)).size < hosts.length ? 'must not name a server twice' : hosts;
+  return new Set(hosts.map(formatSourceAddress)).size < hosts.length ? 'must not name a server twice' : hosts;
 }
 
 /** Formats an address as `host:port`, with brackets around an IPv6 address. */
-export function addressText({ host, port }: SourceAddress): string {
+export function formatSourceAddress({ host, port }: SourceAddress): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
 }
 
 /** Formats the source's hosts for display: `10.1.0.1:5433, 10.1.0.2:5433`. */
-export function sourceText({ hosts }: Pick<SourceSpec, 'hosts'>): string {
-  return hosts.map(addressText).join(', ');
+export function formatSourceHosts({ hosts }: Pick<SourceSpec, 'hosts'>): string {
+  return hosts.map(formatSourceAddress).join(', ');
 }
 
 /** Returns the name of the physical slot that a standby cluster keeps on each server of its source. The prefix differs from that of member slots, because the source drops member slots that it does not recognize. */

@@ -4,30 +4,30 @@ import * as z from 'zod';
 import { APPLY_DELAY_MS_MAX } from './member.ts';
 import type { AckRule } from './rule.ts';
 import { SOURCE_HOSTS_MAX } from './standby.ts';
-import { type ClusterState, HISTORY_LIMIT, type Intent, type Trigger } from './state.ts';
+import { type ClusterState, MAX_TERM_HISTORY, type OperatorIntent, type ElectionTrigger } from './state.ts';
 
 const term = z.number().int().positive();
 const memberId = z.string().regex(/^[a-z][a-z0-9]{0,15}$/);
 
-const KNOWN_INTENTS: ReadonlySet<string> = new Set(['switchover', 'failover', 'restart'] satisfies readonly Intent['kind'][]);
+const KNOWN_INTENTS: ReadonlySet<string> = new Set(['switchover', 'failover', 'restart'] satisfies readonly OperatorIntent['kind'][]);
 
 const ackRule = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
 /** If `acks` exceeded the size of the cohort, no commit could be acknowledged and any set of voters could elect a primary. */
-const isPossible = ({ primary, cohort, acks }: AckRule): boolean => !cohort.includes(primary) && acks <= cohort.length;
-const IMPOSSIBLE = 'the cohort holds the primary, or fewer members than must acknowledge';
+const isValidAckRule = ({ primary, cohort, acks }: AckRule): boolean => !cohort.includes(primary) && acks <= cohort.length;
+const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';
 
 /** Accepts any trigger. It is only displayed, and a newer release may have added values. */
 const trigger = z
   .string()
   .min(1)
-  .transform(text => text as Trigger);
+  .transform(text => text as ElectionTrigger);
 
 /** An intent of an unknown kind is kept for a member whose release supports it. */
 const unknownIntent = z
   .looseObject({ kind: z.string(), id: z.string(), fromTerm: term, atMs: z.number() })
   .refine(({ kind }) => !KNOWN_INTENTS.has(kind), 'an order of a known kind with wrong contents')
-  .transform(intent => intent as unknown as Intent);
+  .transform(intent => intent as unknown as OperatorIntent);
 
 const tlsFile = z.string().nullable();
 const standby = z.looseObject({
@@ -61,9 +61,9 @@ const schema = z.looseObject({
       ...ackRule,
       timeline: term,
       established: z.boolean(),
-      before: z.array(z.looseObject(ackRule).refine(isPossible, IMPOSSIBLE)),
+      before: z.array(z.looseObject(ackRule).refine(isValidAckRule, INVALID_RULE_MESSAGE)),
     })
-    .refine(isPossible, IMPOSSIBLE)
+    .refine(isValidAckRule, INVALID_RULE_MESSAGE)
     .nullable(),
   members: z
     .record(
@@ -135,7 +135,7 @@ const schema = z.looseObject({
         lostBytes: z.number(),
       }),
     )
-    .max(HISTORY_LIMIT),
+    .max(MAX_TERM_HISTORY),
 });
 
 /**

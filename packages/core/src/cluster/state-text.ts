@@ -2,13 +2,13 @@
 
 import { formatLsn, parseLsn } from './lsn.ts';
 
-const LSN_MARK = 'lsn:';
+const LSN_PREFIX = 'lsn:';
 /** Escapes an ordinary string that happens to start with one of the two prefixes. */
-const TEXT_MARK = 'text:';
+const ESCAPE_PREFIX = 'text:';
 
 /** Serializes plain data as JSON. Every bigint is treated as an LSN. */
 export function encodeState(value: unknown): string {
-  return JSON.stringify(value, (_key, v: unknown) => marked(v), 2);
+  return JSON.stringify(value, (_key, v: unknown) => encodeValue(v), 2);
 }
 
 /**
@@ -17,17 +17,17 @@ export function encodeState(value: unknown): string {
  * @throws SyntaxError or RangeError if the text is malformed.
  */
 export function decodeState(text: string): unknown {
-  return JSON.parse(text, (_key, v: unknown) => unmarked(v));
+  return JSON.parse(text, (_key, v: unknown) => decodeValue(v));
 }
 
-function marked(value: unknown): unknown {
-  if (typeof value === 'bigint') return `${LSN_MARK}${formatLsn(value)}`;
+function encodeValue(value: unknown): unknown {
+  if (typeof value === 'bigint') return `${LSN_PREFIX}${formatLsn(value)}`;
   if (typeof value !== 'string') return value;
-  return value.startsWith(LSN_MARK) || value.startsWith(TEXT_MARK) ? `${TEXT_MARK}${value}` : value;
+  return value.startsWith(LSN_PREFIX) || value.startsWith(ESCAPE_PREFIX) ? `${ESCAPE_PREFIX}${value}` : value;
 }
 
-function unmarked(value: unknown): unknown {
+function decodeValue(value: unknown): unknown {
   if (typeof value !== 'string') return value;
-  if (value.startsWith(LSN_MARK)) return parseLsn(value.slice(LSN_MARK.length));
-  return value.startsWith(TEXT_MARK) ? value.slice(TEXT_MARK.length) : value;
+  if (value.startsWith(LSN_PREFIX)) return parseLsn(value.slice(LSN_PREFIX.length));
+  return value.startsWith(ESCAPE_PREFIX) ? value.slice(ESCAPE_PREFIX.length) : value;
 }

@@ -2,12 +2,12 @@
 
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
-import type { Rule } from './rule.ts';
+import type { ReplicationRule } from './rule.ts';
 import type { ServerReport } from './server-report.ts';
-import type { SourceReport, StandbyOf } from './standby.ts';
+import type { SourceReport, StandbyClusterSpec } from './standby.ts';
 
 /** The reasons for which a new term can start. */
-export const TRIGGERS = [
+export const ELECTION_TRIGGERS = [
   'bootstrap',
   'primary-exited',
   'primary-unresponsive',
@@ -23,20 +23,20 @@ export const TRIGGERS = [
   'promotion',
   'demotion',
 ] as const;
-export type Trigger = (typeof TRIGGERS)[number];
+export type ElectionTrigger = (typeof ELECTION_TRIGGERS)[number];
 
 /** The highest term that any member has proposed. If it is above `rule.term`, an election is in progress. */
-export interface Proposal {
+export interface TermProposal {
   readonly term: number;
   readonly by: MemberId;
-  readonly trigger: Trigger;
+  readonly trigger: ElectionTrigger;
   /** The proposer's wall-clock time. For display only, as is `noticedMs`: how long the proposer had seen the failure. */
   readonly atMs: number;
   readonly noticedMs: number;
 }
 
 /** A pending operator request. The state holds at most one at a time. */
-export type Intent =
+export type OperatorIntent =
   | { readonly kind: 'switchover'; readonly id: string; readonly to: MemberId | null; readonly fromTerm: number; readonly atMs: number }
   | {
       readonly kind: 'failover';
@@ -61,7 +61,7 @@ export interface TermRecord {
   readonly term: number;
   readonly primary: MemberId;
   readonly timeline: number;
-  readonly trigger: Trigger;
+  readonly trigger: ElectionTrigger;
   readonly reason: string;
   /** How long failure detection took. The timestamps below mark the later phases; each is null until its phase is reached. */
   readonly detectMs: number | null;
@@ -74,7 +74,7 @@ export interface TermRecord {
 }
 
 /** The maximum number of term records that are kept. */
-export const HISTORY_LIMIT = 100;
+export const MAX_TERM_HISTORY = 100;
 
 /** The cluster's shared state. The store keeps it as a single document with one revision, and replaces it only by compare-and-swap. */
 export interface ClusterState {
@@ -82,17 +82,17 @@ export interface ClusterState {
   readonly name: string;
   /** PostgreSQL's system identifier in decimal, or null until the first member is initialized. */
   readonly systemId: string | null;
-  readonly proposal: Proposal | null;
+  readonly proposal: TermProposal | null;
   /** Set in a standby cluster, where `rule.primary` is the standby leader and no member accepts writes. Absent or null in an ordinary cluster. */
-  readonly standby?: StandbyOf | null | undefined;
-  readonly rule: Rule | null;
+  readonly standby?: StandbyClusterSpec | null | undefined;
+  readonly rule: ReplicationRule | null;
   readonly members: Readonly<Record<MemberId, MemberSpec>>;
-  readonly intent: Intent | null;
+  readonly intent: OperatorIntent | null;
   /** Present during a rolling restart of all members: the start time of each postmaster that is to be replaced. */
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
   readonly paused: { readonly atMs: number } | null;
   /** Present once an operator has released the cluster from Understudy's management. */
-  readonly released?: Release | undefined;
+  readonly released?: ClusterRelease | undefined;
   readonly durability: Durability;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
@@ -115,7 +115,7 @@ export interface ArchiveSpec {
 }
 
 /** The progress of a release, in which each member turns its server into an unmanaged PostgreSQL server. `done` lists the members that have finished. */
-export interface Release {
+export interface ClusterRelease {
   readonly atMs: number;
   readonly done: readonly MemberId[];
 }
@@ -142,7 +142,7 @@ export interface MemberReport {
   /** System identifier of the member's data directory, in decimal. */
   readonly systemId: string | null;
   readonly server: ServerReport;
-  readonly operation: Operation | null;
+  readonly operation: MemberOperation | null;
   readonly postmasterPid: number | null;
   readonly serverVersion: number | null;
   /** Start time of the postmaster by the server's wall clock, which identifies one run of the server. This field and the following ones are absent in reports from older releases. */
@@ -157,7 +157,7 @@ export interface MemberReport {
   /** On a promoted primary: the lowest transaction ID (xid8, in decimal) for which it had received no commit at promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs, pg_xact_status() on this server gives the outcome. Null or absent if unknown. */
   readonly xidBoundary?: string | null;
   /** Set on a primary that was restarted as the primary. Null or absent if it was not, or if that is unknown. */
-  readonly restart?: Restart | null;
+  readonly restart?: PrimaryRestart | null;
   /** The term in which this primary has confirmed, since its postmaster started, that `acks` cohort members flushed all of its earlier WAL. From then on, its earlier commits cannot be lost. */
   readonly openTerm: number | null;
   /** In a standby cluster, the member's observation of the source. */
@@ -165,7 +165,7 @@ export interface MemberReport {
   /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
   /** Problems that the agent found on its server, as alarm codes with PostgreSQL's message. Absent if there are none. */
-  readonly findings?: readonly Finding[];
+  readonly findings?: readonly ServerProblem[];
   /** Set if the member's data is known to be corrupt. It receives no reads and is cloned again. */
   readonly isDamaged?: true;
   /** Set if the agent believes that the cluster is paused, and so would not fence a primary whose lease expires. */
@@ -173,7 +173,7 @@ export interface MemberReport {
   /** How long the member's disk has been full; absent if it has free space. The server keeps running, and only operations that need space fail. */
   readonly diskFullForMs?: number;
   /** The results of a replica's probes of the other members. Null or absent unless this or another replica has lost contact with the primary. */
-  readonly sight?: Sight | null;
+  readonly sight?: PeerReachability | null;
   /** How long the member had received no response from the store when it sent this report. */
   readonly unansweredMs?: number;
   /** Set in idle mode: unless something happens, the next report comes this much later than a normal heartbeat. */
@@ -181,7 +181,7 @@ export interface MemberReport {
 }
 
 /** Describes a primary that exited and was restarted as the primary. Its unflushed WAL is lost, and the transaction IDs in that WAL are assigned again. */
-export interface Restart {
+export interface PrimaryRestart {
   /** The `startedAtMs` of the postmaster that exited. */
   readonly before: number;
   /** The lowest transaction ID (xid8, in decimal) that the server had no record of after the restart. */
@@ -189,13 +189,13 @@ export interface Restart {
 }
 
 /** A problem that an agent found on its server: an alarm code, and PostgreSQL's message. */
-export interface Finding {
+export interface ServerProblem {
   readonly code: string;
   readonly words: string;
 }
 
 /** The results of a replica's attempts to connect to the other members' servers. A member with mixed results appears in none of the lists. */
-export interface Sight {
+export interface PeerReachability {
   /** Time since the last message from this term's primary, on the monotonic clock. */
   readonly silentMs: number;
   /** Members whose server accepted a connection. */
@@ -214,6 +214,6 @@ export interface StandbyLimits {
 }
 
 /** A long-running operation of a member's agent. While it runs, `decide` requests only promises and fencing. */
-export type Operation =
+export type MemberOperation =
   | { readonly kind: 'initdb' | 'starting' | 'promoting' | 'rewinding' | 'stopping' | 'reconfiguring' }
   | { readonly kind: 'cloning'; readonly bytesDone: number; readonly bytesTotal: number | null };

@@ -9,7 +9,7 @@ export interface VersionedState {
   readonly state: ClusterState;
 }
 
-export type ChangeResult =
+export type CompareAndSwapResult =
   | { readonly kind: 'done'; readonly now: VersionedState }
   | { readonly kind: 'conflict'; readonly now: VersionedState };
 
@@ -30,7 +30,7 @@ export interface Store {
   /** Returns the newest state (a linearizable read). */
   read(): Promise<VersionedState>;
   /** Replaces the state if it still has `expectedRevision`. The change is durable before the promise resolves. */
-  change(expectedRevision: number, next: ClusterState): Promise<ChangeResult>;
+  change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult>;
   /** Publishes a member's report and renews its lease. Resolves when the store has the report. */
   report(report: MemberReport): Promise<void>;
   /** Calls the listener with the current state and reports, and then with every change. Returns a function that stops watching. */

@@ -1,7 +1,7 @@
 // Short definitions of technical terms, which the tour and the dashboard show next to a term's first use.
 
 /** Definitions of the terms used in the status, the tour and the dashboard. docs/glossary.md has more detail. */
-export const WORDS = {
+export const GLOSSARY = {
   primary: 'The server that takes all writes.',
   replica: 'A server that copies the primary and answers reads.',
   router: 'The one address of the cluster. It sends each statement to the right server.',
@@ -14,24 +14,24 @@ export const WORDS = {
   failover: 'A replica becomes the primary because the old one is gone.',
 } as const;
 
-export type Word = keyof typeof WORDS;
+export type GlossaryKey = keyof typeof GLOSSARY;
 
-export interface TextPart {
+export interface GlossaryTextPart {
   readonly text: string;
   /** The glossary term that this part consists of, or null for plain text. */
-  readonly word: Word | null;
+  readonly word: GlossaryKey | null;
 }
 
-const FINDER = new RegExp(`\\b(${Object.keys(WORDS).join('|')})s?\\b`);
+const TERM_PATTERN = new RegExp(`\\b(${Object.keys(GLOSSARY).join('|')})s?\\b`);
 
 /** Splits a text at the first occurrence of each glossary term, so that the caller can attach the definition there. */
-export function explained(text: string, known: ReadonlySet<Word> = new Set()): readonly TextPart[] {
-  const parts: TextPart[] = [];
-  const seen = new Set(known);
+export function splitAtGlossaryTerms(text: string, alreadyExplained: ReadonlySet<GlossaryKey> = new Set()): readonly GlossaryTextPart[] {
+  const parts: GlossaryTextPart[] = [];
+  const seen = new Set(alreadyExplained);
   let plain = '';
   let rest = text;
-  for (let match = FINDER.exec(rest); match !== null; match = FINDER.exec(rest)) {
-    const word = match[1] as Word;
+  for (let match = TERM_PATTERN.exec(rest); match !== null; match = TERM_PATTERN.exec(rest)) {
+    const word = match[1] as GlossaryKey;
     const [found] = match;
     plain += rest.slice(0, match.index);
     rest = rest.slice(match.index + found.length);

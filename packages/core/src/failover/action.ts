@@ -3,7 +3,7 @@
 import type { ClusterState, Lsn, MemberId, SourceSpec, WalPosition } from '../cluster/index.ts';
 
 /** An action for the agent to execute. Every action is idempotent, and safe to interrupt at any point. */
-export type Action =
+export type AgentAction =
   /** Replace the cluster state by compare-and-swap. A conflict is not an error: the agent decides again from the newer state. */
   | { readonly kind: 'change-store'; readonly next: ClusterState }
   /** Persist the promise with fsync. The promise counts as a vote only once the server is also isolated. */
@@ -35,7 +35,7 @@ export type Action =
   /** Kill the postmaster and all its children with SIGKILL. */
   | { readonly kind: 'fence' }
   /** Shut the server down cleanly, and fence it if that exceeds the timeout. */
-  | { readonly kind: 'shutdown'; readonly deadlineMs: number }
+  | { readonly kind: 'shutdown'; readonly timeoutMs: number }
   /** Save the diverged WAL after `fromLsn`, then rewind if that is safe, or else clone again. */
   | {
       readonly kind: 'rejoin';
@@ -85,7 +85,7 @@ export type Action =
 
 /** An action, with a reason for the operator and the inputs that led to it. Together they form an entry in the event log. */
 export interface Decision {
-  readonly action: Action;
+  readonly action: AgentAction;
   readonly reason: string;
   readonly inputs: Readonly<Record<string, string | number | boolean | null>>;
 }

@@ -1,6 +1,6 @@
 // The catalog of alarms: conditions that Understudy cannot resolve by itself, or that an operator should know about.
 
-import { decision } from './facts.ts';
+import { createDecision } from './facts.ts';
 import type { Decision } from './action.ts';
 
 /** The text of an alarm: the problem, and what the operator should do about it. */
@@ -32,10 +32,10 @@ export type AlarmCode =
   | 'source-silent'
   | 'standby-leader-missing'
   | 'store-unheard'
-  | FindingCode;
+  | ServerProblemCode;
 
 /** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
-export type FindingCode =
+export type ServerProblemCode =
   | 'login-refused'
   | 'own-objects-lost'
   | 'replica-damaged'
@@ -165,6 +165,6 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
 };
 
 /** Returns the decision to raise an alarm. */
-export function alarm(code: AlarmCode, inputs: Decision['inputs'] = {}): Decision {
-  return decision({ kind: 'alarm', code }, `${ALARMS[code].sentence} ${ALARMS[code].remedy}`, inputs);
+export function raiseAlarm(code: AlarmCode, inputs: Decision['inputs'] = {}): Decision {
+  return createDecision({ kind: 'alarm', code }, `${ALARMS[code].sentence} ${ALARMS[code].remedy}`, inputs);
 }

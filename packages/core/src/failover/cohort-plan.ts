@@ -17,20 +17,20 @@ export type CohortStep =
  *
  * PostgreSQL's cohort must be a subset of the store's, even if a higher `acks` would compensate for an extra member. During a reload each walsender has either the old or the new names, and one with a new, lower count may count an extra member whose walsender still has the old names (SyncRepGetCandidateStandbys in syncrep.c uses each walsender's own priority, but the count of the walsender that releases the waiters).
  */
-export function covers(store: AckSet, postgres: AckSet): boolean {
+export function coversAckSet(store: AckSet, postgres: AckSet): boolean {
   if (store.acks === 0) return true;
   return postgres.acks >= store.acks && postgres.cohort.every(id => store.cohort.includes(id));
 }
 
 /** Returns true if every election quorum of `to` contains an election quorum of `from`. The store can then be changed without a barrier, because elections still see every earlier acknowledged commit. */
-export function widensElection(from: AckSet, to: AckSet): boolean {
+export function widensElectionQuorum(from: AckSet, to: AckSet): boolean {
   if (to.acks === 0) return true;
   if (from.acks === 0) return false;
   const dropped = from.cohort.filter(id => !to.cohort.includes(id)).length;
   return from.acks - to.acks >= dropped;
 }
 
-export function sameSet(a: AckSet, b: AckSet): boolean {
+export function isSameAckSet(a: AckSet, b: AckSet): boolean {
   return a.acks === b.acks && a.cohort.length === b.cohort.length && a.cohort.every(id => b.cohort.includes(id));
 }
 
@@ -40,10 +40,10 @@ export function sameSet(a: AckSet, b: AckSet): boolean {
  * A step with `barrier` must wait until `acks` members of PostgreSQL's cohort have flushed the LSN at which the current names took effect.
  */
 export function nextCohortStep(store: AckSet, postgres: AckSet, target: AckSet): CohortStep {
-  if (sameSet(store, target)) return sameSet(postgres, target) ? { kind: 'done' } : { kind: 'postgres', set: target };
-  if (widensElection(store, target) && covers(target, postgres)) return { kind: 'store', set: target, barrier: false };
-  if (sameSet(postgres, target)) return { kind: 'store', set: target, barrier: true };
-  if (covers(store, target)) return { kind: 'postgres', set: target };
+  if (isSameAckSet(store, target)) return isSameAckSet(postgres, target) ? { kind: 'done' } : { kind: 'postgres', set: target };
+  if (widensElectionQuorum(store, target) && coversAckSet(target, postgres)) return { kind: 'store', set: target, barrier: false };
+  if (isSameAckSet(postgres, target)) return { kind: 'store', set: target, barrier: true };
+  if (coversAckSet(store, target)) return { kind: 'postgres', set: target };
   const cohort = [...new Set([...store.cohort, ...target.cohort])].sort();
   return { kind: 'store', set: { cohort, acks: Math.min(store.acks, target.acks) }, barrier: false };
 }

@@ -1,48 +1,48 @@
 // The entry point of the failover logic, comparable to Patroni's HA loop. `decide` keeps no state between calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
 
-import type { Rule } from '../cluster/index.ts';
+import type { ReplicationRule } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
-import { alarm } from './alarms.ts';
-import { bootstrap } from './bootstrap.ts';
-import { takePartInElection } from './elect.ts';
-import { decision, electionUnderWay, isForeign, isLive, leadingServer, selfReport } from './facts.ts';
-import { follow } from './follow.ts';
-import { dropIntent, failover } from './intents.ts';
-import { lead } from './lead.ts';
-import { obligations } from './obligations.ts';
-import { release } from './release.ts';
-import { serveReplicaRestart } from './restart-order.ts';
-import { becomePrimary, leadWithoutRoom } from './restart.ts';
-import { keepSlots } from './slots.ts';
-import { restartWithMore } from './standby-needs.ts';
+import { raiseAlarm } from './alarms.ts';
+import { bootstrapCluster } from './bootstrap.ts';
+import { participateInElection } from './elect.ts';
+import { createDecision, isElectionInProgress, hasForeignSystemId, isMemberLive, getActivePrimary, getOwnReport } from './facts.ts';
+import { followPrimary } from './follow.ts';
+import { dropIntent, handleFailoverIntent } from './intents.ts';
+import { runAsPrimary } from './lead.ts';
+import { decidePromiseAndFence } from './obligations.ts';
+import { decideRelease } from './release.ts';
+import { handleRestartOnReplica } from './restart-order.ts';
+import { becomePrimary, handlePrimaryDiskFull } from './restart.ts';
+import { reconcileSlots } from './slots.ts';
+import { restartForHotStandbyLimits } from './standby-needs.ts';
 import { bootstrapStandby } from './standby/bootstrap.ts';
 import { decideStandby } from './standby/decide.ts';
-import { watchPrimary } from './triggers.ts';
-import type { View } from './view.ts';
+import { monitorPrimary } from './triggers.ts';
+import type { AgentView } from './view.ts';
 
 /**
  * Returns what this member should do next, as a pure function of the view and the monotonic clock.
  *
  * The agent executes the first decision that is not already in progress, observes the result, and calls `decide` again. Alarms are not executed; they stay active for as long as they are returned. Every agent decides independently, and compare-and-swap in the store resolves any races between them.
  */
-export function decide(view: View, nowMs: number): readonly Decision[] {
-  const report = selfReport(view);
+export function decide(view: AgentView, nowMs: number): readonly Decision[] {
+  const report = getOwnReport(view);
   if (report === null) return [];
-  if (isForeign(view.state, report)) return [alarm('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
-  if (view.state.released !== undefined) return release(view, view.state.released);
-  if (view.state.paused !== null) return paused(view);
-  if (view.state.members[view.self] === undefined) return leave(view, 'It is not a member of this cluster.');
+  if (hasForeignSystemId(view.state, report)) return [raiseAlarm('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
+  if (view.state.released !== undefined) return decideRelease(view, view.state.released);
+  if (view.state.paused !== null) return decideWhilePaused(view);
+  if (view.state.members[view.self] === undefined) return leaveCluster(view, 'It is not a member of this cluster.');
   const rule = view.state.rule;
   const isStandby = view.state.standby != null;
-  if (rule === null) return view.local.busy ? [] : isStandby ? bootstrapStandby(view, nowMs) : bootstrap(view, nowMs);
-  const restart = restartWithMore(view, nowMs);
+  if (rule === null) return view.local.busy ? [] : isStandby ? bootstrapStandby(view, nowMs) : bootstrapCluster(view, nowMs);
+  const restart = restartForHotStandbyLimits(view, nowMs);
   if (isStandby) return restart.length > 0 ? restart : decideStandby(view, rule, nowMs);
-  const duties = obligations(view, nowMs);
-  if (view.local.busy) return duties;
-  if (restart.length > 0) return [...duties, ...restart];
-  if (electionUnderWay(view.state)) return [...duties, ...takePartInElection(view, rule, nowMs)];
-  if (duties.length > 0) return duties;
-  return rule.primary === view.self ? asPrimary(view, rule, nowMs) : asReplica(view, rule, nowMs);
+  const safetyActions = decidePromiseAndFence(view, nowMs);
+  if (view.local.busy) return safetyActions;
+  if (restart.length > 0) return [...safetyActions, ...restart];
+  if (isElectionInProgress(view.state)) return [...safetyActions, ...participateInElection(view, rule, nowMs)];
+  if (safetyActions.length > 0) return safetyActions;
+  return rule.primary === view.self ? decideAsPrimary(view, rule, nowMs) : decideAsReplica(view, rule, nowMs);
 }
 
 /**
@@ -50,47 +50,47 @@ export function decide(view: View, nowMs: number): readonly Decision[] {
  *
  * The one exception is a primary of an older term without synchronous standbys. It is fenced to prevent split brain.
  */
-function paused(view: View): readonly Decision[] {
+function decideWhilePaused(view: AgentView): readonly Decision[] {
   const { rule, intent } = view.state;
-  const server = selfReport(view)?.server;
+  const server = getOwnReport(view)?.server;
   if (rule !== null && rule.primary !== view.self && server?.kind === 'primary' && server.synchronousNames === '')
-    return [decision({ kind: 'fence' }, `Member ${rule.primary} leads term ${rule.term}, and this primary has no synchronous replica.`)];
+    return [createDecision({ kind: 'fence' }, `Member ${rule.primary} leads term ${rule.term}, and this primary has no synchronous replica.`)];
   if (intent === null || view.local.busy || rule === null) return [];
   return [dropIntent(view, `The ${intent.kind} is refused: the cluster is paused.`)];
 }
 
-function asPrimary(view: View, rule: Rule, nowMs: number): readonly Decision[] {
-  const report = selfReport(view)!;
-  const server = leadingServer(report, rule);
-  if (server === null) return [...commanded(view, rule, nowMs), ...becomePrimary(view, rule, report.server, nowMs)];
-  const full = leadWithoutRoom(view, rule, nowMs);
-  if (full?.action.kind === 'change-store') return [full];
-  return [...lead(view, rule, server, nowMs), ...keepSlots(view, rule, nowMs), ...(full === null ? [] : [full])];
+function decideAsPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const report = getOwnReport(view)!;
+  const server = getActivePrimary(report, rule);
+  if (server === null) return [...handleRequestedFailover(view, rule, nowMs), ...becomePrimary(view, rule, report.server, nowMs)];
+  const diskFull = handlePrimaryDiskFull(view, rule, nowMs);
+  if (diskFull?.action.kind === 'change-store') return [diskFull];
+  return [...runAsPrimary(view, rule, server, nowMs), ...reconcileSlots(view, rule, nowMs), ...(diskFull === null ? [] : [diskFull])];
 }
 
-function asReplica(view: View, rule: Rule, nowMs: number): readonly Decision[] {
+function decideAsReplica(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const spec = view.state.members[view.self]!;
   if (spec.lifecycle === 'leaving' && rule.established && !rule.cohort.includes(view.self))
-    return leave(view, 'It was asked to leave and no longer counts.');
+    return leaveCluster(view, 'It was asked to leave and no longer counts.');
   return [
-    ...commanded(view, rule, nowMs),
-    ...serveReplicaRestart(view, rule, nowMs),
-    ...watchPrimary(view, rule, nowMs),
-    ...follow(view, rule, nowMs),
-    ...keepSlots(view, rule, nowMs),
+    ...handleRequestedFailover(view, rule, nowMs),
+    ...handleRestartOnReplica(view, rule, nowMs),
+    ...monitorPrimary(view, rule, nowMs),
+    ...followPrimary(view, rule, nowMs),
+    ...reconcileSlots(view, rule, nowMs),
   ];
 }
 
 /** Any member handles a failover that an operator requested, without waiting for the primary's agent. */
-function commanded(view: View, rule: Rule, nowMs: number): readonly Decision[] {
+function handleRequestedFailover(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const { intent } = view.state;
   if (intent === null || intent.kind !== 'failover') return [];
-  if (intent.fromTerm < rule.term && !isLive(view, rule.primary, nowMs)) return [];
-  return failover(view, rule, intent, nowMs);
+  if (intent.fromTerm < rule.term && !isMemberLive(view, rule.primary, nowMs)) return [];
+  return handleFailoverIntent(view, rule, intent, nowMs);
 }
 
-function leave(view: View, reason: string): readonly Decision[] {
-  const kind = selfReport(view)?.server.kind;
+function leaveCluster(view: AgentView, reason: string): readonly Decision[] {
+  const kind = getOwnReport(view)?.server.kind;
   if (view.local.busy || kind === 'absent' || kind === 'stopped') return [];
-  return [decision({ kind: 'leave' }, reason)];
+  return [createDecision({ kind: 'leave' }, reason)];
 }

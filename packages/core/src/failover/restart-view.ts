@@ -1,9 +1,9 @@
 // Condenses the cluster state and the members' reports into a `RestartView`, from which rolling restarts, moves and releases are planned.
 
-import type { ClusterState, MemberId, MemberReport, MemberSpec, Rule } from '../cluster/index.ts';
-import { parseFollowName } from '../cluster/index.ts';
-import { electionUnderWay, isForeign, isHoldingBack, leadingServer, mayLead } from './facts.ts';
-import { isToCount } from './zones.ts';
+import type { ClusterState, MemberId, MemberReport, MemberSpec, ReplicationRule } from '../cluster/index.ts';
+import { parseReplicationName } from '../cluster/index.ts';
+import { isElectionInProgress, hasForeignSystemId, isDelayingReplay, getActivePrimary, canBecomePrimary } from './facts.ts';
+import { shouldBeInCohort } from './zones.ts';
 import type { RestartCandidate, RestartView } from './rolling-restart.ts';
 
 /** Selects the servers that a rolling restart restarts. */
@@ -13,59 +13,59 @@ export type RestartScope =
   /** Servers that run a different minor version from the installed one. */
   | { readonly kind: 'upgrade' }
   /** Specific postmasters, identified by member and start time. */
-  | { readonly kind: 'lives'; readonly startedAtMs: Readonly<Record<MemberId, number>> };
+  | { readonly kind: 'postmasters'; readonly startedAtMs: Readonly<Record<MemberId, number>> };
 
 /** The newest report of each member that has reported recently. */
-export type HeardReports = ReadonlyMap<MemberId, MemberReport>;
+export type LiveReports = ReadonlyMap<MemberId, MemberReport>;
 
 /** Builds the input for `nextRestartStep` from the cluster state and the reports of live members. */
-export function restartViewOf(state: ClusterState, reports: HeardReports, scope: RestartScope): RestartView {
+export function buildRestartView(state: ClusterState, reports: LiveReports, scope: RestartScope): RestartView {
   const { rule } = state;
   const specs = Object.values(state.members).filter(({ lifecycle }) => lifecycle === 'member');
   specs.sort((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1));
-  const openPrimary = rule !== null && isOpen(state, rule, reports.get(rule.primary)) ? rule.primary : null;
+  const writablePrimary = rule !== null && isAcceptingWrites(state, rule, reports.get(rule.primary)) ? rule.primary : null;
   return {
-    primary: openPrimary,
+    primary: writablePrimary,
     acks: rule?.acks ?? 0,
-    protects: state.durability.mode === 'quorum',
-    members: rule === null ? [] : specs.map(spec => candidateOf(state, rule, spec, reports, scope)),
+    usesQuorum: state.durability.mode === 'quorum',
+    members: rule === null ? [] : specs.map(spec => toRestartCandidate(state, rule, spec, reports, scope)),
   };
 }
 
-function isOpen(state: ClusterState, rule: Rule, report: MemberReport | undefined): boolean {
-  return rule.established && !electionUnderWay(state) && report?.openTerm === rule.term && leadingServer(report, rule) !== null;
+function isAcceptingWrites(state: ClusterState, rule: ReplicationRule, report: MemberReport | undefined): boolean {
+  return rule.established && !isElectionInProgress(state) && report?.openTerm === rule.term && getActivePrimary(report, rule) !== null;
 }
 
-function candidateOf(state: ClusterState, rule: Rule, spec: MemberSpec, reports: HeardReports, scope: RestartScope): RestartCandidate {
+function toRestartCandidate(state: ClusterState, rule: ReplicationRule, spec: MemberSpec, reports: LiveReports, scope: RestartScope): RestartCandidate {
   const report = reports.get(spec.id);
-  const detail = report === undefined ? 'not responding' : (unknownOf(scope, report) ?? troubleOf(state, rule, spec, report));
+  const detail = report === undefined ? 'not responding' : (describeMissingData(scope, report) ?? describeHealthProblem(state, rule, spec, report));
   return {
     id: spec.id,
     isDue: report !== undefined && isDue(scope, report),
-    isWell: detail === null,
+    isHealthy: detail === null,
     detail,
     inCohort: rule.cohort.includes(spec.id),
-    mayLead: mayLead(spec),
+    isElectable: canBecomePrimary(spec),
     limits: report?.limits ?? null,
-    knowsLimits: hasReplayedStart(report, reports.get(rule.primary)),
+    hasReplayedPrimaryLimits: hasReplayedPrimaryStart(report, reports.get(rule.primary)),
   };
 }
 
 /** Returns a message if the report lacks the data that shows whether the member needs a restart, otherwise null. */
-function unknownOf(scope: RestartScope, report: MemberReport): string | null {
+function describeMissingData(scope: RestartScope, report: MemberReport): string | null {
   return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
 }
 
 /** Returns a short description of what is wrong with the member, or null if it is healthy. */
-function troubleOf(state: ClusterState, rule: Rule, spec: MemberSpec, report: MemberReport): string | null {
+function describeHealthProblem(state: ClusterState, rule: ReplicationRule, spec: MemberSpec, report: MemberReport): string | null {
   const { server } = report;
-  if (isForeign(state, report)) return 'of another cluster';
+  if (hasForeignSystemId(state, report)) return 'of another cluster';
   if (report.operation !== null && report.operation.kind !== 'reconfiguring') return report.operation.kind;
-  if (spec.id === rule.primary) return isOpen(state, rule, report) ? null : 'not open yet';
+  if (spec.id === rule.primary) return isAcceptingWrites(state, rule, report) ? null : 'not open yet';
   if (server.kind !== 'replica') return server.kind;
-  const follows = server.followsAs === null ? null : parseFollowName(server.followsAs);
-  if (follows?.term !== rule.term || !(server.receiver?.streaming || isHoldingBack(spec, server))) return 'not streaming yet';
-  return rule.cohort.includes(spec.id) || !isToCount(state, rule, spec) ? null : 'not in the cohort yet';
+  const follows = server.followsAs === null ? null : parseReplicationName(server.followsAs);
+  if (follows?.term !== rule.term || !(server.receiver?.streaming || isDelayingReplay(spec, server))) return 'not streaming yet';
+  return rule.cohort.includes(spec.id) || !shouldBeInCohort(state, rule, spec) ? null : 'not in the cohort yet';
 }
 
 function isDue(scope: RestartScope, report: MemberReport): boolean {
@@ -74,7 +74,7 @@ function isDue(scope: RestartScope, report: MemberReport): boolean {
       return (report.pendingRestart ?? []).length > 0;
     case 'upgrade':
       return isOutdated(report);
-    case 'lives':
+    case 'postmasters':
       return scope.startedAtMs[report.id] !== undefined && scope.startedAtMs[report.id] === report.startedAtMs;
     default:
       return scope satisfies never;
@@ -86,24 +86,24 @@ function isOutdated({ serverVersion, installedVersion = null }: MemberReport): b
 }
 
 /** A primary writes its hot standby limits to the WAL at startup, before `openLsn`. A replica is bound by those limits once it has replayed that far. */
-function hasReplayedStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
+function hasReplayedPrimaryStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;
   return openLsn === null || (replica.server.replayLsn !== null && replica.server.replayLsn >= openLsn);
 }
 
 /** Returns the PostgreSQL major version of a server_version_num. */
-export function majorOf(version: number): number {
+export function toMajorVersion(version: number): number {
   return Math.floor(version / 10_000);
 }
 
 /** Returns the first member whose installed binaries have a different major version from its running server, or null if there is none. Such a server could not start again on its data. */
-export function majorDifference(
-  reports: HeardReports,
+export function findMajorVersionMismatch(
+  reports: LiveReports,
 ): { readonly id: MemberId; readonly running: number; readonly installed: number } | null {
   for (const [id, { serverVersion, installedVersion = null }] of reports) {
     if (serverVersion === null || installedVersion === null) continue;
-    const [running, installed] = [majorOf(serverVersion), majorOf(installedVersion)];
+    const [running, installed] = [toMajorVersion(serverVersion), toMajorVersion(installedVersion)];
     if (running !== installed) return { id, running, installed };
   }
   return null;

@@ -1,41 +1,41 @@
 // Handles the case in which the rule names this member as the primary, but its server is not working as one. The server is promoted or restarted, or the term is given up so that a replica can take over.
 
-import type { Rule, ServerReport } from '../cluster/index.ts';
+import type { ReplicationRule, ServerReport } from '../cluster/index.ts';
 import type { Decision } from './action.ts';
-import { type AlarmCode, alarm } from './alarms.ts';
-import { couldReplace, decision, flapBlocked, isFull, isolatedWalEnd, repairDue, selfReport } from './facts.ts';
-import { handOver } from './intents.ts';
-import { leaseHolds } from './obligations.ts';
-import { synchronousNames } from './synchronous-names.ts';
+import { type AlarmCode, raiseAlarm } from './alarms.ts';
+import { canReplacePrimary, createDecision, isInFailoverCooldown, isDiskFull, getIsolatedWalEnd, isRepairDue, getOwnReport } from './facts.ts';
+import { handOverAfterShutdown } from './intents.ts';
+import { isLeaseValid } from './obligations.ts';
+import { formatSynchronousNames } from './synchronous-names.ts';
 import { raiseTerm } from './triggers.ts';
-import type { View } from './view.ts';
+import type { AgentView } from './view.ts';
 
 /** A hung primary that no replica can replace is restarted only after this many hang timeouts, because a restart runs crash recovery and disconnects every client. */
-const PATIENT_TIMEOUTS = 10;
+const LAST_RESORT_HANG_TIMEOUTS = 10;
 
 /** Returns the next step when this member is the rule's primary but its server is not yet, or no longer, running as the primary. */
-export function becomePrimary(view: View, rule: Rule, server: ServerReport, nowMs: number): readonly Decision[] {
+export function becomePrimary(view: AgentView, rule: ReplicationRule, server: ServerReport, nowMs: number): readonly Decision[] {
   switch (server.kind) {
     case 'replica':
       return promoteReplica(view, rule, server, nowMs);
     case 'stopped':
-      return startStopped(view, rule, server, nowMs);
+      return handleStoppedPrimary(view, rule, server, nowMs);
     case 'starting': {
       if (server.closed)
         return [
-          decision({ kind: 'fence' }, `This member leads term ${rule.term}: it accepts no connections, so restart it to stop streaming.`),
+          createDecision({ kind: 'fence' }, `This member leads term ${rule.term}: it accepts no connections, so restart it to stop streaming.`),
         ];
-      const slow = server.sinceMs >= view.config.electionTimeoutMs && couldReplace(view, rule, nowMs);
-      return slow
+      const shouldGiveUpTerm = server.sinceMs >= view.config.electionTimeoutMs && canReplacePrimary(view, rule, nowMs);
+      return shouldGiveUpTerm
         ? [raiseTerm(view, 'primary-exited', server.sinceMs, 'The primary is still recovering, and a replica can take over.')]
         : [];
     }
     case 'absent':
-      return replaceOr(view, rule, nowMs, 0, 'The data directory of the primary is gone.', 'primary-data-missing');
+      return replacePrimaryOrAlarm(view, rule, nowMs, 0, 'The data directory of the primary is gone.', 'primary-data-missing');
     case 'unresponsive':
-      return hung(view, rule, server.forMs, nowMs);
+      return handleHungPrimary(view, rule, server.forMs, nowMs);
     case 'failing':
-      return failing(view, rule, server, nowMs);
+      return handleFailingDisk(view, rule, server, nowMs);
     case 'primary':
       return [];
     default:
@@ -43,30 +43,30 @@ export function becomePrimary(view: View, rule: Rule, server: ServerReport, nowM
   }
 }
 
-function promoteReplica(view: View, rule: Rule, server: Extract<ServerReport, { kind: 'replica' }>, nowMs: number): readonly Decision[] {
+function promoteReplica(view: AgentView, rule: ReplicationRule, server: Extract<ServerReport, { kind: 'replica' }>, nowMs: number): readonly Decision[] {
   if (server.followsAs !== null || server.receiver !== null)
-    return [decision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
-  const end = isolatedWalEnd(server);
-  if (end === null || !leaseHolds(view, rule, nowMs)) return [];
+    return [createDecision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
+  const end = getIsolatedWalEnd(server);
+  if (end === null || !isLeaseValid(view, rule, nowMs)) return [];
   // A second promotion onto the same timeline would create two histories with the same number.
   if (end.timeline >= rule.timeline)
     return [raiseTerm(view, 'primary-exited', 0, `Timeline ${rule.timeline} has been used before; writes can only resume in a new term.`)];
   return [
-    decision(
-      { kind: 'promote', term: rule.term, timeline: rule.timeline, synchronousNames: synchronousNames(rule, rule.term) },
+    createDecision(
+      { kind: 'promote', term: rule.term, timeline: rule.timeline, synchronousNames: formatSynchronousNames(rule, rule.term) },
       `Elected for term ${rule.term}.`,
       { term: rule.term, timeline: rule.timeline, walEnd: end.lsn.toString(), acks: rule.acks },
     ),
   ];
 }
 
-function startStopped(view: View, rule: Rule, server: Extract<ServerReport, { kind: 'stopped' }>, nowMs: number): readonly Decision[] {
+function handleStoppedPrimary(view: AgentView, rule: ReplicationRule, server: Extract<ServerReport, { kind: 'stopped' }>, nowMs: number): readonly Decision[] {
   if (server.timeline !== rule.timeline)
-    return repairDue(view, nowMs) ? [decision({ kind: 'start-isolated' }, `Start as a standby to be promoted for term ${rule.term}.`)] : [];
-  const handedOver = server.crashed ? null : handOver(view, rule, nowMs);
+    return isRepairDue(view, nowMs) ? [createDecision({ kind: 'start-isolated' }, `Start as a standby to be promoted for term ${rule.term}.`)] : [];
+  const handedOver = server.crashed ? null : handOverAfterShutdown(view, rule, nowMs);
   if (handedOver !== null) return [handedOver];
   const { attempts } = view.local.repair;
-  if ((server.crashed || attempts >= 2) && couldReplace(view, rule, nowMs))
+  if ((server.crashed || attempts >= 2) && canReplacePrimary(view, rule, nowMs))
     return [
       raiseTerm(
         view,
@@ -76,14 +76,14 @@ function startStopped(view: View, rule: Rule, server: Extract<ServerReport, { ki
       ),
     ];
   // A server that fails to start on a full disk will start once there is space, so do not raise the alarm that suggests accepting data loss.
-  const alarms = isFull(selfReport(view))
-    ? [alarm('primary-disk-full')]
+  const alarms = isDiskFull(getOwnReport(view))
+    ? [raiseAlarm('primary-disk-full')]
     : attempts >= view.config.repairAttempts
-      ? [alarm('primary-cannot-start', { attempts })]
+      ? [raiseAlarm('primary-cannot-start', { attempts })]
       : [];
-  if (!leaseHolds(view, rule, nowMs) || !repairDue(view, nowMs) || view.local.promisedTerm !== rule.term) return alarms;
-  const names = synchronousNames(rule, rule.term);
-  const start = decision(
+  if (!isLeaseValid(view, rule, nowMs) || !isRepairDue(view, nowMs) || view.local.promisedTerm !== rule.term) return alarms;
+  const names = formatSynchronousNames(rule, rule.term);
+  const start = createDecision(
     { kind: 'start-primary', term: rule.term, synchronousNames: names },
     `Start the primary of term ${rule.term} again: there is no other primary.`,
     { term: rule.term, crashed: server.crashed, attempts },
@@ -91,35 +91,35 @@ function startStopped(view: View, rule: Rule, server: Extract<ServerReport, { ki
   return [start, ...alarms];
 }
 
-function hung(view: View, rule: Rule, forMs: number, nowMs: number): readonly Decision[] {
+function handleHungPrimary(view: AgentView, rule: ReplicationRule, forMs: number, nowMs: number): readonly Decision[] {
   if (forMs < view.config.hangTimeoutMs) return [];
   const reason = `PostgreSQL on the primary has not answered for ${Math.round(forMs)} ms.`;
-  if (couldReplace(view, rule, nowMs)) return [raiseTerm(view, 'primary-unresponsive', forMs, reason)];
-  return forMs >= PATIENT_TIMEOUTS * view.config.hangTimeoutMs
-    ? [decision({ kind: 'fence' }, `${reason} No replica can take over: restart it.`)]
+  if (canReplacePrimary(view, rule, nowMs)) return [raiseTerm(view, 'primary-unresponsive', forMs, reason)];
+  return forMs >= LAST_RESORT_HANG_TIMEOUTS * view.config.hangTimeoutMs
+    ? [createDecision({ kind: 'fence' }, `${reason} No replica can take over: restart it.`)]
     : [];
 }
 
-function failing(view: View, rule: Rule, server: Extract<ServerReport, { kind: 'failing' }>, nowMs: number): readonly Decision[] {
+function handleFailingDisk(view: AgentView, rule: ReplicationRule, server: Extract<ServerReport, { kind: 'failing' }>, nowMs: number): readonly Decision[] {
   if (server.forMs < view.config.hangTimeoutMs) return [];
-  if (flapBlocked(view, nowMs)) return [alarm('primary-failing', { blockedByEarlierFailover: true })];
+  if (isInFailoverCooldown(view, nowMs)) return [raiseAlarm('primary-failing', { blockedByEarlierFailover: true })];
   const reason = `The primary's disk has not completed an fsync for ${Math.round(server.forMs)} ms.`;
-  return replaceOr(view, rule, nowMs, server.forMs, reason, 'primary-failing');
+  return replacePrimaryOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
 /** Handles a full disk on the primary by starting an election if a replica has free space. Otherwise the primary stays and an alarm is raised: reads still work, and writers get PostgreSQL's own error. Returns null if the disk is not full, or has been full only briefly. */
-export function leadWithoutRoom(view: View, rule: Rule, nowMs: number): Decision | null {
-  const forMs = selfReport(view)?.diskFullForMs;
+export function handlePrimaryDiskFull(view: AgentView, rule: ReplicationRule, nowMs: number): Decision | null {
+  const forMs = getOwnReport(view)?.diskFullForMs;
   if (forMs === undefined) return null;
-  if (flapBlocked(view, nowMs)) return alarm('primary-disk-full', { blockedByEarlierFailover: true });
-  if (!couldReplace(view, rule, nowMs)) return alarm('primary-disk-full');
+  if (isInFailoverCooldown(view, nowMs)) return raiseAlarm('primary-disk-full', { blockedByEarlierFailover: true });
+  if (!canReplacePrimary(view, rule, nowMs)) return raiseAlarm('primary-disk-full');
   const { hangTimeoutMs } = view.config;
   if (forMs < hangTimeoutMs) return null;
   // Members that share a disk all regain free space at about the same time, so wait before trusting a replica that was full a moment ago.
-  const isNews = Object.keys(view.state.members).every(
-    id => id === view.self || nowMs - (view.local.fullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
+  const wereOthersRecentlyFull = Object.keys(view.state.members).every(
+    id => id === view.self || nowMs - (view.local.diskFullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
   );
-  if (isNews) return alarm('primary-disk-full');
+  if (wereOthersRecentlyFull) return raiseAlarm('primary-disk-full');
   return raiseTerm(
     view,
     'primary-failing',
@@ -128,6 +128,6 @@ export function leadWithoutRoom(view: View, rule: Rule, nowMs: number): Decision
   );
 }
 
-function replaceOr(view: View, rule: Rule, nowMs: number, noticedMs: number, reason: string, code: AlarmCode): readonly Decision[] {
-  return couldReplace(view, rule, nowMs) ? [raiseTerm(view, 'primary-failing', noticedMs, reason)] : [alarm(code)];
+function replacePrimaryOrAlarm(view: AgentView, rule: ReplicationRule, nowMs: number, noticedMs: number, reason: string, code: AlarmCode): readonly Decision[] {
+  return canReplacePrimary(view, rule, nowMs) ? [raiseTerm(view, 'primary-failing', noticedMs, reason)] : [raiseAlarm(code)];
 }

@@ -1,6 +1,6 @@
 // Formats and parses synchronous_standby_names. The names include the term, so that only replicas that stream in that term can acknowledge commits.
 
-import { type MemberId, parseStreamName, streamName } from '../cluster/index.ts';
+import { type MemberId, parseStreamName, formatStreamName } from '../cluster/index.ts';
 
 /** A commit quorum: any `acks` members of `cohort` (the synchronous standbys) must acknowledge each commit. */
 export interface AckSet {
@@ -10,17 +10,17 @@ export interface AckSet {
 }
 
 /** Returns the value of synchronous_standby_names for a term. It is empty if no acknowledgement is needed. */
-export function synchronousNames(set: AckSet, term: number): string {
+export function formatSynchronousNames(set: AckSet, term: number): string {
   if (set.acks === 0) return '';
-  return `ANY ${set.acks} (${set.cohort.map(id => streamName(id, term)).join(', ')})`;
+  return `ANY ${set.acks} (${set.cohort.map(id => formatStreamName(id, term)).join(', ')})`;
 }
 
-const ANY = /^ANY (\d{1,4}) \(([^()]*)\)$/;
+const ANY_QUORUM_PATTERN = /^ANY (\d{1,4}) \(([^()]*)\)$/;
 
 /** Parses the output of `formatSynchronousNames`. Returns null for any other text, and for names of another term. */
 export function parseSynchronousNames(text: string, term: number): AckSet | null {
   if (text === '') return { cohort: [], acks: 0 };
-  const match = ANY.exec(text);
+  const match = ANY_QUORUM_PATTERN.exec(text);
   if (!match) return null;
   const names = match[2]!.split(',').map(name => parseStreamName(name.trim()));
   const cohort: MemberId[] = [];

@@ -1,37 +1,37 @@
 // Detects a primary whose machine has gone down, so that a failover can start before its lease expires.
 
-import type { MemberId, Rule } from '../cluster/index.ts';
-import { absenceMs, isLive, leadingServer, reportOf } from './facts.ts';
-import { lookoutTimes } from './sight.ts';
-import type { View } from './view.ts';
+import type { MemberId, ReplicationRule } from '../cluster/index.ts';
+import { msSinceLastParticipation, isMemberLive, getActivePrimary, getMemberReport } from './facts.ts';
+import { computePeerProbeTimings } from './sight.ts';
+import type { AgentView } from './view.ts';
 
 /**
  * Returns true if the primary missed a report during normal operation, and every cohort member has tried and failed to connect to it. A machine that is merely overloaded does not meet this test, because its kernel still accepts connections.
  *
  * Always false with `acks` 0, where only the lease stops the old primary from acknowledging commits.
  */
-export function hasVanished(view: View, rule: Rule, nowMs: number): boolean {
+export function isPrimaryUnreachable(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
   if (!rule.established || rule.acks === 0 || view.state.intent !== null) return false;
-  if (absenceMs(view, rule.primary) < lookoutTimes(view.config).overdueMs) return false;
-  const last = reportOf(view, rule.primary);
-  if (leadingServer(last, rule) === null || last?.operation !== null) return false;
-  if (!rule.cohort.every(id => isLive(view, id, nowMs) && findsNothing(view, id, rule.primary))) return false;
-  return !Object.keys(view.members).some(id => isLive(view, id, nowMs) && mayHear(view, id, rule.primary));
+  if (msSinceLastParticipation(view, rule.primary) < computePeerProbeTimings(view.config).overdueMs) return false;
+  const lastReport = getMemberReport(view, rule.primary);
+  if (getActivePrimary(lastReport, rule) === null || lastReport?.operation !== null) return false;
+  if (!rule.cohort.every(id => isMemberLive(view, id, nowMs) && hasFailedToReachPrimary(view, id, rule.primary))) return false;
+  return !Object.keys(view.members).some(id => isMemberLive(view, id, nowMs) && mayStillReachPrimary(view, id, rule.primary));
 }
 
 /** Any streaming replica may still reach the primary, including one outside the cohort. */
-function mayHear(view: View, id: MemberId, primary: MemberId): boolean {
-  const report = reportOf(view, id);
+function mayStillReachPrimary(view: AgentView, id: MemberId, primary: MemberId): boolean {
+  const report = getMemberReport(view, id);
   if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
   return !report.sight?.lost.includes(primary) && !report.sight?.refused?.includes(primary);
 }
 
-function findsNothing(view: View, id: MemberId, primary: MemberId): boolean {
-  const report = reportOf(view, id);
+function hasFailedToReachPrimary(view: AgentView, id: MemberId, primary: MemberId): boolean {
+  const report = getMemberReport(view, id);
   if (report?.server.kind !== 'replica' || !report.sight) return false;
   const { lost, refused = [], reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
   // A partition that began before the missed report is handled in `partitioned-primary.ts`. A replica that reaches no member at all may be isolated itself.
-  const beganWithIt = silentMs >= lookoutTimes(view.config).overdueMs && silentMs <= absenceMs(view, primary) + view.config.streamVetoMs;
-  return lost.includes(primary) && beganWithIt && reached.length > 0;
+  const coincidesWithMissedReport = silentMs >= computePeerProbeTimings(view.config).overdueMs && silentMs <= msSinceLastParticipation(view, primary) + view.config.streamVetoMs;
+  return lost.includes(primary) && coincidesWithMissedReport && reached.length > 0;
 }

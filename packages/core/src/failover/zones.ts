@@ -1,33 +1,33 @@
 // Applies the `acksFrom` setting, which can restrict synchronous standbys to zones other than the primary's.
 
-import { type ClusterState, isSynchronous, type MemberId, type MemberSpec, type Rule } from '../cluster/index.ts';
+import { type ClusterState, isSyncEligible, type MemberId, type MemberSpec, type ReplicationRule } from '../cluster/index.ts';
 
 /** Returns those of `ids` whose zone allows them to acknowledge commits. With `acksFrom: other-zones` these are the replicas outside the primary's zone, or all of them if there are none. A member without a zone never counts as being in another zone. */
-export function countedByZone(
+export function filterByAckZone(
   { members, durability }: Pick<ClusterState, 'members' | 'durability'>,
   primary: MemberId,
   ids: readonly MemberId[],
 ): readonly MemberId[] {
   if (durability.acksFrom === 'any-zone') return ids;
-  const home = members[primary]?.zone ?? null;
-  const elsewhere = ids.filter(id => {
+  const primaryZone = members[primary]?.zone ?? null;
+  const inOtherZones = ids.filter(id => {
     const zone = members[id]?.zone ?? null;
-    return home !== null && zone !== null && zone !== home;
+    return primaryZone !== null && zone !== null && zone !== primaryZone;
   });
-  return elsewhere.length > 0 ? elsewhere : ids;
+  return inOtherZones.length > 0 ? inOtherZones : ids;
 }
 
 /** Returns true if the replica belongs in the cohort once it has caught up, given the durability mode, its configuration and its zone. */
-export function isToCount(
+export function shouldBeInCohort(
   state: Pick<ClusterState, 'members' | 'durability'>,
-  rule: Pick<Rule, 'primary' | 'cohort'> | null,
+  rule: Pick<ReplicationRule, 'primary' | 'cohort'> | null,
   spec: MemberSpec,
 ): boolean {
-  if (state.durability.mode === 'async' || !isSynchronous(spec)) return false;
+  if (state.durability.mode === 'async' || !isSyncEligible(spec)) return false;
   if (rule === null || rule.cohort.includes(spec.id)) return true;
-  const able = Object.values(state.members).filter(
-    each => each.id !== rule.primary && isSynchronous(each) && (each.lifecycle === 'member' || each === spec),
+  const eligible = Object.values(state.members).filter(
+    member => member.id !== rule.primary && isSyncEligible(member) && (member.lifecycle === 'member' || member === spec),
   );
-  const ids = able.map(({ id }) => id);
-  return countedByZone(state, rule.primary, ids).includes(spec.id);
+  const ids = eligible.map(({ id }) => id);
+  return filterByAckZone(state, rule.primary, ids).includes(spec.id);
 }

@@ -4,72 +4,72 @@
 
 import type { MemberId } from '../cluster/member.ts';
 import { type Floor, mergeFloors, NO_FLOOR } from './floors.ts';
-import { markNow, newProbes, type Probes, probeAnswered } from './probes.ts';
+import { nextProbeId, newProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
 import type { ReplicaState } from './replica.ts';
 import type { Topology } from './topology.ts';
 
 /** Tracks the commits that the router has acknowledged, shared by all its sessions and workers. The functions in this file mutate it in place. */
 export interface RouterCausality {
   /** Counts the probes for the primary's WAL insert position. */
-  readonly probes: Probes;
+  readonly probes: ProbeCounters;
   /** The position that the latest probe returned. */
   floor: Floor;
   /** ID of the probe whose result covers every commit acknowledged so far, or 0 if no probe is needed. */
-  mark: number;
+  probeId: number;
 }
 
 /** Tracks what one session has written and read. The functions in this file mutate it in place. */
 export interface SessionCausality {
   floor: Floor;
   /** ID of the primary's probe that covers the session's work on the primary, or 0 if `floor` already includes that work. */
-  primaryMark: number;
+  primaryProbeId: number;
   /** The replica that served the session's last read, until a probe has returned that replica's position. Null otherwise. */
   replicaId: MemberId | null;
   /** ID of that replica's probe whose result is at or past everything the read saw. */
-  replicaMark: number;
+  replicaProbeId: number;
 }
 
 /** Creates the router's state. The first probe is required from the start, because reads must also see commits that the router acknowledged before it restarted. */
 export function newRouterCausality(): RouterCausality {
-  return { probes: newProbes(), floor: NO_FLOOR, mark: 1 };
+  return { probes: newProbeCounters(), floor: NO_FLOOR, probeId: 1 };
 }
 
 /** Creates the state of a session that has not read or written anything. */
 export function newSessionCausality(): SessionCausality {
-  return { floor: NO_FLOOR, primaryMark: 0, replicaId: null, replicaMark: 0 };
+  return { floor: NO_FLOOR, primaryProbeId: 0, replicaId: null, replicaProbeId: 0 };
 }
 
 /** Records that a transaction that may have written has committed on the primary. Call it before the commit is acknowledged to the client. */
-export function noteCommit(router: RouterCausality, session: SessionCausality): void {
-  const mark = markNow(router.probes);
-  router.mark = mark;
-  session.primaryMark = mark;
+export function recordCommit(router: RouterCausality, session: SessionCausality): void {
+  const probeId = nextProbeId(router.probes);
+  router.probeId = probeId;
+  session.primaryProbeId = probeId;
 }
 
 /** Records a read on the primary, so that this session's later reads cannot see older data. Other sessions are unaffected. Call it after the response has arrived. */
-export function notePrimaryRead(router: RouterCausality, session: SessionCausality): void {
-  session.primaryMark = markNow(router.probes);
+export function recordPrimaryRead(router: RouterCausality, session: SessionCausality): void {
+  session.primaryProbeId = nextProbeId(router.probes);
 }
 
 /** Records a read on a replica, so that this session's later reads cannot see older data. Call it after the response has arrived. */
-export function noteReplicaRead(replica: ReplicaState, session: SessionCausality): void {
+export function recordReplicaRead(replica: ReplicaState, session: SessionCausality): void {
   session.replicaId = replica.server.id;
-  session.replicaMark = markNow(replica.probes);
+  session.replicaProbeId = nextProbeId(replica.probes);
 }
 
 /** Raises the session's floor to that of a consistency token. The floor is never lowered. */
-export function noteToken(session: SessionCausality, floor: Floor, topology: Topology): void {
+export function applyTokenFloor(session: SessionCausality, floor: Floor, topology: Topology): void {
   session.floor = mergeFloors(session.floor, floor, topology);
 }
 
 /** Records the insert position that the primary returned for probe `probeId`. Results that arrive out of order are ignored. */
-export function noteFloor(router: RouterCausality, number: number, floor: Floor, topology: Topology): void {
-  if (number <= router.probes.answered) return;
-  probeAnswered(router.probes, number);
+export function recordPrimaryPosition(router: RouterCausality, probeId: number, floor: Floor, topology: Topology): void {
+  if (probeId <= router.probes.answered) return;
+  recordProbeAnswered(router.probes, probeId);
   router.floor = mergeFloors(router.floor, floor, topology);
 }
 
 /** Records that another worker of this router acknowledged a commit, which reads that begin from now on must see. Call it before starting such a read. */
-export function noteCommitElsewhere(router: RouterCausality): void {
-  router.mark = markNow(router.probes);
+export function recordOtherWorkerCommit(router: RouterCausality): void {
+  router.probeId = nextProbeId(router.probes);
 }

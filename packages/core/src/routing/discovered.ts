@@ -3,7 +3,7 @@
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
 /** A server's role and identity, as reported by the server itself. */
-export interface SelfReport {
+export interface ServerRoleReport {
   readonly role: 'primary' | 'replica';
   /** 0 if the server does not report its timeline. */
   readonly timeline: number;
@@ -12,15 +12,15 @@ export interface SelfReport {
 }
 
 /** A configured server and its latest report. `report` is null if the server is unreachable. */
-export interface FoundServer {
+export interface DiscoveredServer {
   readonly id: string;
   readonly host: string;
   readonly port: number;
-  readonly report: SelfReport | null;
+  readonly report: ServerRoleReport | null;
 }
 
 /** The topology before any server has been queried. */
-export const NOTHING_FOUND: Topology = {
+export const UNDISCOVERED_TOPOLOGY: Topology = {
   term: 0,
   primary: { kind: 'absent', reason: 'no server has answered yet' },
   replicas: [],
@@ -28,30 +28,30 @@ export const NOTHING_FOUND: Topology = {
 };
 
 /** Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the newest timeline is chosen. A primary on an older timeline than one seen earlier is never chosen, because it is a former primary that has come back. The term increases with each change of primary. */
-export function discoveredTopology(servers: readonly FoundServer[], before: Topology): Topology {
-  const newest = before.primary.kind === 'absent' ? lastTimeline(before) : before.primary.server.timeline;
-  const primary = believed(servers, before, newest);
+export function inferTopology(servers: readonly DiscoveredServer[], previous: Topology): Topology {
+  const newestTimeline = previous.primary.kind === 'absent' ? lastTimeline(previous) : previous.primary.server.timeline;
+  const primary = selectPrimary(servers, previous, newestTimeline);
   const systemIdentifier = primary?.report?.systemIdentifier ?? null;
-  const replicas = servers.filter(({ report }) => report?.role === 'replica' && sameCluster(report.systemIdentifier, systemIdentifier));
-  const known = lastPrimary(before);
-  const changed = primary !== null && (known === null || known.id !== primary.id || known.timeline !== (primary.report?.timeline ?? 0));
+  const replicas = servers.filter(({ report }) => report?.role === 'replica' && isSameCluster(report.systemIdentifier, systemIdentifier));
+  const previousPrimary = lastPrimary(previous);
+  const changed = primary !== null && (previousPrimary === null || previousPrimary.id !== primary.id || previousPrimary.timeline !== (primary.report?.timeline ?? 0));
   return {
-    term: changed ? before.term + 1 : before.term,
-    primary: primary === null ? absent(servers, before, newest) : { kind: 'open', server: routable(primary) },
-    replicas: replicas.map(routable),
-    history: primary === null && known !== null ? before.history : NO_HISTORY,
+    term: changed ? previous.term + 1 : previous.term,
+    primary: primary === null ? absentPrimaryState(servers, previous, newestTimeline) : { kind: 'open', server: toRoutableServer(primary) },
+    replicas: replicas.map(toRoutableServer),
+    history: primary === null && previousPrimary !== null ? previous.history : NO_HISTORY,
   };
 }
 
 const NO_HISTORY: Topology['history'] = [];
 
-function believed(servers: readonly FoundServer[], before: Topology, newest: number): FoundServer | null {
-  const known = lastPrimary(before);
-  let best: FoundServer | null = null;
+function selectPrimary(servers: readonly DiscoveredServer[], previous: Topology, newestTimeline: number): DiscoveredServer | null {
+  const previousPrimary = lastPrimary(previous);
+  let best: DiscoveredServer | null = null;
   for (const server of servers) {
-    if (server.report?.role !== 'primary' || server.report.timeline < newest) continue;
-    const ahead = server.report.timeline - (best?.report?.timeline ?? -1);
-    if (ahead > 0 || (ahead === 0 && server.id === known?.id)) best = server;
+    if (server.report?.role !== 'primary' || server.report.timeline < newestTimeline) continue;
+    const timelineLead = server.report.timeline - (best?.report?.timeline ?? -1);
+    if (timelineLead > 0 || (timelineLead === 0 && server.id === previousPrimary?.id)) best = server;
   }
   return best;
 }
@@ -65,20 +65,20 @@ function lastTimeline(topology: Topology): number {
   return lastPrimary(topology)?.timeline ?? 0;
 }
 
-function absent(servers: readonly FoundServer[], before: Topology, newest: number): PrimaryState {
-  const last = lastPrimary(before);
-  const old = servers.find(server => server.report?.role === 'primary');
-  const silent = servers.filter(server => server.report === null).map(server => server.id);
-  const reason = old
-    ? `${old.id} says that it is one, on timeline ${old.report?.timeline}, but timeline ${newest} has begun elsewhere`
-    : `no server says that it is one${silent.length > 0 ? ` (${silent.join(', ')} cannot be reached)` : ''}`;
+function absentPrimaryState(servers: readonly DiscoveredServer[], previous: Topology, newestTimeline: number): PrimaryState {
+  const last = lastPrimary(previous);
+  const formerPrimary = servers.find(server => server.report?.role === 'primary');
+  const unreachable = servers.filter(server => server.report === null).map(server => server.id);
+  const reason = formerPrimary
+    ? `${formerPrimary.id} says that it is one, on timeline ${formerPrimary.report?.timeline}, but timeline ${newestTimeline} has begun elsewhere`
+    : `no server says that it is one${unreachable.length > 0 ? ` (${unreachable.join(', ')} cannot be reached)` : ''}`;
   return last === null ? { kind: 'absent', reason } : { kind: 'absent', reason, last };
 }
 
-function sameCluster(a: string | null, b: string | null): boolean {
+function isSameCluster(a: string | null, b: string | null): boolean {
   return a === null || b === null || a === b;
 }
 
-function routable({ id, host, port, report }: FoundServer): RoutableServer {
+function toRoutableServer({ id, host, port, report }: DiscoveredServer): RoutableServer {
   return { id, host, port, timeline: report?.timeline ?? 0, weight: 100, zone: null };
 }

@@ -1,14 +1,14 @@
 // Maintains the topology of an externally managed cluster as reports from its servers arrive.
 
-import { type Address, addressName } from './address.ts';
-import { discoveredTopology, NOTHING_FOUND, type SelfReport } from './discovered.ts';
+import { type Address, formatAddress } from './address.ts';
+import { inferTopology, UNDISCOVERED_TOPOLOGY, type ServerRoleReport } from './discovered.ts';
 import type { Topology } from './topology.ts';
 
 /** Holds the latest report of each server in an externally managed cluster, and the topology inferred from them. The caller polls the servers and passes in the results. */
-export class Discovery {
-  readonly #reports: Map<string, SelfReport | null> = new Map();
+export class TopologyDiscovery {
+  readonly #reports: Map<string, ServerRoleReport | null> = new Map();
   #addresses: readonly Address[];
-  #topology: Topology = NOTHING_FOUND;
+  #topology: Topology = UNDISCOVERED_TOPOLOGY;
 
   constructor(addresses: readonly Address[]) {
     this.#addresses = addresses;
@@ -19,7 +19,7 @@ export class Discovery {
   }
 
   /** Records a server's report, or null if the server is unreachable. Returns true if the topology changed. */
-  report(id: string, report: SelfReport | null): boolean {
+  report(id: string, report: ServerRoleReport | null): boolean {
     this.#reports.set(id, report);
     return this.#update();
   }
@@ -27,17 +27,17 @@ export class Discovery {
   /** Replaces the list of servers. Returns true if the topology changed. */
   setAddresses(addresses: readonly Address[]): boolean {
     this.#addresses = addresses;
-    const ids = new Set(addresses.map(addressName));
+    const ids = new Set(addresses.map(formatAddress));
     for (const id of this.#reports.keys()) if (!ids.has(id)) this.#reports.delete(id);
     return this.#update();
   }
 
   #update(): boolean {
     const found = this.#addresses.map(address => {
-      const id = addressName(address);
+      const id = formatAddress(address);
       return { id, ...address, report: this.#reports.get(id) ?? null };
     });
-    const topology = discoveredTopology(found, this.#topology);
+    const topology = inferTopology(found, this.#topology);
     if (topologySignature(topology) === topologySignature(this.#topology)) return false;
     this.#topology = topology;
     return true;

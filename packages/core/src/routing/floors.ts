@@ -13,7 +13,7 @@ export interface Floor {
 export const NO_FLOOR: Floor = { timeline: 0, lsn: 0n };
 
 /** A server's position in the WAL: replayed on a replica, written on a primary. */
-export interface Position {
+export interface TimelinePosition {
   readonly timeline: number;
   readonly lsn: Lsn;
 }
@@ -35,19 +35,19 @@ function newestTimeline(topology: Topology): number {
  *
  * WAL past the point where the floor's timeline forked is lost, so the floor is capped at the fork point. A timeline missing from the history either never belonged to this cluster or is too old to be listed; to be safe it maps to the newest fork point. A floor on a timeline newer than the topology's is returned unchanged, so only a server on that timeline satisfies it.
  */
-export function mapFloor(floor: Floor, topology: Topology): Floor {
+export function mapFloorToCurrentTimeline(floor: Floor, topology: Topology): Floor {
   const current = currentTimeline(topology);
   if (floor.timeline === current || floor.lsn === 0n) return floor;
   if (floor.timeline === 0) return { timeline: current, lsn: floor.lsn };
   if (floor.timeline > current) return floor;
-  const fork = forkPoint(floor.timeline, topology);
+  const fork = findForkPoint(floor.timeline, topology);
   if (fork !== null) return { timeline: current, lsn: minLsn(floor.lsn, fork) };
   const newest = topology.history[topology.history.length - 1];
   return newest ? { timeline: current, lsn: newest.endLsn } : { timeline: current, lsn: floor.lsn };
 }
 
 /** Returns the LSN at which a timeline ended, or null if the history does not list it. */
-function forkPoint(timeline: number, topology: Topology): Lsn | null {
+function findForkPoint(timeline: number, topology: Topology): Lsn | null {
   for (const fork of topology.history) if (fork.timeline === timeline) return fork.endLsn;
   return null;
 }
@@ -56,19 +56,19 @@ function forkPoint(timeline: number, topology: Topology): Lsn | null {
 export function mergeFloors(a: Floor, b: Floor, topology: Topology): Floor {
   if (b.lsn === 0n) return a;
   if (a.lsn === 0n) return b;
-  const left = mapFloor(a, topology);
-  const right = mapFloor(b, topology);
+  const left = mapFloorToCurrentTimeline(a, topology);
+  const right = mapFloorToCurrentTimeline(b, topology);
   if (left.timeline !== right.timeline) return left.timeline > right.timeline ? left : right;
   return { timeline: left.timeline, lsn: maxLsn(left.lsn, right.lsn) };
 }
 
 /** Returns true if a server at `position` has all WAL up to `floor`. A server still on an older timeline has only the WAL that its timeline shares with the floor's. If it has passed the fork point, it has diverged and satisfies no floor. */
-export function satisfies(position: Position, floor: Floor, topology: Topology): boolean {
+export function satisfiesFloor(position: TimelinePosition, floor: Floor, topology: Topology): boolean {
   if (floor.lsn === 0n) return true;
-  const fork = forkPoint(position.timeline, topology);
+  const fork = findForkPoint(position.timeline, topology);
   if (fork === null && position.timeline === floor.timeline) return position.lsn >= floor.lsn;
   if (fork !== null && position.lsn > fork) return false;
-  const mapped = mapFloor(floor, topology);
-  const isTold = position.timeline === mapped.timeline || (fork !== null && mapped.timeline === currentTimeline(topology));
-  return isTold && position.lsn >= mapped.lsn;
+  const mapped = mapFloorToCurrentTimeline(floor, topology);
+  const isComparable = position.timeline === mapped.timeline || (fork !== null && mapped.timeline === currentTimeline(topology));
+  return isComparable && position.lsn >= mapped.lsn;
 }

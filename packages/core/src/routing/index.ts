@@ -23,7 +23,7 @@ export * from './server-clock.ts';
 export * from './tokens.ts';
 export * from './topology.ts';
 export * from './traffic.ts';
-export { type DrainClock, drainingIntent, topologyOf } from './topology-of.ts';
+export { type DrainDeadline, findDrainingIntent, buildTopology } from './topology-of.ts';
 export * from './view.ts';
 export * from './waiting.ts';
 export * from './xid-boundaries.ts';

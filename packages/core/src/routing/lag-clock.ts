@@ -3,7 +3,7 @@
 import type { Lsn } from '../cluster/lsn.ts';
 
 /** When this many samples are exceeded, every second sample in the older half is dropped. Older history gets coarser, and the error never exceeds the gap between two samples. */
-const SAMPLE_LIMIT = 1024;
+const MAX_SAMPLES = 1024;
 
 interface Sample {
   readonly lsn: Lsn;
@@ -13,7 +13,7 @@ interface Sample {
 }
 
 /** Converts a replica's replay position into a lag in milliseconds. Unlike the age of the last replayed commit, this lag stays 0 on an idle system, and it grows while replay is paused or delayed. All times are on the caller's monotonic clock. */
-export class LagClock {
+export class LagTracker {
   #samples: Sample[] = [];
 
   /** Records the primary's position. A new timeline may start below the end of the old one, in which case all earlier samples are discarded. */
@@ -25,7 +25,7 @@ export class LagClock {
       return;
     }
     this.#samples.push({ lsn, firstMs: atMs, lastMs: atMs });
-    if (this.#samples.length > SAMPLE_LIMIT) this.#samples = this.#samples.filter((_, i) => i >= SAMPLE_LIMIT / 2 || i % 2 === 0);
+    if (this.#samples.length > MAX_SAMPLES) this.#samples = this.#samples.filter((_, i) => i >= MAX_SAMPLES / 2 || i % 2 === 0);
   }
 
   /** The primary's latest position, or null before the first sample. */
@@ -40,14 +40,14 @@ export class LagClock {
 
   /** Returns the lag for display: milliseconds since the primary was first seen past `replayed`, or 0 if it has not been. */
   lagMs(replayed: Lsn, nowMs: number): number {
-    const past = this.#samples[this.#countReached(replayed)];
-    return past ? Math.max(0, Math.round(nowMs - past.firstMs)) : 0;
+    const firstUnreplayed = this.#samples[this.#countReached(replayed)];
+    return firstUnreplayed ? Math.max(0, Math.round(nowMs - firstUnreplayed.firstMs)) : 0;
   }
 
   /** Returns an upper bound on staleness, for consistency guarantees: a read at `replayed` sees everything committed at least this many milliseconds ago. Infinity if unknown. */
   ageMs(replayed: Lsn, nowMs: number): number {
-    const reached = this.#samples[this.#countReached(replayed) - 1];
-    return reached ? Math.max(0, nowMs - reached.lastMs) : Number.POSITIVE_INFINITY;
+    const lastReplayed = this.#samples[this.#countReached(replayed) - 1];
+    return lastReplayed ? Math.max(0, nowMs - lastReplayed.lastMs) : Number.POSITIVE_INFINITY;
   }
 
   /** Counts the samples at or before `replayed`, by binary search. */

@@ -14,6 +14,6 @@ export type ConsistencyLevel =
   | { readonly kind: 'session' }
   | { readonly kind: 'strong' };
 
-export const EVENTUAL: ConsistencyLevel = { kind: 'eventual' };
-export const SESSION: ConsistencyLevel = { kind: 'session' };
-export const STRONG: ConsistencyLevel = { kind: 'strong' };
+export const EVENTUAL_CONSISTENCY: ConsistencyLevel = { kind: 'eventual' };
+export const SESSION_CONSISTENCY: ConsistencyLevel = { kind: 'session' };
+export const STRONG_CONSISTENCY: ConsistencyLevel = { kind: 'strong' };

@@ -2,31 +2,31 @@
 //
 // The router knows the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But if the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction since. Each promotion and restart therefore records an XID boundary, the first ID of which the server had no record. An ID at or above the boundary was rolled back; for an ID below it, pg_xact_status() can be trusted. Without a boundary the outcome is reported as unknown.
 
-import type { Restart } from '../cluster/state.ts';
+import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 import type { XidBoundaries } from './xid-boundaries.ts';
 
 /** Identifies one run of a server without a restart or crash, during which no transaction ID is reused. Times are on the server's clock. */
-export interface ServerLife {
+export interface ServerIncarnation {
   /** When the postmaster started. */
   readonly startedAtMs: number;
   /** When the background writer's statistics were last reset. A crash that the postmaster survives (restart_after_crash) resets them; see pgstat_reset_after_failure() in pgstat.c. A manual reset looks like a crash, which can make an outcome unknown but never wrong. */
-  readonly countingSinceMs: number;
+  readonly statsResetAtMs: number;
 }
 
 /** The commit of a writing transaction whose server was lost before it responded. */
-export interface UnansweredCommit {
+export interface InDoubtCommit {
   /** The transaction ID (xid8, in decimal). */
   readonly id: string;
   /** The term and timeline of the primary to which the commit was sent. */
   readonly term: number;
   readonly timeline: number;
   /** The incarnation of the server to which the commit was sent, or null if unknown. */
-  readonly life: ServerLife | null;
+  readonly incarnation: ServerIncarnation | null;
 }
 
 /** The status of an in-doubt commit, or the next step to find it. `why` is a human-readable explanation. */
-export type CommitLook =
+export type CommitStatusStep =
   | { readonly kind: 'rolled-back' }
   | { readonly kind: 'unknown'; readonly why: string }
   /** Query pg_xact_status() on the current primary. */
@@ -36,23 +36,23 @@ export type CommitLook =
   /** The status cannot be determined yet. Try again when the topology changes. */
   | { readonly kind: 'wait' };
 
-const ROLLED_BACK: CommitLook = { kind: 'rolled-back' };
-const ASK: CommitLook = { kind: 'ask' };
-const ASK_AGAIN: CommitLook = { kind: 'ask-again' };
-const WAIT: CommitLook = { kind: 'wait' };
+const ROLLED_BACK: CommitStatusStep = { kind: 'rolled-back' };
+const QUERY_STATUS: CommitStatusStep = { kind: 'ask' };
+const QUERY_SAME_PRIMARY: CommitStatusStep = { kind: 'ask-again' };
+const WAIT: CommitStatusStep = { kind: 'wait' };
 
 /** Returns the status of an in-doubt commit if the XID boundaries already settle it, and otherwise the next step to find it. */
-export function lookFor(commit: UnansweredCommit, topology: Topology, boundaries: XidBoundaries): CommitLook {
+export function planCommitStatusCheck(commit: InDoubtCommit, topology: Topology, boundaries: XidBoundaries): CommitStatusStep {
   if (topology.primary.kind !== 'open') return WAIT;
-  if (isSameHistory(commit, topology)) return ASK_AGAIN;
-  const afterRestart = boundaries.judgeByRestarts(commit.id, commit.timeline, commit.life?.startedAtMs ?? null);
+  if (isSamePrimary(commit, topology)) return QUERY_SAME_PRIMARY;
+  const afterRestart = boundaries.classifyAfterRestarts(commit.id, commit.timeline, commit.incarnation?.startedAtMs ?? null);
   if (afterRestart === 'gone') return ROLLED_BACK;
-  switch (boundaries.judge(commit.id, commit.timeline, topology)) {
+  switch (boundaries.classifyAfterFailover(commit.id, commit.timeline, topology)) {
     case 'gone':
       return ROLLED_BACK;
     case 'ask':
       return afterRestart === 'ask'
-        ? ASK
+        ? QUERY_STATUS
         : { kind: 'unknown', why: 'its server was started again, and nobody knows what it had kept by then' };
     case 'unknown':
       return { kind: 'unknown', why: 'nobody knows how far the next primary was when it was promoted' };
@@ -60,7 +60,7 @@ export function lookFor(commit: UnansweredCommit, topology: Topology, boundaries
 }
 
 /** Each timeline has exactly one primary, even if that primary was re-elected in a later term. If timelines are unknown, the terms are compared instead. */
-function isSameHistory(commit: Pick<UnansweredCommit, 'term' | 'timeline'>, { primary, term }: Topology): boolean {
+function isSamePrimary(commit: Pick<InDoubtCommit, 'term' | 'timeline'>, { primary, term }: Topology): boolean {
   const timeline = primary.kind === 'open' ? primary.server.timeline : 0;
   return timeline === commit.timeline && (timeline !== 0 || term === commit.term);
 }
@@ -70,13 +70,13 @@ function isSameHistory(commit: Pick<UnansweredCommit, 'term' | 'timeline'>, { pr
  * @param current The server's current incarnation.
  * @param restart The server's last restart according to the topology.
  */
-export function lookInLife({ id, life }: UnansweredCommit, now: ServerLife | null, restart: Restart | undefined): CommitLook {
-  if (life === null) return { kind: 'unknown', why: 'the server had not told in time which of its lives this was' };
+export function planCommitStatusCheckOnSamePrimary({ id, incarnation }: InDoubtCommit, current: ServerIncarnation | null, restart: PrimaryRestart | undefined): CommitStatusStep {
+  if (incarnation === null) return { kind: 'unknown', why: 'the server had not told in time which of its lives this was' };
   // A crash or restart loses unflushed WAL, and the lost transactions' IDs are assigned again.
-  if (now?.startedAtMs === life.startedAtMs)
-    return now.countingSinceMs === life.countingSinceMs
-      ? ASK
+  if (current?.startedAtMs === incarnation.startedAtMs)
+    return current.statsResetAtMs === incarnation.statsResetAtMs
+      ? QUERY_STATUS
       : { kind: 'unknown', why: 'the server has crashed and come back by itself, and nobody knows what it had kept by then' };
-  if (restart?.before !== life.startedAtMs) return WAIT;
-  return BigInt(id) >= BigInt(restart.xidBoundary) ? ROLLED_BACK : ASK;
+  if (restart?.before !== incarnation.startedAtMs) return WAIT;
+  return BigInt(id) >= BigInt(restart.xidBoundary) ? ROLLED_BACK : QUERY_STATUS;
 }

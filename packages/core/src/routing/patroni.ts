@@ -6,8 +6,8 @@ import type { Address } from './address.ts';
 export const PATRONI_PORT = 8008;
 
 /** Returns the members' addresses from the body of Patroni's `GET /cluster`, or an empty list if the body has another shape. */
-export function patroniMembers(answer: unknown): Address[] {
-  const members = (answer as { members?: unknown } | null)?.members;
+export function parsePatroniMembers(response: unknown): Address[] {
+  const members = (response as { members?: unknown } | null)?.members;
   if (!Array.isArray(members)) return [];
   return members.flatMap((member: { host?: unknown; port?: unknown }) => {
     const port = Number(member.port);

@@ -1,34 +1,34 @@
 // Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result covers everything that happened before the probe was sent, so one probe in flight serves all sessions: anything that happens now is covered by the next probe.
 
 /** Counts the probes sent to one server and answered by it. The functions in this file mutate it in place. */
-export interface Probes {
+export interface ProbeCounters {
   /** ID of the last probe sent. */
   sent: number;
   /** ID of the last probe answered. */
   answered: number;
 }
 
-export function newProbes(): Probes {
+export function newProbeCounters(): ProbeCounters {
   return { sent: 0, answered: 0 };
 }
 
 /** Returns the ID of the next probe. Its result, or that of any later probe, covers everything that has happened so far. */
-export function markNow(probes: Probes): number {
+export function nextProbeId(probes: ProbeCounters): number {
   return probes.sent + 1;
 }
 
 /** Returns true if probe `probeId` or a later one has been answered. */
-export function isCovered(probes: Probes, mark: number): boolean {
-  return probes.answered >= mark;
+export function isProbeAnswered(probes: ProbeCounters, probeId: number): boolean {
+  return probes.answered >= probeId;
 }
 
 /** Records that a probe is being sent and returns its ID. If its connection breaks, the probe is never answered and the caller sends another. */
-export function probeSent(probes: Probes): number {
+export function recordProbeSent(probes: ProbeCounters): number {
   probes.sent++;
   return probes.sent;
 }
 
 /** Records that probe `probeId` has been answered. */
-export function probeAnswered(probes: Probes, number: number): void {
-  if (number > probes.answered) probes.answered = number;
+export function recordProbeAnswered(probes: ProbeCounters, probeId: number): void {
+  if (probeId > probes.answered) probes.answered = probeId;
 }

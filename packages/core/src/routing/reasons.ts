@@ -16,7 +16,7 @@ export type RouteReason =
   | 'standby-cluster'
   | 'standby-level';
 
-const SENTENCES: Readonly<Record<RouteReason, string>> = {
+const DESCRIPTIONS: Readonly<Record<RouteReason, string>> = {
   write: 'needs the primary',
   'asked-for-primary': 'a read that the application sent to the primary',
   'fresh-replica': 'a read, on the replica that is fresh enough and should answer first',
@@ -34,18 +34,18 @@ const SENTENCES: Readonly<Record<RouteReason, string>> = {
 
 /** Returns the user-facing description of a reason. */
 export function describeRoute(reason: RouteReason): string {
-  return SENTENCES[reason];
+  return DESCRIPTIONS[reason];
 }
 
 /** An alternative description of `asked-for-primary` that names the setting the client used. */
-export const ROUTE_IS_PRIMARY = 'understudy.route = primary';
+export const ROUTE_PRIMARY_DESCRIPTION = 'understudy.route = primary';
 
-const REASONS: ReadonlyMap<string, RouteReason> = new Map<string, RouteReason>([
-  ...Object.entries(SENTENCES).map(([reason, sentence]) => [sentence, reason as RouteReason] as const),
-  [ROUTE_IS_PRIMARY, 'asked-for-primary'],
+const REASON_BY_DESCRIPTION: ReadonlyMap<string, RouteReason> = new Map<string, RouteReason>([
+  ...Object.entries(DESCRIPTIONS).map(([reason, description]) => [description, reason as RouteReason] as const),
+  [ROUTE_PRIMARY_DESCRIPTION, 'asked-for-primary'],
 ]);
 
 /** The inverse of {@link describeRoute}. Any other description, such as `in a transaction` or a statement's classification, explains why a statement needs the primary and maps to `write`. */
-export function routeReason(sentence: string): RouteReason {
-  return REASONS.get(sentence) ?? 'write';
+export function parseRouteReason(description: string): RouteReason {
+  return REASON_BY_DESCRIPTION.get(description) ?? 'write';
 }

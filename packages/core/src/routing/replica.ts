@@ -1,8 +1,8 @@
 // The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it; the functions here update it and eject replicas that fail or are unusually slow.
 
 import { lagBytes } from '../cluster/lsn.ts';
-import type { Position } from './floors.ts';
-import { newProbes, type Probes, probeAnswered } from './probes.ts';
+import type { TimelinePosition } from './floors.ts';
+import { newProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
 import type { RoutableServer } from './topology.ts';
 
 /** Load-balancing limits and tuning. Times are in milliseconds. */
@@ -26,7 +26,7 @@ export interface BalancePolicy {
   readonly zonePenalty: number;
 }
 
-export const DEFAULT_BALANCE: BalancePolicy = {
+export const DEFAULT_BALANCE_POLICY: BalancePolicy = {
   maxLagMs: null,
   maxLagBytes: null,
   maxSilenceMs: 1_500,
@@ -43,7 +43,7 @@ export const DEFAULT_BALANCE: BalancePolicy = {
 export interface ReplicaState {
   server: RoutableServer;
   /** The last reported replay position. The actual position can only be further ahead. */
-  position: Position;
+  position: TimelinePosition;
   /** The last reported lag behind the primary. */
   lagMs: number;
   lagBytes: number;
@@ -54,27 +54,27 @@ export interface ReplicaState {
   /** True if the lag exceeds `maxLagMs` or `maxLagBytes`. */
   lagging: boolean;
   /** Counts the probes for this replica's replay position. */
-  readonly probes: Probes;
+  readonly probes: ProbeCounters;
   /** Number of statements sent and not yet answered. */
   inFlight: number;
   /** Moving average of recent response times. During the first {@link WARMUP_RESPONSES} responses it is their minimum, and before the first it is 0. */
   latencyMs: number;
   /** Number of responses behind `latencyMs`, capped at {@link WARMUP_RESPONSES}. */
-  answers: number;
+  responseCount: number;
   lastFinishAtMs: number;
   /** When the replica last got a trial read to refresh its latency estimate. */
   triedAtMs: number;
-  failuresInRow: number;
+  consecutiveFailures: number;
   /** The replica takes no reads before this time. */
   ejectedUntilMs: number;
-  ejectionsInRow: number;
+  consecutiveEjections: number;
   /** When the replica began to take reads. Its share ramps up from this time over `slowStartMs`. */
   admittedAtMs: number;
 }
 
 /** The result of one probe of a replica. */
 export interface ReplayObservation {
-  readonly position: Position;
+  readonly position: TimelinePosition;
   /** The primary's insert position at about the same time. */
   readonly primaryLsn: bigint;
   readonly lagMs: number;
@@ -84,7 +84,7 @@ export interface ReplayObservation {
 }
 
 /** Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started; it skips slow start. */
-export function newReplica(server: RoutableServer, nowMs: number, start: 'warm' | 'slow'): ReplicaState {
+export function newReplicaState(server: RoutableServer, nowMs: number, start: 'warm' | 'slow'): ReplicaState {
   return {
     server,
     position: { timeline: 0, lsn: 0n },
@@ -93,30 +93,30 @@ export function newReplica(server: RoutableServer, nowMs: number, start: 'warm' 
     observedAtMs: Number.NEGATIVE_INFINITY,
     replayPaused: false,
     lagging: false,
-    probes: newProbes(),
+    probes: newProbeCounters(),
     inFlight: 0,
     latencyMs: 0,
-    answers: 0,
+    responseCount: 0,
     lastFinishAtMs: nowMs,
     triedAtMs: Number.NEGATIVE_INFINITY,
-    failuresInRow: 0,
+    consecutiveFailures: 0,
     ejectedUntilMs: Number.NEGATIVE_INFINITY,
-    ejectionsInRow: 0,
+    consecutiveEjections: 0,
     admittedAtMs: start === 'warm' ? Number.NEGATIVE_INFINITY : nowMs,
   };
 }
 
 /** Updates a replica's position and lag from a probe result. A replica that stops being paused or lagging goes through slow start again. */
-export function observeReplay(replica: ReplicaState, seen: ReplayObservation, nowMs: number, policy: BalancePolicy): void {
-  const excluded = replica.replayPaused || replica.lagging;
-  replica.position = seen.position;
-  replica.lagMs = seen.lagMs;
-  replica.lagBytes = lagBytes(seen.primaryLsn, seen.position.lsn);
+export function observeReplay(replica: ReplicaState, observation: ReplayObservation, nowMs: number, policy: BalancePolicy): void {
+  const wasExcluded = replica.replayPaused || replica.lagging;
+  replica.position = observation.position;
+  replica.lagMs = observation.lagMs;
+  replica.lagBytes = lagBytes(observation.primaryLsn, observation.position.lsn);
   replica.observedAtMs = nowMs;
-  replica.replayPaused = seen.replayPaused;
+  replica.replayPaused = observation.replayPaused;
   replica.lagging = isLagging(replica, policy);
-  probeAnswered(replica.probes, seen.probe);
-  if (excluded && !replica.replayPaused && !replica.lagging) replica.admittedAtMs = nowMs;
+  recordProbeAnswered(replica.probes, observation.probe);
+  if (wasExcluded && !replica.replayPaused && !replica.lagging) replica.admittedAtMs = nowMs;
 }
 
 function isLagging(replica: ReplicaState, policy: BalancePolicy): boolean {
@@ -127,7 +127,7 @@ function isLagging(replica: ReplicaState, policy: BalancePolicy): boolean {
 }
 
 /** Records that a statement was sent to the replica. */
-export function recordStart(replica: ReplicaState): void {
+export function recordRequestStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
@@ -138,55 +138,55 @@ const FASTER_GAIN = 0.5;
 const LATENCY_HALF_LIFE_MS = 5_000;
 
 /** The first responses come over new connections and from cold caches, so the latency counts as unknown until this many have arrived. Rated by its first response alone, a replica would be skipped for as long as the others can handle the load. */
-const FIRST_ANSWERS = 4;
+const WARMUP_RESPONSES = 4;
 
 /** Returns the replica's expected latency, or 0 if it is not known yet. */
 export function expectedLatencyMs(replica: ReplicaState, nowMs: number): number {
-  if (replica.answers < FIRST_ANSWERS) return 0;
-  return replica.latencyMs * remembered(nowMs - replica.lastFinishAtMs);
+  if (replica.responseCount < WARMUP_RESPONSES) return 0;
+  return replica.latencyMs * latencyDecayFactor(nowMs - replica.lastFinishAtMs);
 }
 
 /** Returns the weight, from 0 to 1, that the latency estimate retains after `idleMs` without a response. */
-function remembered(idleMs: number): number {
+function latencyDecayFactor(idleMs: number): number {
   return idleMs < 50 ? 1 : 2 ** (-idleMs / LATENCY_HALF_LIFE_MS);
 }
 
 /** Records a response. An SQL error counts too, because it shows that the server works. `latencyMs` runs from sending the statement to the end of the response. */
-export function recordFinish(replica: ReplicaState, latencyMs: number, nowMs: number): void {
+export function recordRequestFinish(replica: ReplicaState, latencyMs: number, nowMs: number): void {
   if (replica.inFlight > 0) replica.inFlight--;
-  if (replica.answers < FIRST_ANSWERS) {
-    replica.latencyMs = replica.answers === 0 ? latencyMs : Math.min(replica.latencyMs, latencyMs);
-    replica.answers++;
-  } else learnLatency(replica, latencyMs, nowMs);
+  if (replica.responseCount < WARMUP_RESPONSES) {
+    replica.latencyMs = replica.responseCount === 0 ? latencyMs : Math.min(replica.latencyMs, latencyMs);
+    replica.responseCount++;
+  } else updateLatencyAverage(replica, latencyMs, nowMs);
   replica.lastFinishAtMs = nowMs;
-  replica.failuresInRow = 0;
-  replica.ejectionsInRow = 0;
+  replica.consecutiveFailures = 0;
+  replica.consecutiveEjections = 0;
 }
 
-function learnLatency(replica: ReplicaState, latencyMs: number, nowMs: number): void {
-  const least = latencyMs < replica.latencyMs ? FASTER_GAIN : SLOWER_GAIN;
-  const gain = Math.max(least, 1 - remembered(nowMs - replica.lastFinishAtMs));
+function updateLatencyAverage(replica: ReplicaState, latencyMs: number, nowMs: number): void {
+  const minGain = latencyMs < replica.latencyMs ? FASTER_GAIN : SLOWER_GAIN;
+  const gain = Math.max(minGain, 1 - latencyDecayFactor(nowMs - replica.lastFinishAtMs));
   replica.latencyMs += (latencyMs - replica.latencyMs) * gain;
 }
 
 /** Records that the client cancelled a statement or disconnected before the response. This does not affect the replica's health or latency. */
-export function recordAbandoned(replica: ReplicaState): void {
+export function recordRequestAbandoned(replica: ReplicaState): void {
   if (replica.inFlight > 0) replica.inFlight--;
 }
 
 /** Records that a connection to the replica broke, could not be opened or timed out, and ejects the replica after too many consecutive failures. Pass `started` if the statement was counted by {@link recordRequestStart}. */
-export function recordFailure(replica: ReplicaState, sent: 'started' | 'not-started', nowMs: number, policy: BalancePolicy): void {
+export function recordReplicaFailure(replica: ReplicaState, sent: 'started' | 'not-started', nowMs: number, policy: BalancePolicy): void {
   if (sent === 'started' && replica.inFlight > 0) replica.inFlight--;
-  replica.failuresInRow++;
-  if (replica.failuresInRow >= policy.ejectAfterFailures && nowMs >= replica.ejectedUntilMs) eject(replica, nowMs, policy);
+  replica.consecutiveFailures++;
+  if (replica.consecutiveFailures >= policy.ejectAfterFailures && nowMs >= replica.ejectedUntilMs) eject(replica, nowMs, policy);
 }
 
 function eject(replica: ReplicaState, nowMs: number, policy: BalancePolicy): void {
-  const length = Math.min(policy.ejectionMs * 2 ** Math.min(replica.ejectionsInRow, 16), policy.maxEjectionMs);
-  replica.ejectionsInRow++;
-  replica.failuresInRow = 0;
-  replica.ejectedUntilMs = nowMs + length;
-  replica.admittedAtMs = nowMs + length;
+  const durationMs = Math.min(policy.ejectionMs * 2 ** Math.min(replica.consecutiveEjections, 16), policy.maxEjectionMs);
+  replica.consecutiveEjections++;
+  replica.consecutiveFailures = 0;
+  replica.ejectedUntilMs = nowMs + durationMs;
+  replica.admittedAtMs = nowMs + durationMs;
 }
 
 /** Ejects replicas whose latency exceeds the median by both `outlierFactor` and `outlierFloorMs`. At most half of the replicas are ejected, because if most are slow the cause lies elsewhere. Call it about once a second. */
@@ -196,14 +196,14 @@ export function ejectOutliers(replicas: readonly ReplicaState[], nowMs: number, 
   const latencies = active.map(replica => replica.latencyMs).sort((a, b) => a - b);
   // Use the lower median, so that the slower of two replicas can be an outlier.
   const median = latencies[(latencies.length - 1) >> 1] ?? 0;
-  let room = Math.floor(replicas.length / 2) - (replicas.length - active.length);
+  let ejectionsLeft = Math.floor(replicas.length / 2) - (replicas.length - active.length);
   for (const replica of active) {
-    if (room <= 0) return;
+    if (ejectionsLeft <= 0) return;
     if (replica.latencyMs <= median * policy.outlierFactor || replica.latencyMs <= median + policy.outlierFloorMs) continue;
     eject(replica, nowMs, policy);
     // Discard the latency that caused the ejection, so that the replica is measured again when it returns.
     replica.latencyMs = 0;
-    replica.answers = 0;
-    room--;
+    replica.responseCount = 0;
+    ejectionsLeft--;
   }
 }

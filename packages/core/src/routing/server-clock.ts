@@ -7,32 +7,32 @@ export interface ClockReading {
   readonly answeredAtMs: number;
 }
 
-const READINGS = 20;
+const MAX_READINGS = 20;
 
 /** Bounds how far a server's clock is ahead of the local clock, using recent readings. The fastest round trips give the tightest bounds. */
 export class ServerClock {
   readonly #readings: ClockReading[] = [];
 
-  note(reading: ClockReading): void {
+  record(reading: ClockReading): void {
     this.#readings.push(reading);
-    if (this.#readings.length > READINGS) this.#readings.shift();
+    if (this.#readings.length > MAX_READINGS) this.#readings.shift();
     // Contradictory bounds mean that a clock was adjusted, so the earlier readings are no longer valid.
-    if (this.leastAheadMs > this.mostAheadMs) this.#readings.splice(0, this.#readings.length - 1);
+    if (this.minOffsetMs > this.maxOffsetMs) this.#readings.splice(0, this.#readings.length - 1);
   }
 
   /** The lower bound of the offset, or -Infinity without readings. */
-  get leastAheadMs(): number {
+  get minOffsetMs(): number {
     return Math.max(...this.#readings.map(({ clockMs, answeredAtMs }) => clockMs - answeredAtMs));
   }
 
   /** The upper bound of the offset, or Infinity without readings. */
-  get mostAheadMs(): number {
+  get maxOffsetMs(): number {
     return Math.min(...this.#readings.map(({ clockMs, askedAtMs }) => clockMs - askedAtMs));
   }
 }
 
 /** Returns the most by which `clock` can be behind `other`, in milliseconds. Returns 0 if either clock has no readings. */
 export function clockBehindMs(clock: ServerClock, other: ServerClock): number {
-  const behindMs = other.mostAheadMs - clock.leastAheadMs;
+  const behindMs = other.maxOffsetMs - clock.minOffsetMs;
   return Number.isFinite(behindMs) ? Math.max(0, behindMs) : 0;
 }

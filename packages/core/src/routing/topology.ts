@@ -1,7 +1,7 @@
 // The router's view of the cluster: the primary and its state, the replicas, and the timeline history. It is built from the cluster state or, for an externally managed cluster, by discovery.
 
 import type { MemberId } from '../cluster/member.ts';
-import type { Restart } from '../cluster/state.ts';
+import type { PrimaryRestart } from '../cluster/state.ts';
 
 /** A PostgreSQL server that the router may connect to. */
 export interface RoutableServer {
@@ -42,7 +42,7 @@ export type PrimaryState =
     };
 
 /** Returns the addresses of the source cluster if this is a standby cluster, otherwise null. */
-export function writesElsewhere({ primary }: Topology): string | null {
+export function getStandbySource({ primary }: Topology): string | null {
   return primary.kind === 'absent' ? (primary.elsewhere ?? null) : null;
 }
 
@@ -62,7 +62,7 @@ export interface Topology {
   /** The XID boundary recorded at the last promotion; see `MemberReport`. Absent if unknown. */
   readonly xidBoundary?: string;
   /** Set if the primary restarted during this term; see `MemberReport`. */
-  readonly restart?: Restart;
+  readonly restart?: PrimaryRestart;
   /** When the primary's postmaster started; see `MemberReport`. A change also reveals a restart for which no XID boundary was recorded. */
   readonly startedAtMs?: number;
   /** The timeline whose primary is restarting. That primary may assign transaction IDs before its next report arrives. */

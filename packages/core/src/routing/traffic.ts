@@ -3,10 +3,10 @@
 import { addHistograms, type Histogram } from './histogram.ts';
 
 /** Counters keyed by name. The names are members or come from fixed lists, which keeps the cardinality low. */
-export type Counts = Readonly<Record<string, number>>;
+export type CountsByName = Readonly<Record<string, number>>;
 
 /** The connections to one member in one role, summed over all users and databases. */
-export interface PoolUse {
+export interface PoolUsage {
   readonly member: string;
   readonly role: 'primary' | 'replica';
   readonly connections: number;
@@ -21,12 +21,12 @@ export interface RouterTraffic {
   readonly laneReads: number;
   readonly lanes: number;
   /** Number of retried requests by cause: an SQLSTATE, `lost`, or the reason why they could not run on a lane. */
-  readonly retries: Counts;
+  readonly retries: CountsByName;
   readonly refusedLogins: number;
   readonly cancels: number;
   /** Number of clients in each state. `pinned` counts those that hold a dedicated connection. */
   readonly sessions: { readonly active: number; readonly idle: number; readonly inTransaction: number; readonly pinned: number };
-  readonly pools: readonly PoolUse[];
+  readonly pools: readonly PoolUsage[];
   /** Number of Parse messages sent to a backend, and of those answered by the router because the backend had already prepared the statement. */
   readonly prepared: { readonly sent: number; readonly reused: number };
   /** Response times by member. */
@@ -36,7 +36,7 @@ export interface RouterTraffic {
   /** How long statements were held while no primary was available. */
   readonly holds: Histogram;
   /** Number of held statements that failed, by cause. */
-  readonly holdFailures: Counts;
+  readonly holdFailures: CountsByName;
 }
 
 /** Sums the metrics of two routers. */
@@ -53,27 +53,27 @@ export function addTraffic(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
       inTransaction: a.sessions.inTransaction + b.sessions.inTransaction,
       pinned: a.sessions.pinned + b.sessions.pinned,
     },
-    pools: addPools([...a.pools, ...b.pools]),
+    pools: mergePoolUsage([...a.pools, ...b.pools]),
     prepared: { sent: a.prepared.sent + b.prepared.sent, reused: a.prepared.reused + b.prepared.reused },
-    answers: addEach(a.answers, b.answers, addHistograms),
-    waits: addEach(a.waits, b.waits, addHistograms),
+    answers: mergeByKey(a.answers, b.answers, addHistograms),
+    waits: mergeByKey(a.waits, b.waits, addHistograms),
     holds: addHistograms(a.holds, b.holds),
     holdFailures: addCounts(a.holdFailures, b.holdFailures),
   };
 }
 
 /** Sums two sets of counters by name. */
-export function addCounts(a: Counts, b: Counts): Counts {
-  return addEach(a, b, (one, other) => one + other);
+export function addCounts(a: CountsByName, b: CountsByName): CountsByName {
+  return mergeByKey(a, b, (one, other) => one + other);
 }
 
 /** Sums pool usage into one entry per member and role. */
-export function addPools(pools: readonly PoolUse[]): readonly PoolUse[] {
-  const found = new Map<string, PoolUse>();
+export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[] {
+  const byRoleAndMember = new Map<string, PoolUsage>();
   for (const pool of pools) {
     const key = `${pool.role} ${pool.member}`;
-    const before = found.get(key);
-    found.set(
+    const before = byRoleAndMember.get(key);
+    byRoleAndMember.set(
       key,
       before === undefined
         ? pool
@@ -85,15 +85,15 @@ export function addPools(pools: readonly PoolUse[]): readonly PoolUse[] {
           },
     );
   }
-  return [...found.values()];
+  return [...byRoleAndMember.values()];
 }
 
 /** Returns the metrics to keep for a router that has exited: its counters, with the gauges for lanes, pools and sessions cleared. */
-export function endedTraffic(traffic: RouterTraffic): RouterTraffic {
+export function withoutGauges(traffic: RouterTraffic): RouterTraffic {
   return { ...traffic, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
 }
 
-function addEach<T>(a: Readonly<Record<string, T>>, b: Readonly<Record<string, T>>, add: (a: T, b: T) => T): Record<string, T> {
+function mergeByKey<T>(a: Readonly<Record<string, T>>, b: Readonly<Record<string, T>>, add: (a: T, b: T) => T): Record<string, T> {
   const sum: Record<string, T> = { ...a };
   for (const [name, value] of Object.entries(b)) sum[name] = name in sum ? add(sum[name] as T, value) : value;
   return sum;

@@ -3,8 +3,8 @@
 import type { MemberId } from '../cluster/member.ts';
 import type { RouterCausality } from './causality.ts';
 import { currentTimeline } from './floors.ts';
-import type { ReadNeed } from './read-need.ts';
-import { type BalancePolicy, DEFAULT_BALANCE, newReplica, type ReplicaState } from './replica.ts';
+import type { ReadBarrier } from './read-need.ts';
+import { type BalancePolicy, DEFAULT_BALANCE_POLICY, newReplicaState, type ReplicaState } from './replica.ts';
 import type { RoutableServer, Topology } from './topology.ts';
 
 /** The operator's configuration for routing reads. */
@@ -20,7 +20,7 @@ export interface ReadPolicy {
 }
 
 export const DEFAULT_READ_POLICY: ReadPolicy = {
-  balance: DEFAULT_BALANCE,
+  balance: DEFAULT_BALANCE_POLICY,
   readsOnPrimary: 'fallback',
   onStale: 'wait',
   freshWaitMs: 20,
@@ -37,12 +37,12 @@ export interface RouterView {
   /** Number of leading candidates that are in the router's zone. Without zones, all of them. */
   readonly localCount: number;
   /** The largest weight of any candidate. */
-  readonly heaviest: number;
+  readonly maxWeight: number;
   /** The primary's entry among the candidates, or null if it does not share the reads. */
   readonly primary: ReplicaState | null;
   readonly causality: RouterCausality;
   /** The barrier of the read being routed. If null, the read must see every commit acknowledged so far. */
-  readonly need: ReadNeed | null;
+  readonly barrier: ReadBarrier | null;
   readonly policy: ReadPolicy;
 }
 
@@ -57,43 +57,43 @@ export interface RouterViewInput {
 }
 
 /** Precomputes what {@link chooseServer} needs, so that the cost of a decision does not depend on the number of replicas. */
-export function routerView(input: RouterViewInput): RouterView {
+export function buildRouterView(input: RouterViewInput): RouterView {
   const { topology, causality, policy } = input;
-  const shares = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open';
-  const primary = shares ? input.primary : null;
+  const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open';
+  const primary = primarySharesReads ? input.primary : null;
   const all = primary ? [...input.replicas, primary] : input.replicas;
   const isLocal = ({ server }: ReplicaState): boolean => policy.zone === null || server.zone === policy.zone;
   const local = all.filter(isLocal);
   const candidates = [...local, ...all.filter(candidate => !isLocal(candidate))];
   const byId = new Map(candidates.map(candidate => [candidate.server.id, candidate]));
-  const heaviest = Math.max(0, ...candidates.map(candidate => candidate.server.weight));
-  return { topology, candidates, byId, localCount: local.length, heaviest, primary, causality, need: null, policy };
+  const maxWeight = Math.max(0, ...candidates.map(candidate => candidate.server.weight));
+  return { topology, candidates, byId, localCount: local.length, maxWeight, primary, causality, barrier: null, policy };
 }
 
 /** Returns a copy of the view for one read. It runs for every read, so the fields are copied one by one: a spread would give the object a different hidden class. */
-export function withNeed(view: RouterView, need: NonNullable<RouterView['need']>): RouterView {
-  const { topology, candidates, byId, localCount, heaviest, primary, causality, policy } = view;
-  return { topology, candidates, byId, localCount, heaviest, primary, causality, need, policy };
+export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterView['barrier']>): RouterView {
+  const { topology, candidates, byId, localCount, maxWeight, primary, causality, policy } = view;
+  return { topology, candidates, byId, localCount, maxWeight, primary, causality, barrier, policy };
 }
 
-const LAST_LSN = 0xffff_ffff_ffff_ffffn;
+const MAX_LSN = 0xffff_ffff_ffff_ffffn;
 
 /** Creates a state that lets the primary be picked like a replica that is always available and never stale. Reuse it across views, because it tracks the primary's load. */
 export function primaryAsCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
-  const state = newReplica(server, nowMs, 'warm');
-  state.position = { timeline: currentTimeline(topology), lsn: LAST_LSN };
+  const state = newReplicaState(server, nowMs, 'warm');
+  state.position = { timeline: currentTimeline(topology), lsn: MAX_LSN };
   state.observedAtMs = Number.POSITIVE_INFINITY;
   return state;
 }
 
 /** Returns the replica states for a new topology. Remaining replicas keep their state, new ones get a new state, and removed ones are dropped. Pass `warm` for the router's first topology and `slow` (slow start) afterwards. */
-export function replicasOf(topology: Topology, before: readonly ReplicaState[], nowMs: number, start: 'warm' | 'slow'): ReplicaState[] {
+export function reconcileReplicaStates(topology: Topology, previous: readonly ReplicaState[], nowMs: number, start: 'warm' | 'slow'): ReplicaState[] {
   return topology.replicas.map(server => {
-    const kept = before.find(
+    const existing = previous.find(
       replica => replica.server.id === server.id && replica.server.host === server.host && replica.server.port === server.port,
     );
-    if (!kept) return newReplica(server, nowMs, start);
-    kept.server = server;
-    return kept;
+    if (!existing) return newReplicaState(server, nowMs, start);
+    existing.server = server;
+    return existing;
   });
 }

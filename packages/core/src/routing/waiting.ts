@@ -1,17 +1,17 @@
 // A bounded, ordered queue of reads that wait for a replay position or a probe result.
 
 /** An entry that waits until `key` is reached. */
-export interface Waiter<K, T> {
+export interface WaitQueueEntry<K, T> {
   readonly key: K;
   /** When the wait times out, on the router's monotonic clock. */
-  readonly deadlineMs: number;
+  readonly expiresAtMs: number;
   readonly value: T;
 }
 
 /** A bounded queue of waiters for a value that only increases, such as a replayed LSN or a probe ID, ordered by ascending key. */
-export class WaitingList<K extends bigint | number, T> {
+export class WaitQueue<K extends bigint | number, T> {
   readonly #capacity: number;
-  #waiters: Waiter<K, T>[] = [];
+  #waiters: WaitQueueEntry<K, T>[] = [];
 
   constructor(capacity: number) {
     this.#capacity = capacity;
@@ -27,14 +27,14 @@ export class WaitingList<K extends bigint | number, T> {
   }
 
   /** Adds a waiter. Returns false if the queue is full, in which case the caller must not wait. */
-  add(waiter: Waiter<K, T>): boolean {
+  add(waiter: WaitQueueEntry<K, T>): boolean {
     if (this.#waiters.length >= this.#capacity) return false;
     // Insert after equal keys, so that they are served in arrival order.
     let low = 0;
     let high = this.#waiters.length;
     while (low < high) {
       const middle = (low + high) >> 1;
-      if ((this.#waiters[middle] as Waiter<K, T>).key <= waiter.key) low = middle + 1;
+      if ((this.#waiters[middle] as WaitQueueEntry<K, T>).key <= waiter.key) low = middle + 1;
       else high = middle;
     }
     this.#waiters.splice(low, 0, waiter);
@@ -42,23 +42,23 @@ export class WaitingList<K extends bigint | number, T> {
   }
 
   /** Removes and returns all waiters whose key is at most `reached`. */
-  advance(reached: K): readonly Waiter<K, T>[] {
+  advance(reached: K): readonly WaitQueueEntry<K, T>[] {
     let count = 0;
-    while (count < this.#waiters.length && (this.#waiters[count] as Waiter<K, T>).key <= reached) count++;
+    while (count < this.#waiters.length && (this.#waiters[count] as WaitQueueEntry<K, T>).key <= reached) count++;
     return count === 0 ? [] : this.#waiters.splice(0, count);
   }
 
   /** Removes and returns all waiters that have timed out. */
-  expire(nowMs: number): readonly Waiter<K, T>[] {
-    const expired = this.#waiters.filter(waiter => waiter.deadlineMs <= nowMs);
-    if (expired.length > 0) this.#waiters = this.#waiters.filter(waiter => waiter.deadlineMs > nowMs);
+  expire(nowMs: number): readonly WaitQueueEntry<K, T>[] {
+    const expired = this.#waiters.filter(waiter => waiter.expiresAtMs <= nowMs);
+    if (expired.length > 0) this.#waiters = this.#waiters.filter(waiter => waiter.expiresAtMs > nowMs);
     return expired;
   }
 
   /** Returns the earliest deadline, or null if the queue is empty. */
   nextDeadlineMs(): number | null {
     let earliest: number | null = null;
-    for (const { deadlineMs } of this.#waiters) if (earliest === null || deadlineMs < earliest) earliest = deadlineMs;
+    for (const { expiresAtMs } of this.#waiters) if (earliest === null || expiresAtMs < earliest) earliest = expiresAtMs;
     return earliest;
   }
 
@@ -70,7 +70,7 @@ export class WaitingList<K extends bigint | number, T> {
   }
 
   /** Removes and returns all waiters. Used when a topology change invalidates what they wait for. */
-  drain(): readonly Waiter<K, T>[] {
+  drain(): readonly WaitQueueEntry<K, T>[] {
     const all = this.#waiters;
     this.#waiters = [];
     return all;

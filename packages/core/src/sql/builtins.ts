@@ -1,7 +1,7 @@
 // Classifies PostgreSQL's built-in functions and system views by whether a replica can evaluate them.
 
 /** How a built-in function affects routing. */
-export type BuiltinRole =
+export type BuiltinCategory =
   /** Immutable or stable: the result depends only on the arguments, the data and the settings. */
   | 'plain'
   /** Volatile without side effects, or describes the server that runs it. It can run on any server, but not on a connection shared between clients. */
@@ -21,7 +21,7 @@ export type BuiltinRole =
  *
  * `plain` is generated from pg_proc: names whose overloads all have provolatile `i` or `s`, without operator implementations, type input and output functions and other internals. The rest are classified by hand from chapter 9 of the manual. pg_is_in_recovery() and inet_server_addr() are deliberately `harmless`: a client that calls them in a read wants to know which server handles its reads.
  */
-const FUNCTIONS_BY_ROLE: Readonly<Record<BuiltinRole, string>> = {
+const FUNCTIONS_BY_CATEGORY: Readonly<Record<BuiltinCategory, string>> = {
   plain: `
     abbrev abs acldefault aclexplode acos acosd acosh age any_value area array_agg array_dims array_fill array_length array_lower
     array_ndims array_position array_positions array_remove array_replace array_reverse array_sort array_to_json array_to_string
@@ -128,25 +128,25 @@ const FUNCTIONS_BY_ROLE: Readonly<Record<BuiltinRole, string>> = {
     pg_input_error_info pg_input_is_valid`,
 };
 
-function byName(): ReadonlyMap<string, BuiltinRole> {
-  const roles = new Map<string, BuiltinRole>();
-  for (const [role, names] of Object.entries(FUNCTIONS_BY_ROLE)) {
-    for (const name of names.trim().split(/\s+/)) roles.set(name, role as BuiltinRole);
+function indexByName(): ReadonlyMap<string, BuiltinCategory> {
+  const categories = new Map<string, BuiltinCategory>();
+  for (const [category, names] of Object.entries(FUNCTIONS_BY_CATEGORY)) {
+    for (const name of names.trim().split(/\s+/)) categories.set(name, category as BuiltinCategory);
   }
-  return roles;
+  return categories;
 }
 
-const BUILTINS: ReadonlyMap<string, BuiltinRole> = byName();
+const BUILTINS: ReadonlyMap<string, BuiltinCategory> = indexByName();
 
 /** The built-in functions that must not run on a replica. */
-export const NOT_FOR_REPLICAS: readonly string[] = [...BUILTINS]
-  .filter(([, role]) => role !== 'plain' && role !== 'harmless')
+export const PRIMARY_ONLY_BUILTINS: readonly string[] = [...BUILTINS]
+  .filter(([, category]) => category !== 'plain' && category !== 'harmless')
   .map(([name]) => name);
 
 /** Returns the category of a pg_catalog function, or null if the name is not in the table. */
-export function builtinRole(name: string): BuiltinRole | null {
-  const role = BUILTINS.get(name);
-  if (role) return role;
+export function getBuiltinCategory(name: string): BuiltinCategory | null {
+  const category = BUILTINS.get(name);
+  if (category) return category;
   // Statistics and file-listing functions are matched by prefix, because every release adds more.
   return name.startsWith('pg_stat_') || name.startsWith('pg_ls_') ? 'server' : null;
 }
@@ -160,10 +160,10 @@ const SERVER_RELATIONS: ReadonlySet<string> = new Set(
 const SESSION_RELATIONS: ReadonlySet<string> = new Set(['pg_cursors', 'pg_prepared_statements', 'pg_settings']);
 
 /** Returns true for the system columns that WAL does not preserve. On a replica every row appears to come from the first command of its transaction. */
-export const isCommandNumber = (column: string): boolean => column === 'cmin' || column === 'cmax';
+export const isCommandIdColumn = (column: string): boolean => column === 'cmin' || column === 'cmax';
 
 /** Returns `server` for a system view that describes the running server, `session` for a session-local view or a temporary table, and null for data that is the same on all servers. */
-export function relationOwner(schema: string | null, name: string): 'server' | 'session' | null {
+export function getRelationScope(schema: string | null, name: string): 'server' | 'session' | null {
   if (schema !== null && /^pg_temp(_\d+)?$/.test(schema)) return 'session';
   if (schema !== null && schema !== 'pg_catalog') return null;
   if (SESSION_RELATIONS.has(name)) return 'session';

@@ -1,9 +1,9 @@
 // Caches the classification of statements by fingerprint, so that each distinct statement is parsed only once.
 
-import type { Unit } from './statement.ts';
+import type { ParsedQuery } from './statement.ts';
 
 /** What the router observes by running a statement. The router updates it, and it lives as long as the cache entry. */
-export interface Learned {
+export interface StatementRunStats {
   /** True if a replica rejected the statement with 25006 (read_only_sql_transaction), which means it writes in a way that the parse tree does not show. */
   refusedReadOnly: boolean;
   /** Moving averages over past runs; 0 before the first run. */
@@ -17,14 +17,14 @@ export interface CachedStatement {
   readonly fingerprint: Uint8Array;
   readonly hash: number;
   /** The classification, adjusted for `runStats.refusedReadOnly`. */
-  unit: Unit;
+  parsed: ParsedQuery;
   /** The generation of the database facts that `parsed` was computed from. */
   factsGeneration: number;
-  readonly learned: Learned;
+  readonly runStats: StatementRunStats;
 }
 
 /** Entries with the same hash are compared one by one. Their number is limited because a client could craft colliding statements. */
-const MAX_SAME_HASH = 8;
+const MAX_ENTRIES_PER_HASH = 8;
 /** Limit on the total size of all fingerprints. Some applications send thousands of long statements that never repeat. */
 const MAX_BYTES = 32 * 1024 * 1024;
 
@@ -71,12 +71,12 @@ export class StatementCache {
     this.#ring.push(slot);
     const slots = this.#byHash.get(entry.hash);
     if (!slots) this.#byHash.set(entry.hash, [slot]);
-    else if (slots.length < MAX_SAME_HASH) slots.push(slot);
-    else slots[MAX_SAME_HASH - 1] = slot;
+    else if (slots.length < MAX_ENTRIES_PER_HASH) slots.push(slot);
+    else slots[MAX_ENTRIES_PER_HASH - 1] = slot;
   }
 
   #evict(): void {
-    const index = this.#victim();
+    const index = this.#findVictim();
     const victim = this.#ring[index] as Slot;
     const last = this.#ring.pop() as Slot;
     if (last !== victim) this.#ring[index] = last;
@@ -84,7 +84,7 @@ export class StatementCache {
     this.#unlink(victim);
   }
 
-  #victim(): number {
+  #findVictim(): number {
     for (;;) {
       const index = this.#hand % this.#ring.length;
       const slot = this.#ring[index] as Slot;

@@ -1,272 +1,272 @@
 // Classifies the parse tree of one statement: whether it reads or writes, why it needs the primary, and what it does to the session. Function calls and relations are resolved against the database's catalog facts.
 
-import { builtinRole } from './builtins.ts';
-import { type Leftover, worse } from './leftover.ts';
-import { readSource } from './evidence/source-code.ts';
-import { functionEffect } from './function-effects.ts';
-import { type DatabaseFacts, type FunctionOverrides, judgeFunction } from './functions.ts';
-import { type Findings, type FoundCall, inspect, isTemporary } from './inspect.ts';
+import { getBuiltinCategory } from './builtins.ts';
+import { type SessionSideEffect, worseSideEffect } from './leftover.ts';
+import { analyzeFunctionSource } from './evidence/source-code.ts';
+import { getCallSessionEffect } from './function-effects.ts';
+import { type DatabaseFacts, type FunctionOverrides, classifyFunction } from './functions.ts';
+import { type StatementReferences, type FunctionCallSite, collectReferences, isTemporaryRelation } from './inspect.ts';
 import type { ParseNode } from './parser.ts';
-import { type Reached, reach } from './reached.ts';
-import type { Reason, ReasonCode } from './reasons.ts';
-import { routerShow } from './router-commands.ts';
-import { isOfServer } from './server-settings.ts';
-import { booleanSetting, classifySet, ROUTER_PREFIX, transactionModes } from './settings.ts';
+import { type ResolvedReferences, resolveReferences } from './reached.ts';
+import type { ClassificationReason, ReasonCode } from './reasons.ts';
+import { parseRouterShow } from './router-commands.ts';
+import { isServerSpecificSetting } from './server-settings.ts';
+import { parseBooleanSetting, classifySetStatement, ROUTER_SETTING_PREFIX, parseTransactionModes } from './settings.ts';
 import type { FunctionCall, SessionEffect, Statement, TransactionControl } from './statement.ts';
-import { tellsTime } from './time.ts';
-import { constantText, isRecord, listField, recordField, stringNode, tagged, textField } from './tree.ts';
+import { isTimeDependentFunction } from './time.ts';
+import { getConstantText, isRecord, getListField, getRecordField, getStringNodeValue, unwrapNode, getTextField } from './tree.ts';
 
 /** One statement with everything that classification found out about it. */
-export interface Classified {
+export interface ClassifiedStatement {
   readonly statement: Statement;
   readonly effects: readonly SessionEffect[];
   readonly functions: readonly FunctionCall[];
   readonly unknownFunctions: readonly FunctionCall[];
   readonly unknownRelations: readonly string[];
   /** The session side effects it may have through code that its text does not show, such as functions and triggers. */
-  readonly leaves: Leftover;
+  readonly sideEffects: SessionSideEffect;
   /** True if the result of a read is known to depend on the current time. */
-  readonly asksTime?: boolean;
+  readonly dependsOnTime?: boolean;
   /** True if the statement calls only `plain` functions and neither locks nor changes anything. */
   readonly plain: boolean;
 }
 
 /** The catalog facts and configured overrides that give meaning to the names in a statement. */
-export interface Knowledge {
+export interface ClassificationContext {
   readonly facts: DatabaseFacts;
   readonly overrides: FunctionOverrides;
 }
 
-const reason = (code: ReasonCode, detail: string = ''): Reason => ({ code, detail });
+const reason = (code: ReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
 
 /** Classifies one statement, given the `stmt` node of its parse tree. */
-export function classifyStatement(node: unknown, knowledge: Knowledge): Classified {
-  const top = tagged(node);
-  if (!top) return { ...simple({ kind: 'unknown', reason: reason('unparsable') }), leaves: 'unknown' };
+export function classifyStatement(node: unknown, context: ClassificationContext): ClassifiedStatement {
+  const top = unwrapNode(node);
+  if (!top) return { ...toClassifiedStatement({ kind: 'unknown', reason: reason('unparsable') }), sideEffects: 'unknown' };
   const { type, fields } = top;
   switch (type) {
     case 'SelectStmt':
-      return classifyQuery(fields, knowledge);
+      return classifyQuery(fields, context);
     case 'InsertStmt':
-      return classifyChange('insert', fields, knowledge);
+      return classifyWrite('insert', fields, context);
     case 'UpdateStmt':
-      return classifyChange('update', fields, knowledge);
+      return classifyWrite('update', fields, context);
     case 'DeleteStmt':
-      return classifyChange('delete', fields, knowledge);
+      return classifyWrite('delete', fields, context);
     case 'MergeStmt':
-      return classifyChange('merge', fields, knowledge);
+      return classifyWrite('merge', fields, context);
     case 'CallStmt':
-      return classifyChange('call', fields, knowledge);
+      return classifyWrite('call', fields, context);
     case 'ExplainStmt':
-      return classifyExplain(fields, knowledge);
+      return classifyExplain(fields, context);
     case 'CopyStmt':
-      return classifyCopy(fields, knowledge);
+      return classifyCopy(fields, context);
     case 'CreateTableAsStmt':
-      return classifyChange('ddl', fields, knowledge, isTemporaryTarget(fields));
+      return classifyWrite('ddl', fields, context, isTemporaryTarget(fields));
     case 'TransactionStmt':
-      return simple(classifyTransaction(fields));
+      return toClassifiedStatement(classifyTransaction(fields));
     case 'DeclareCursorStmt':
-      return classifyCursor(fields, knowledge);
+      return classifyCursor(fields, context);
     default:
-      return classifyOther(type, fields, knowledge);
+      return classifyUtility(type, fields, context);
   }
 }
 
 /** Classifies a utility statement. One that can run user-defined code without naming it is assumed to have the worst side effect of any code in the database. */
-function classifyOther(type: string, fields: ParseNode, knowledge: Knowledge): Classified {
-  const { facts } = knowledge;
-  const one = simple(classifyCommand(type, fields));
-  if (type === 'PrepareStmt') return { ...one, effects: [...one.effects, ...doneWhenExecuted(fields, knowledge)] };
+function classifyUtility(type: string, fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const { facts } = context;
+  const classified = toClassifiedStatement(classifyCommand(type, fields));
+  if (type === 'PrepareStmt') return { ...classified, effects: [...classified.effects, ...getPreparedEffects(fields, context)] };
   // Both evaluate expressions immediately: ALTER TABLE a default for the existing rows, EXECUTE its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
-    const { effects, functions, leaves } = judgeCalls(inspect(fields).calls, knowledge);
-    return { ...one, effects: [...one.effects, ...effects], functions, leaves: worse(leaves, facts.worstLeftover) };
+    const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields).calls, context);
+    return { ...classified, effects: [...classified.effects, ...effects], functions, sideEffects: worseSideEffect(sideEffects, facts.worstSideEffect) };
   }
-  switch (one.statement.reason.code) {
+  switch (classified.statement.reason.code) {
     case 'do-block': {
-      const source = blockSource(fields);
+      const source = getDoBlockSource(fields);
       // A DO block is not in the catalog, so the settings it changes must be read from its source.
-      const { settings, resets } = readSource(source, 'plpgsql');
+      const { settings, resets } = analyzeFunctionSource(source, 'plpgsql');
       const effects = [...settings].map(
         (name): SessionEffect => ({ kind: 'set-config', name, scope: 'session', ...(resets.has(name) && { resets: true }) }),
       );
-      return { ...one, effects, leaves: facts.source(source).leaves };
+      return { ...classified, effects, sideEffects: facts.source(source).sideEffects };
     }
     case 'ddl':
     case 'maintenance':
     case 'prepared-in-session':
-      return { ...one, leaves: facts.worstLeftover };
+      return { ...classified, sideEffects: facts.worstSideEffect };
     default:
-      return one;
+      return classified;
   }
 }
 
 /** Returns the effects to attribute to a PREPARE. EXECUTE does not show what it runs, so the prepared statement's effects count from the PREPARE on, and any setting it changes is treated as unknown. */
-function doneWhenExecuted(fields: ParseNode, knowledge: Knowledge): readonly SessionEffect[] {
-  const { effects } = classifyStatement(fields['query'], knowledge);
-  const sets = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
+function getPreparedEffects(fields: ParseNode, context: ClassificationContext): readonly SessionEffect[] {
+  const { effects } = classifyStatement(fields['query'], context);
+  const changesSessionSetting = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
   const others = effects.filter(({ kind }) => kind === 'read-sequence-state' || kind === 'random-seed' || kind === 'bind');
-  return sets ? [...others, { kind: 'set-config', name: null, scope: 'session' }] : others;
+  return changesSessionSetting ? [...others, { kind: 'set-config', name: null, scope: 'session' }] : others;
 }
 
 /** Returns the body of a PL/pgSQL DO block. For other languages it returns `DO`, which the source analysis treats as unknown code. */
-function blockSource(fields: ParseNode): string {
-  const options = listField(fields, 'args').map(option => (isRecord(option) ? recordField(option, 'DefElem') : null));
-  const valueOf = (name: string): string | null => {
-    const option = options.find(each => each !== null && textField(each, 'defname') === name);
-    return option ? stringNode(option['arg']) : null;
+function getDoBlockSource(fields: ParseNode): string {
+  const options = getListField(fields, 'args').map(option => (isRecord(option) ? getRecordField(option, 'DefElem') : null));
+  const getOption = (name: string): string | null => {
+    const option = options.find(each => each !== null && getTextField(each, 'defname') === name);
+    return option ? getStringNodeValue(option['arg']) : null;
   };
-  return (valueOf('language') ?? 'plpgsql') === 'plpgsql' ? (valueOf('as') ?? '') : 'DO';
+  return (getOption('language') ?? 'plpgsql') === 'plpgsql' ? (getOption('as') ?? '') : 'DO';
 }
 
-function simple(statement: Statement): Classified {
+function toClassifiedStatement(statement: Statement): ClassifiedStatement {
   const effects = statement.kind === 'session' ? [statement.effect] : [];
-  return { statement, effects, functions: [], unknownFunctions: [], unknownRelations: [], leaves: 'nothing', plain: false };
+  return { statement, effects, functions: [], unknownFunctions: [], unknownRelations: [], sideEffects: 'nothing', plain: false };
 }
 
 /** Classifies a SELECT, VALUES or TABLE statement. */
-function classifyQuery(fields: ParseNode, knowledge: Knowledge): Classified {
-  const findings = inspect(fields);
-  const judged = judgeCalls(findings.calls, knowledge);
-  const reached = reach(findings, knowledge.facts);
-  const effects = findings.makesTemporary ? [...judged.effects, { kind: 'temporary-object' } as const] : judged.effects;
-  const statement = queryStatement(findings, judged.reason, reached);
-  const plain = judged.plain && isReplicaRead(statement.reason) && effects.length === 0;
-  const { unknownRelations } = reached;
-  const made = findings.strong?.code === 'select-into' ? knowledge.facts.leftByDefining : 'nothing';
-  const leaves = worse(made, worse(judged.leaves, reached.leaves));
-  const asksTime = judged.asksTime || reached.asksTime;
-  return { statement, effects, functions: judged.functions, unknownFunctions: judged.unknown, unknownRelations, leaves, asksTime, plain };
+function classifyQuery(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const references = collectReferences(fields);
+  const classifiedCalls = classifyCalls(references.calls, context);
+  const resolved = resolveReferences(references, context.facts);
+  const effects = references.createsTemporaryTable ? [...classifiedCalls.effects, { kind: 'temporary-object' } as const] : classifiedCalls.effects;
+  const statement = toQueryStatement(references, classifiedCalls.reason, resolved);
+  const plain = classifiedCalls.plain && isReplicaRead(statement.reason) && effects.length === 0;
+  const { unknownRelations } = resolved;
+  const fromEventTriggers = references.writeReason?.code === 'select-into' ? context.facts.ddlSideEffects : 'nothing';
+  const sideEffects = worseSideEffect(fromEventTriggers, worseSideEffect(classifiedCalls.sideEffects, resolved.sideEffects));
+  const dependsOnTime = classifiedCalls.dependsOnTime || resolved.dependsOnTime;
+  return { statement, effects, functions: classifiedCalls.functions, unknownFunctions: classifiedCalls.unknown, unknownRelations, sideEffects, dependsOnTime, plain };
 }
 
-function queryStatement(findings: Findings, functions: Reason | null, reached: Reached): Statement {
-  if (findings.strong) return { kind: 'write', reason: findings.strong };
+function toQueryStatement(references: StatementReferences, functions: ClassificationReason | null, resolved: ResolvedReferences): Statement {
+  if (references.writeReason) return { kind: 'write', reason: references.writeReason };
   if (functions?.code === 'function-writes') return { kind: 'write', reason: functions };
-  const mayWrite = reached.reason?.code === 'relation-of-primary' ? null : reached.reason;
-  const because = functions ?? mayWrite ?? findings.owned ?? reached.reason ?? reason(isCatalogRead(findings) ? 'read-catalog' : 'read');
-  return { kind: 'read', reason: because };
+  const mayWrite = resolved.reason?.code === 'relation-of-primary' ? null : resolved.reason;
+  const statementReason = functions ?? mayWrite ?? references.nonReplicatedReason ?? resolved.reason ?? reason(isCatalogRead(references) ? 'read-catalog' : 'read');
+  return { kind: 'read', reason: statementReason };
 }
 
 const REPLICA_READS: ReadonlySet<ReasonCode> = new Set<ReasonCode>(['read', 'read-catalog', 'explain-read', 'copy-out']);
 
 /** Returns true if the reason describes a read that a replica can serve. */
-export function isReplicaRead(because: Reason): boolean {
-  return REPLICA_READS.has(because.code);
+export function isReplicaRead(statementReason: ClassificationReason): boolean {
+  return REPLICA_READS.has(statementReason.code);
 }
 
-function isCatalogRead(findings: Findings): boolean {
-  const isOfCatalog = ({ schema, name }: Findings['relations'][number]): boolean =>
+function isCatalogRead(references: StatementReferences): boolean {
+  const isCatalogRelation = ({ schema, name }: StatementReferences['relations'][number]): boolean =>
     schema === 'pg_catalog' || schema === 'information_schema' || (schema === null && name.startsWith('pg_'));
-  return findings.relations.length > 0 && findings.relations.every(isOfCatalog);
+  return references.relations.length > 0 && references.relations.every(isCatalogRelation);
 }
 
 /** Classifies a statement that writes regardless of the functions it calls. The calls are still collected for their session effects. */
-function classifyChange(code: ReasonCode, fields: ParseNode, knowledge: Knowledge, temporary: boolean = false): Classified {
-  const findings = inspect(fields);
-  const judged = judgeCalls(findings.calls, knowledge);
-  const effects: SessionEffect[] = temporary ? [...judged.effects, { kind: 'temporary-object' }] : judged.effects;
-  const made = code === 'ddl' ? knowledge.facts.leftByDefining : 'nothing';
-  const leaves = worse(made, worse(judged.leaves, reach(findings, knowledge.facts).leaves));
+function classifyWrite(code: ReasonCode, fields: ParseNode, context: ClassificationContext, temporary: boolean = false): ClassifiedStatement {
+  const references = collectReferences(fields);
+  const classifiedCalls = classifyCalls(references.calls, context);
+  const effects: SessionEffect[] = temporary ? [...classifiedCalls.effects, { kind: 'temporary-object' }] : classifiedCalls.effects;
+  const fromEventTriggers = code === 'ddl' ? context.facts.ddlSideEffects : 'nothing';
+  const sideEffects = worseSideEffect(fromEventTriggers, worseSideEffect(classifiedCalls.sideEffects, resolveReferences(references, context.facts).sideEffects));
   const statement: Statement = { kind: 'write', reason: reason(code) };
-  return { statement, effects, functions: judged.functions, unknownFunctions: [], unknownRelations: [], leaves, plain: false };
+  return { statement, effects, functions: classifiedCalls.functions, unknownFunctions: [], unknownRelations: [], sideEffects, plain: false };
 }
 
-interface JudgedCalls {
-  readonly reason: Reason | null;
+interface ClassifiedCalls {
+  readonly reason: ClassificationReason | null;
   readonly effects: SessionEffect[];
   readonly functions: readonly FunctionCall[];
   readonly unknown: readonly FunctionCall[];
-  readonly leaves: Leftover;
-  readonly asksTime: boolean;
+  readonly sideEffects: SessionSideEffect;
+  readonly dependsOnTime: boolean;
   readonly plain: boolean;
 }
 
 /** Classifies a statement's function calls. A definite reason takes precedence over an unknown function, because reloading the catalog cannot change it. */
-function judgeCalls(calls: readonly FoundCall[], knowledge: Knowledge): JudgedCalls {
+function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();
   const unknown: FunctionCall[] = [];
-  let known: Reason | null = null;
-  let leaves: Leftover = 'nothing';
-  let asksTime = false;
+  let definiteReason: ClassificationReason | null = null;
+  let sideEffects: SessionSideEffect = 'nothing';
+  let dependsOnTime = false;
   let plain = true;
   for (const call of calls) {
-    const effect = functionEffect(call);
+    const effect = getCallSessionEffect(call);
     if (effect) effects.push(effect);
     const key = call.schema === null ? call.name : `${call.schema}.${call.name}`;
-    if (asksServer(call)) known ??= reason('function-of-server', `${key}(${call.constants[0] ?? '…'})`);
+    if (readsServerSetting(call)) definiteReason ??= reason('function-of-server', `${key}(${call.constants[0] ?? '…'})`);
     if (functions.has(key)) continue;
     const named = { schema: call.schema, name: call.name };
     functions.set(key, named);
-    const judgement = judgeFunction(named, knowledge.facts, knowledge.overrides);
-    plain &&= judgement.kind === 'plain';
-    if (judgement.kind === 'primary') known ??= reason(judgement.code, judgement.detail ?? key);
-    if (judgement.kind === 'unknown') unknown.push(named);
-    const own = knowledge.facts.function(named);
-    asksTime ||= tellsTime(call.name) || own?.asksTime === true;
+    const classification = classifyFunction(named, context.facts, context.overrides);
+    plain &&= classification.kind === 'plain';
+    if (classification.kind === 'primary') definiteReason ??= reason(classification.code, classification.detail ?? key);
+    if (classification.kind === 'unknown') unknown.push(named);
+    const userFunction = context.facts.function(named);
+    dependsOnTime ||= isTimeDependentFunction(call.name) || userFunction?.dependsOnTime === true;
     // The side effects of built-in functions are already in `effects`, except for those that run SQL passed as text.
-    leaves = worse(leaves, judgement.kind === 'unknown' ? 'state' : (own?.leaves ?? 'nothing'));
-    if (builtinRole(call.name) === 'volatile' && !call.name.startsWith('pg_input_')) leaves = worse(leaves, 'unknown');
+    sideEffects = worseSideEffect(sideEffects, classification.kind === 'unknown' ? 'state' : (userFunction?.sideEffects ?? 'nothing'));
+    if (getBuiltinCategory(call.name) === 'volatile' && !call.name.startsWith('pg_input_')) sideEffects = worseSideEffect(sideEffects, 'unknown');
   }
   const first = unknown[0];
-  const because =
-    known ?? (first ? reason('function-unknown', first.schema === null ? first.name : `${first.schema}.${first.name}`) : null);
-  return { reason: because, effects, functions: [...functions.values()], unknown, leaves, asksTime, plain };
+  const statementReason =
+    definiteReason ?? (first ? reason('function-unknown', first.schema === null ? first.name : `${first.schema}.${first.name}`) : null);
+  return { reason: statementReason, effects, functions: [...functions.values()], unknown, sideEffects, dependsOnTime, plain };
 }
 
-const asksServer = ({ schema, name, constants }: FoundCall): boolean =>
-  name === 'current_setting' && (schema ?? 'pg_catalog') === 'pg_catalog' && isOfServer(constants[0] ?? null);
+const readsServerSetting = ({ schema, name, constants }: FunctionCallSite): boolean =>
+  name === 'current_setting' && (schema ?? 'pg_catalog') === 'pg_catalog' && isServerSpecificSetting(constants[0] ?? null);
 
-function classifyExplain(fields: ParseNode, knowledge: Knowledge): Classified {
-  const inner = classifyStatement(fields['query'], knowledge);
+function classifyExplain(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const inner = classifyStatement(fields['query'], context);
   if (isReplicaRead(inner.statement.reason)) return { ...inner, statement: { kind: 'read', reason: reason('explain-read') }, plain: false };
-  const because = reason('explain-write');
-  if (explainRuns(fields)) return { ...inner, statement: { kind: 'write', reason: because }, plain: false };
-  return { ...inner, statement: { kind: 'utility', reason: because }, effects: [], plain: false };
+  const statementReason = reason('explain-write');
+  if (isExplainAnalyze(fields)) return { ...inner, statement: { kind: 'write', reason: statementReason }, plain: false };
+  return { ...inner, statement: { kind: 'utility', reason: statementReason }, effects: [], plain: false };
 }
 
 /** Returns true for EXPLAIN ANALYZE, which executes its statement. If the option is repeated, the last value wins. */
-function explainRuns(fields: ParseNode): boolean {
+function isExplainAnalyze(fields: ParseNode): boolean {
   let runs = false;
-  for (const option of listField(fields, 'options')) {
-    const element = isRecord(option) ? recordField(option, 'DefElem') : null;
-    if (!element || textField(element, 'defname') !== 'analyze') continue;
-    runs = element['arg'] === undefined ? true : (booleanSetting(argumentText(element['arg'])) ?? true);
+  for (const option of getListField(fields, 'options')) {
+    const element = isRecord(option) ? getRecordField(option, 'DefElem') : null;
+    if (!element || getTextField(element, 'defname') !== 'analyze') continue;
+    runs = element['arg'] === undefined ? true : (parseBooleanSetting(argumentText(element['arg'])) ?? true);
   }
   return runs;
 }
 
 function argumentText(node: unknown): string {
-  const text = stringNode(node) || constantText(node);
+  const text = getStringNodeValue(node) || getConstantText(node);
   if (text !== null && text !== '') return text;
-  const integer = isRecord(node) ? recordField(node, 'Integer') : null;
+  const integer = isRecord(node) ? getRecordField(node, 'Integer') : null;
   return integer ? String(integer['ival'] ?? 0) : '';
 }
 
-function classifyCopy(fields: ParseNode, knowledge: Knowledge): Classified {
+function classifyCopy(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const direction = fields['is_from'] === true ? 'in' : 'out';
   const through = fields['filename'] !== undefined || fields['is_program'] === true ? 'server-file' : 'client';
-  const copy = (because: Reason): Statement => ({ kind: 'copy', reason: because, direction, through });
-  const query = fields['query'] === undefined ? null : classifyStatement(fields['query'], knowledge);
+  const copy = (statementReason: ClassificationReason): Statement => ({ kind: 'copy', reason: statementReason, direction, through });
+  const query = fields['query'] === undefined ? null : classifyStatement(fields['query'], context);
   if (direction === 'in') {
     const { relation, whereClause } = fields;
-    return { ...classifyChange('copy-in', { relation, whereClause }, knowledge), statement: copy(reason('copy-in')) };
+    return { ...classifyWrite('copy-in', { relation, whereClause }, context), statement: copy(reason('copy-in')) };
   }
-  const reached = reach(inspect({ RangeVar: fields['relation'] }), knowledge.facts);
-  const { unknownRelations, leaves, asksTime = false } = query ?? reached;
-  const source = { effects: [], functions: [], unknownFunctions: [], ...query, unknownRelations, leaves, asksTime };
+  const resolved = resolveReferences(collectReferences({ RangeVar: fields['relation'] }), context.facts);
+  const { unknownRelations, sideEffects, dependsOnTime = false } = query ?? resolved;
+  const source = { effects: [], functions: [], unknownFunctions: [], ...query, unknownRelations, sideEffects, dependsOnTime };
   if (through === 'server-file') return { ...source, statement: copy(reason('copy-server-file')), plain: false };
-  const owned = query ? null : inspect({ RangeVar: fields['relation'] }).owned;
-  const ofQuery = query && !isReplicaRead(query.statement.reason) ? query.statement.reason : null;
-  const because = ofQuery ?? owned ?? (query ? null : reached.reason) ?? reason('copy-out');
-  return { ...source, statement: copy(because), plain: false };
+  const nonReplicatedReason = query ? null : collectReferences({ RangeVar: fields['relation'] }).nonReplicatedReason;
+  const queryReason = query && !isReplicaRead(query.statement.reason) ? query.statement.reason : null;
+  const statementReason = queryReason ?? nonReplicatedReason ?? (query ? null : resolved.reason) ?? reason('copy-out');
+  return { ...source, statement: copy(statementReason), plain: false };
 }
 
 function classifyTransaction(fields: ParseNode): Statement {
-  const kind = textField(fields, 'kind');
-  const name = textField(fields, 'savepoint_name') || textField(fields, 'gid');
+  const kind = getTextField(fields, 'kind');
+  const name = getTextField(fields, 'savepoint_name') || getTextField(fields, 'gid');
   const chain = fields['chain'] === true;
-  const control = transactionControl(kind, name, chain, listField(fields, 'options'));
+  const control = transactionControl(kind, name, chain, getListField(fields, 'options'));
   if (!control) return { kind: 'unknown', reason: reason('unparsable', kind) };
   const twoPhase = control.kind === 'prepare-transaction' || control.kind === 'commit-prepared' || control.kind === 'rollback-prepared';
   return { kind: 'transaction', reason: reason(twoPhase ? 'two-phase-commit' : 'transaction-control'), control };
@@ -275,9 +275,9 @@ function classifyTransaction(fields: ParseNode): Statement {
 function transactionControl(kind: string, name: string, chain: boolean, options: readonly unknown[]): TransactionControl | null {
   switch (kind) {
     case 'TRANS_STMT_BEGIN':
-      return { kind: 'begin', modes: transactionModes(options), tag: 'BEGIN' };
+      return { kind: 'begin', modes: parseTransactionModes(options), tag: 'BEGIN' };
     case 'TRANS_STMT_START':
-      return { kind: 'begin', modes: transactionModes(options), tag: 'START TRANSACTION' };
+      return { kind: 'begin', modes: parseTransactionModes(options), tag: 'START TRANSACTION' };
     case 'TRANS_STMT_COMMIT':
       return { kind: 'commit', chain };
     case 'TRANS_STMT_ROLLBACK':
@@ -303,29 +303,29 @@ function transactionControl(kind: string, name: string, chain: boolean, options:
 function classifyCommand(type: string, fields: ParseNode): Statement {
   switch (type) {
     case 'VariableSetStmt':
-      return classifySet(fields);
+      return classifySetStatement(fields);
     case 'VariableShowStmt':
-      return classifyShow(textField(fields, 'name').toLowerCase());
+      return classifyShow(getTextField(fields, 'name').toLowerCase());
     case 'DoStmt':
       return { kind: 'write', reason: reason('do-block') };
     case 'NotifyStmt':
-      return { kind: 'write', reason: reason('notify', textField(fields, 'conditionname')) };
+      return { kind: 'write', reason: reason('notify', getTextField(fields, 'conditionname')) };
     case 'LockStmt':
       return { kind: 'utility', reason: reason('lock-table') };
     case 'ConstraintsSetStmt':
       return { kind: 'utility', reason: reason('session-state', 'constraints') };
     case 'CreatedbStmt':
     case 'DropdbStmt':
-      return { kind: 'write', reason: reason('whole-database', textField(fields, 'dbname')) };
+      return { kind: 'write', reason: reason('whole-database', getTextField(fields, 'dbname')) };
     case 'AlterDatabaseStmt': {
-      const moves = listField(fields, 'options').some(
-        option => isRecord(option) && recordField(option, 'DefElem')?.['defname'] === 'tablespace',
+      const changesTablespace = getListField(fields, 'options').some(
+        option => isRecord(option) && getRecordField(option, 'DefElem')?.['defname'] === 'tablespace',
       );
-      return { kind: 'write', reason: moves ? reason('whole-database', textField(fields, 'dbname')) : reason('ddl') };
+      return { kind: 'write', reason: changesTablespace ? reason('whole-database', getTextField(fields, 'dbname')) : reason('ddl') };
     }
     case 'RenameStmt':
       if (fields['renameType'] === 'OBJECT_DATABASE')
-        return { kind: 'write', reason: reason('whole-database', textField(fields, 'subname')) };
+        return { kind: 'write', reason: reason('whole-database', getTextField(fields, 'subname')) };
       return { kind: 'write', reason: reason('ddl') };
     case 'VacuumStmt':
     case 'ClusterStmt':
@@ -336,7 +336,7 @@ function classifyCommand(type: string, fields: ParseNode): Statement {
     case 'RepackStmt':
       return { kind: 'utility', reason: reason('maintenance') };
     default: {
-      const effect = backendEffect(type, fields);
+      const effect = getBackendEffect(type, fields);
       if (effect) return { kind: 'session', reason: reason(effectReason(effect)), effect };
       if (isTemporaryTarget(fields)) return { kind: 'session', reason: reason('temporary-object'), effect: { kind: 'temporary-object' } };
       return { kind: 'write', reason: reason('ddl', fields['concurrent'] === true ? 'concurrently' : '') };
@@ -345,51 +345,51 @@ function classifyCommand(type: string, fields: ParseNode): Statement {
 }
 
 function classifyShow(name: string): Statement {
-  if (!name.startsWith(ROUTER_PREFIX)) return { kind: 'utility', reason: reason('show', name) };
-  return { kind: 'router', reason: reason('router-command', name), command: routerShow(name.slice(ROUTER_PREFIX.length)) };
+  if (!name.startsWith(ROUTER_SETTING_PREFIX)) return { kind: 'utility', reason: reason('show', name) };
+  return { kind: 'router', reason: reason('router-command', name), command: parseRouterShow(name.slice(ROUTER_SETTING_PREFIX.length)) };
 }
 
 /** Returns the effect of a statement that uses or changes session state in the backend, or null for other statements. */
-function backendEffect(type: string, fields: ParseNode): SessionEffect | null {
-  const name = (field: string): string | null => textField(fields, field) || null;
+function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null {
+  const name = (field: string): string | null => getTextField(fields, field) || null;
   switch (type) {
     case 'ListenStmt':
-      return { kind: 'listen', channel: textField(fields, 'conditionname') };
+      return { kind: 'listen', channel: getTextField(fields, 'conditionname') };
     case 'UnlistenStmt':
       return { kind: 'unlisten', channel: name('conditionname') };
     case 'PrepareStmt':
-      return { kind: 'prepare', name: textField(fields, 'name') };
+      return { kind: 'prepare', name: getTextField(fields, 'name') };
     case 'ExecuteStmt':
-      return { kind: 'execute', name: textField(fields, 'name') };
+      return { kind: 'execute', name: getTextField(fields, 'name') };
     case 'DeallocateStmt':
       return { kind: 'deallocate', name: name('name') };
     case 'FetchStmt':
-      return { kind: 'fetch-cursor', name: textField(fields, 'portalname') };
+      return { kind: 'fetch-cursor', name: getTextField(fields, 'portalname') };
     case 'ClosePortalStmt':
       return { kind: 'close-cursor', name: name('portalname') };
     case 'DiscardStmt':
-      return { kind: 'discard', target: discardTarget(textField(fields, 'target')) };
+      return { kind: 'discard', target: discardTarget(getTextField(fields, 'target')) };
     case 'LoadStmt':
-      return { kind: 'load', library: textField(fields, 'filename') };
+      return { kind: 'load', library: getTextField(fields, 'filename') };
     default:
       return null;
   }
 }
 
 /** Classifies DECLARE CURSOR as a session statement, keeping the calls and effects of its query. */
-function classifyCursor(fields: ParseNode, knowledge: Knowledge): Classified {
-  const query = classifyStatement(fields['query'], knowledge);
+function classifyCursor(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const query = classifyStatement(fields['query'], context);
   const source = isReplicaRead(query.statement.reason) ? 'replica' : 'primary';
-  const effect: SessionEffect = { kind: 'declare-cursor', name: textField(fields, 'portalname'), hold: isHeld(fields['options']), source };
+  const effect: SessionEffect = { kind: 'declare-cursor', name: getTextField(fields, 'portalname'), hold: isWithHold(fields['options']), source };
   const statement: Statement = { kind: 'session', reason: reason('cursor'), effect };
   return { ...query, statement, effects: [...query.effects, effect], plain: false };
 }
 
 /** From src/include/nodes/parsenodes.h. */
-const CURSOR_HOLD = 0x20;
+const CURSOR_OPT_HOLD = 0x20;
 
-function isHeld(options: unknown): boolean {
-  return typeof options === 'number' && (options & CURSOR_HOLD) !== 0;
+function isWithHold(options: unknown): boolean {
+  return typeof options === 'number' && (options & CURSOR_OPT_HOLD) !== 0;
 }
 
 function discardTarget(target: string): 'all' | 'plans' | 'sequences' | 'temp' {
@@ -425,12 +425,12 @@ function effectReason(effect: SessionEffect): ReasonCode {
 
 /** Returns true for CREATE TEMP TABLE, VIEW or SEQUENCE, for CREATE TEMP TABLE AS, and for any relation created in pg_temp. */
 function isTemporaryTarget(fields: ParseNode): boolean {
-  const into = recordField(fields, 'into');
+  const into = getRecordField(fields, 'into');
   const targets = [
-    into && recordField(into, 'rel'),
-    recordField(fields, 'relation'),
-    recordField(fields, 'view'),
-    recordField(fields, 'sequence'),
+    into && getRecordField(into, 'rel'),
+    getRecordField(fields, 'relation'),
+    getRecordField(fields, 'view'),
+    getRecordField(fields, 'sequence'),
   ];
-  return targets.some(isTemporary);
+  return targets.some(isTemporaryRelation);
 }

@@ -1,6 +1,6 @@
 // Collapses lists of constants while a fingerprint is written, so that statements that differ only in list length share a fingerprint.
 
-import { FingerprintOutput } from './fingerprint-output.ts';
+import { FingerprintBuffer } from './fingerprint-output.ts';
 
 // States of a constant list: outside one, after `1`, after `1 ,` and after `1 , 2`.
 const NO_LIST = 0;
@@ -8,13 +8,13 @@ const ONE_CONSTANT = 1;
 const CONSTANT_COMMA = 2;
 const TWO_CONSTANTS = 3;
 
-const OPEN = 40;
-const CLOSE = 41;
+const OPEN_PAREN = 40;
+const CLOSE_PAREN = 41;
 const COMMA = 44;
 
 /** A fingerprint buffer that reduces `IN (1, 2, 3)` to one element, and VALUES rows that hold only constants to one row. */
-export class FingerprintLists extends FingerprintOutput {
-  #list = NO_LIST;
+export class ListFoldingBuffer extends FingerprintBuffer {
+  #listState = NO_LIST;
   #listEnd = 0;
   /** The output length before the last `(` if only constants have followed it, otherwise -1. */
   #rowStart = -1;
@@ -26,20 +26,20 @@ export class FingerprintLists extends FingerprintOutput {
     const continuesRows = this.#rowEnd >= 0 && this.length === this.#rowEnd + 1 && this.bytes[this.#rowEnd] === COMMA;
     this.#rowStart = mayBeRow ? this.length : -1;
     if (!continuesRows) this.#rowEnd = -1;
-    this.push(OPEN);
-    this.#list = NO_LIST;
+    this.push(OPEN_PAREN);
+    this.#listState = NO_LIST;
   }
 
   /** Records that a constant was written at offset `from`. `mayFold` is true if it may be collapsed. */
   protected addConstant(from: number, mayFold: boolean): void {
     if (this.#rowStart < 0) this.#rowEnd = -1;
     if (!mayFold) return;
-    if (this.#list === CONSTANT_COMMA) {
-      this.#list = TWO_CONSTANTS;
+    if (this.#listState === CONSTANT_COMMA) {
+      this.#listState = TWO_CONSTANTS;
       return;
     }
-    if (this.#rowStart >= 0 && this.bytes[from - 1] !== OPEN) this.#rowStart = -1;
-    this.#list = ONE_CONSTANT;
+    if (this.#rowStart >= 0 && this.bytes[from - 1] !== OPEN_PAREN) this.#rowStart = -1;
+    this.#listState = ONE_CONSTANT;
     this.#listEnd = this.length;
   }
 
@@ -47,39 +47,39 @@ export class FingerprintLists extends FingerprintOutput {
   protected nextElement(): void {
     this.foldList();
     this.push(COMMA);
-    if (this.#list === ONE_CONSTANT) {
-      this.#list = CONSTANT_COMMA;
+    if (this.#listState === ONE_CONSTANT) {
+      this.#listState = CONSTANT_COMMA;
       return;
     }
-    this.#list = NO_LIST;
+    this.#listState = NO_LIST;
     this.#rowStart = -1;
     if (this.length !== this.#rowEnd + 1) this.#rowEnd = -1;
   }
 
   /** Truncates `1 , 2` back to `1` once the second element is known to be just a constant. */
   protected foldList(): void {
-    if (this.#list !== TWO_CONSTANTS) return;
+    if (this.#listState !== TWO_CONSTANTS) return;
     this.length = this.#listEnd;
-    this.#list = ONE_CONSTANT;
+    this.#listState = ONE_CONSTANT;
   }
 
   /** Writes `)`, or removes the row just written if both it and the previous row hold only constants. */
   protected closeList(): void {
     this.foldList();
-    const isRow = this.#rowStart >= 0 && this.#list === ONE_CONSTANT;
+    const isRow = this.#rowStart >= 0 && this.#listState === ONE_CONSTANT;
     if (isRow && this.#rowEnd >= 0) {
       this.length = this.#rowEnd;
     } else {
-      this.push(CLOSE);
+      this.push(CLOSE_PAREN);
       this.#rowEnd = isRow ? this.length : -1;
     }
     this.#rowStart = -1;
-    this.#list = NO_LIST;
+    this.#listState = NO_LIST;
   }
 
   /** Resets the list state after a token other than a constant, comma or parenthesis. */
   protected endLists(): void {
-    this.#list = NO_LIST;
+    this.#listState = NO_LIST;
     this.#rowStart = -1;
     this.#rowEnd = -1;
   }

@@ -6,7 +6,7 @@ import { decodeUtf8 } from './utf8.ts';
 export const MAX_FINGERPRINT_BYTES = 65_536;
 
 /** Holds the bytes of the current fingerprint. The buffer is reused and grows up to {@link MAX_FINGERPRINT_BYTES}. */
-export class FingerprintOutput {
+export class FingerprintBuffer {
   /** The fingerprint is `bytes[0..length)`. */
   bytes: Uint8Array = new Uint8Array(1024);
   length = 0;
@@ -27,9 +27,9 @@ export class FingerprintOutput {
   }
 
   /** Computes the hash. A fingerprint that is too long is discarded. */
-  protected seal(): void {
+  protected finish(): void {
     if (this.tooLong) this.length = 0;
-    this.hash = hashOf(this.bytes, this.length);
+    this.hash = fnv1a(this.bytes, this.length);
   }
 
   /** Returns true if the output from offset `from` to its end equals one of `words`. */
@@ -77,7 +77,7 @@ export class FingerprintOutput {
 }
 
 /** The 32-bit FNV-1a hash. */
-function hashOf(bytes: Uint8Array, length: number): number {
+function fnv1a(bytes: Uint8Array, length: number): number {
   let hash = 0x811c9dc5;
   for (let i = 0; i < length; i++) hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);
   return hash >>> 0;

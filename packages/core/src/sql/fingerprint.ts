@@ -2,23 +2,23 @@
 
 import {
   BYTE_CLASS,
-  COLON,
-  classOf,
-  DIGIT,
-  DOLLAR,
-  DOT,
-  DOUBLE_QUOTE,
-  lower,
-  OPERATOR,
-  SEMICOLON,
-  SINGLE_QUOTE,
-  SPACE,
-  WORD,
-  WORD_PART,
+  BYTE_COLON,
+  getByteClass,
+  BYTE_DIGIT,
+  BYTE_DOLLAR,
+  BYTE_DOT,
+  BYTE_DOUBLE_QUOTE,
+  toLowerAscii,
+  BYTE_OPERATOR,
+  BYTE_SEMICOLON,
+  BYTE_SINGLE_QUOTE,
+  BYTE_SPACE,
+  BYTE_WORD,
+  IS_IDENTIFIER_BYTE,
 } from './chars.ts';
-import { FingerprintLists } from './fingerprint-lists.ts';
-import { literalEnd, numberEnd, quotedEnd, skipBlockComment, skipLineComment, tagEnd } from './lexer.ts';
-import { encodeUtf8, utf8Bound } from './utf8.ts';
+import { ListFoldingBuffer } from './fingerprint-lists.ts';
+import { findStringLiteralEnd, findNumberEnd, findQuotedIdentifierEnd, skipBlockComment, skipLineComment, findDollarTagEnd } from './lexer.ts';
+import { encodeUtf8, maxUtf8Length } from './utf8.ts';
 
 /** The longest text that is scanned, in bytes. Scanning more would block the event loop for longer than it takes to run the read on the primary. */
 export const MAX_SCAN_BYTES = 262_144;
@@ -39,14 +39,14 @@ const SLASH = 47;
 const STAR = 42;
 const NEWLINE = 10;
 const BLANK = 32;
-const OPEN = 40;
-const CLOSE = 41;
+const OPEN_PAREN = 40;
+const CLOSE_PAREN = 41;
 const COMMA = 44;
 const CLOSE_BRACKET = 93;
-const HINT_MARK = 'understudy:';
+const HINT_PREFIX = 'understudy:';
 
 /** Commands whose literals never affect routing. All others (SET, BEGIN, COPY, DDL and so on) keep their literals. */
-const STRIPPED = ['select', 'insert', 'update', 'delete', 'with', 'values', 'merge', 'table', 'execute', 'call', 'notify', 'fetch', 'move'];
+const LITERAL_STRIPPING_COMMANDS = ['select', 'insert', 'update', 'delete', 'with', 'values', 'merge', 'table', 'execute', 'call', 'notify', 'fetch', 'move'];
 const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
 
 /**
@@ -58,29 +58,29 @@ const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
  *
  * One instance is reused for all texts: the result of {@link scan} stays in `bytes`, `length` and `hash` until the next call.
  */
-export class Fingerprinter extends FingerprintLists {
+export class Fingerprinter extends ListFoldingBuffer {
   #source: Uint8Array = new Uint8Array(0);
   #encoded: Uint8Array = new Uint8Array(1024);
-  #at = 0;
+  #position = 0;
   #end = 0;
-  #after = AFTER_PUNCTUATION;
-  #mode = UNDECIDED;
+  #previousToken = AFTER_PUNCTUATION;
+  #literalMode = UNDECIDED;
   /** Keeps all literals after a U&"…" identifier, which could spell set_config or current_setting. Only the parser unescapes it. */
   #keepAll = false;
-  #leading = true;
+  #beforeFirstToken = true;
   #depth = 0;
   #configDepth = 0;
   #configArgument = 0;
-  #configNext = false;
+  #expectsConfigCall = false;
 
   /** Scans `source[start..end)`. */
   scan(source: Uint8Array, start: number = 0, end: number = source.length): void {
     this.#reset(source, start, end);
     if (end - start > MAX_SCAN_BYTES) this.tooLong = true;
-    while (this.#at < this.#end && !this.tooLong) this.#token();
+    while (this.#position < this.#end && !this.tooLong) this.#scanToken();
     this.foldList();
     while (this.length > 0 && this.bytes[this.length - 1] === 59) this.length--;
-    this.seal();
+    this.finish();
   }
 
   /** Scans the UTF-8 encoding of a string. */
@@ -90,7 +90,7 @@ export class Fingerprinter extends FingerprintLists {
       this.tooLong = true;
       return;
     }
-    const bound = utf8Bound(sql);
+    const bound = maxUtf8Length(sql);
     if (this.#encoded.length < bound) this.#encoded = new Uint8Array(bound);
     this.scan(this.#encoded, 0, encodeUtf8(sql, this.#encoded));
   }
@@ -98,83 +98,83 @@ export class Fingerprinter extends FingerprintLists {
   #reset(source: Uint8Array, start: number, end: number): void {
     this.clear();
     this.#source = source;
-    this.#at = start;
+    this.#position = start;
     this.#end = end;
-    this.#after = AFTER_PUNCTUATION;
+    this.#previousToken = AFTER_PUNCTUATION;
     this.#keepAll = false;
-    this.#leading = true;
+    this.#beforeFirstToken = true;
     this.#beginStatement();
   }
 
   #beginStatement(): void {
-    this.#mode = this.#keepAll ? KEEP : UNDECIDED;
+    this.#literalMode = this.#keepAll ? KEEP : UNDECIDED;
     this.#depth = 0;
     this.endLists();
     this.#configDepth = 0;
-    this.#configNext = false;
+    this.#expectsConfigCall = false;
   }
 
-  #token(): void {
-    const byte = this.#source[this.#at] as number;
+  #scanToken(): void {
+    const byte = this.#source[this.#position] as number;
     switch (BYTE_CLASS[byte]) {
-      case SPACE:
-        return this.#blanks();
-      case WORD:
-        return this.#word(byte);
-      case DIGIT:
-        return this.#constant(numberEnd(this.#source, this.#at, this.#end), NUMBER);
-      case SINGLE_QUOTE:
-        return this.#constant(literalEnd(this.#source, this.#at, this.#end, false), STRING);
-      case DOUBLE_QUOTE:
-        return this.#quotedIdentifier(this.#at);
-      case OPERATOR:
-        return this.#operatorOrComment(byte);
-      case DOLLAR:
-        return this.#dollar();
-      case DOT:
-        if (classOf(this.#byteAt(1)) === DIGIT) return this.#constant(numberEnd(this.#source, this.#at, this.#end), NUMBER);
-        return this.#punctuation(byte);
-      case COLON:
-        return this.#colon();
-      case SEMICOLON:
+      case BYTE_SPACE:
+        return this.#skipWhitespace();
+      case BYTE_WORD:
+        return this.#scanWord(byte);
+      case BYTE_DIGIT:
+        return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER);
+      case BYTE_SINGLE_QUOTE:
+        return this.#writeConstant(findStringLiteralEnd(this.#source, this.#position, this.#end, false), STRING);
+      case BYTE_DOUBLE_QUOTE:
+        return this.#scanQuotedIdentifier(this.#position);
+      case BYTE_OPERATOR:
+        return this.#scanOperatorOrComment(byte);
+      case BYTE_DOLLAR:
+        return this.#scanDollar();
+      case BYTE_DOT:
+        if (getByteClass(this.#byteAt(1)) === BYTE_DIGIT) return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER);
+        return this.#scanPunctuation(byte);
+      case BYTE_COLON:
+        return this.#scanColon();
+      case BYTE_SEMICOLON:
         this.foldList();
         this.push(byte);
-        this.#at++;
-        this.#leading = false;
-        this.#after = AFTER_PUNCTUATION;
+        this.#position++;
+        this.#beforeFirstToken = false;
+        this.#previousToken = AFTER_PUNCTUATION;
         return this.#beginStatement();
       default:
-        return this.#punctuation(byte);
+        return this.#scanPunctuation(byte);
     }
   }
 
   /** A dedicated loop, because some applications send thousands of whitespace characters. */
-  #blanks(): void {
+  #skipWhitespace(): void {
     const source = this.#source;
     const end = this.#end;
-    let at = this.#at + 1;
-    while (at < end && BYTE_CLASS[source[at] as number] === SPACE) at++;
-    this.#at = at;
+    let at = this.#position + 1;
+    while (at < end && BYTE_CLASS[source[at] as number] === BYTE_SPACE) at++;
+    this.#position = at;
   }
 
   #byteAt(offset: number): number | undefined {
-    return this.#at + offset < this.#end ? this.#source[this.#at + offset] : undefined;
+    return this.#position + offset < this.#end ? this.#source[this.#position + offset] : undefined;
   }
 
   /** Scans an unquoted word, or a prefixed literal or identifier: E'', B'', X'', N'', U&'' or U&"". */
-  #word(first: number): void {
+  #scanWord(first: number): void {
     const next = this.#byteAt(1);
-    if (next === 39 && isStringPrefix(first)) return this.#prefixedString(lower(first));
-    if (next === 38 && lower(first) === 117) {
+    if (next === 39 && isStringPrefix(first)) return this.#scanPrefixedString(toLowerAscii(first));
+    if (next === 38 && toLowerAscii(first) === 117) {
       const quote = this.#byteAt(2);
-      if (quote === 39) return this.#unicodeString();
+      if (quote === 39) return this.#scanUnicodeString();
       if (quote === 34) {
         this.#keepAll = true;
-        this.#mode = KEEP;
-        return this.#quotedIdentifier(this.#at + 2);
+        this.#literalMode = KEEP;
+        return this.#scanQuotedIdentifier(this.#position + 2);
       }
     }
-    this.#space();
+    this.#writeSeparator();
     const from = this.length;
     this.#copyWord();
     this.#afterWord(from);
@@ -184,9 +184,9 @@ export class Fingerprinter extends FingerprintLists {
   #copyWord(): void {
     const source = this.#source;
     const end = this.#end;
-    const start = this.#at;
+    const start = this.#position;
     let at = start + 1;
-    while (at < end && WORD_PART[source[at] as number] === 1) at++;
+    while (at < end && IS_IDENTIFIER_BYTE[source[at] as number] === 1) at++;
     if (!this.reserve(at - start)) return;
     const bytes = this.bytes;
     let to = this.length;
@@ -195,213 +195,213 @@ export class Fingerprinter extends FingerprintLists {
       bytes[to++] = byte >= 65 && byte <= 90 ? byte + 32 : byte;
     }
     this.length = to;
-    this.#at = at;
+    this.#position = at;
   }
 
   #afterWord(from: number): void {
     const length = this.length - from;
-    this.#leading = false;
-    this.#after = AFTER_TOKEN;
-    if (this.#mode === UNDECIDED)
-      this.#mode = this.isOneOf(STRIPPED, from) ? STRIP : this.isWord('explain', from) ? KEEP_UNTIL_QUERY : KEEP;
-    else if (this.#mode === KEEP_UNTIL_QUERY && this.isOneOf(STRIPPED, from)) this.#mode = STRIP;
-    if (length <= 7 && this.#mode === STRIP && this.isOneOf(CONSTANT_WORDS, from)) return this.#constantSeen(from);
+    this.#beforeFirstToken = false;
+    this.#previousToken = AFTER_TOKEN;
+    if (this.#literalMode === UNDECIDED)
+      this.#literalMode = this.isOneOf(LITERAL_STRIPPING_COMMANDS, from) ? STRIP : this.isWord('explain', from) ? KEEP_UNTIL_QUERY : KEEP;
+    else if (this.#literalMode === KEEP_UNTIL_QUERY && this.isOneOf(LITERAL_STRIPPING_COMMANDS, from)) this.#literalMode = STRIP;
+    if (length <= 7 && this.#literalMode === STRIP && this.isOneOf(CONSTANT_WORDS, from)) return this.#afterConstant(from);
     if (this.isWord('set_config', from) || this.isWord('current_setting', from)) this.#enterConfig();
-    else this.#configNext = false;
+    else this.#expectsConfigCall = false;
     if (this.isWord('uescape', from)) this.#copyUescape();
     this.endLists();
   }
 
   /** Keeps the literal in `UESCAPE '!'`, which determines how the preceding identifier or string is decoded. */
   #copyUescape(): void {
-    let at = this.#at;
-    while (at < this.#end && classOf(this.#source[at]) === SPACE) at++;
+    let at = this.#position;
+    while (at < this.#end && getByteClass(this.#source[at]) === BYTE_SPACE) at++;
     if (at >= this.#end || this.#source[at] !== 39) return;
     this.push(BLANK);
-    const end = literalEnd(this.#source, at, this.#end, false);
+    const end = findStringLiteralEnd(this.#source, at, this.#end, false);
     this.copy(this.#source, at, Math.min(end, this.#end));
-    this.#at = end;
+    this.#position = end;
   }
 
   #enterConfig(): void {
     // For nested calls, keep all literals instead of tracking both argument lists.
-    if (this.#configDepth > 0) this.#mode = KEEP;
-    this.#configNext = true;
+    if (this.#configDepth > 0) this.#literalMode = KEEP;
+    this.#expectsConfigCall = true;
   }
 
-  #prefixedString(prefix: number): void {
-    const end = literalEnd(this.#source, this.#at + 1, this.#end, prefix === 101);
-    this.#constant(end, prefix === 98 ? BITS : prefix === 120 ? HEX : STRING);
+  #scanPrefixedString(prefix: number): void {
+    const end = findStringLiteralEnd(this.#source, this.#position + 1, this.#end, prefix === 101);
+    this.#writeConstant(end, prefix === 98 ? BITS : prefix === 120 ? HEX : STRING);
   }
 
-  #unicodeString(): void {
-    this.#constant(literalEnd(this.#source, this.#at + 2, this.#end, false), UNICODE_STRING);
+  #scanUnicodeString(): void {
+    this.#writeConstant(findStringLiteralEnd(this.#source, this.#position + 2, this.#end, false), UNICODE_STRING);
   }
 
-  #quotedIdentifier(quoteAt: number): void {
-    const end = quotedEnd(this.#source, quoteAt, this.#end);
-    this.#space();
+  #scanQuotedIdentifier(quoteAt: number): void {
+    const end = findQuotedIdentifierEnd(this.#source, quoteAt, this.#end);
+    this.#writeSeparator();
     const from = this.length;
-    this.copy(this.#source, this.#at, Math.min(end, this.#end));
-    this.#at = end;
-    this.#other(AFTER_TOKEN);
+    this.copy(this.#source, this.#position, Math.min(end, this.#end));
+    this.#position = end;
+    this.#afterOtherToken(AFTER_TOKEN);
     if (this.isWord('"set_config"', from) || this.isWord('"current_setting"', from)) this.#enterConfig();
   }
 
   /** Writes the literal that ends at `end`, or its placeholder. An `end` past the text means that the literal is unterminated; a lone quote is then written so that the parser rejects the fingerprint. */
-  #constant(end: number, replacement: Uint8Array): void {
-    this.#leading = false;
-    this.#space();
+  #writeConstant(end: number, replacement: Uint8Array): void {
+    this.#beforeFirstToken = false;
+    this.#writeSeparator();
     const from = this.length;
     if (end > this.#end) {
       this.push(39);
-      this.#at = this.#end;
-      this.#after = AFTER_TOKEN;
+      this.#position = this.#end;
+      this.#previousToken = AFTER_TOKEN;
       return;
     }
-    const keep = this.#mode !== STRIP || (this.#configDepth > 0 && this.#configArgument !== 1);
-    if (keep) this.copy(this.#source, this.#at, Math.min(end, this.#end));
+    const keep = this.#literalMode !== STRIP || (this.#configDepth > 0 && this.#configArgument !== 1);
+    if (keep) this.copy(this.#source, this.#position, Math.min(end, this.#end));
     else for (let i = 0; i < replacement.length; i++) this.push(replacement[i] as number);
-    this.#at = end;
-    if (keep) this.#other(AFTER_TOKEN);
-    else this.#constantSeen(from);
+    this.#position = end;
+    if (keep) this.#afterOtherToken(AFTER_TOKEN);
+    else this.#afterConstant(from);
   }
 
-  #constantSeen(from: number): void {
-    this.#after = AFTER_TOKEN;
-    this.#configNext = false;
+  #afterConstant(from: number): void {
+    this.#previousToken = AFTER_TOKEN;
+    this.#expectsConfigCall = false;
     this.addConstant(from, this.#configDepth === 0);
   }
 
-  #punctuation(byte: number): void {
-    this.#at++;
-    this.#leading = false;
+  #scanPunctuation(byte: number): void {
+    this.#position++;
+    this.#beforeFirstToken = false;
     switch (byte) {
-      case OPEN:
-        return this.#open();
-      case CLOSE:
-        return this.#close();
+      case OPEN_PAREN:
+        return this.#openParen();
+      case CLOSE_PAREN:
+        return this.#closeParen();
       case COMMA:
-        return this.#comma();
+        return this.#writeComma();
       default:
         if (byte === CLOSE_BRACKET) this.foldList();
         this.push(byte);
-        this.#other(AFTER_PUNCTUATION);
+        this.#afterOtherToken(AFTER_PUNCTUATION);
     }
   }
 
-  #open(): void {
+  #openParen(): void {
     this.#depth++;
-    this.openList(this.#mode === STRIP);
-    this.#after = AFTER_PUNCTUATION;
-    if (!this.#configNext) return;
-    this.#configNext = false;
+    this.openList(this.#literalMode === STRIP);
+    this.#previousToken = AFTER_PUNCTUATION;
+    if (!this.#expectsConfigCall) return;
+    this.#expectsConfigCall = false;
     this.#configDepth = this.#depth;
     this.#configArgument = 0;
   }
 
-  #close(): void {
+  #closeParen(): void {
     this.closeList();
     if (this.#depth === this.#configDepth) this.#configDepth = 0;
     if (this.#depth > 0) this.#depth--;
-    this.#after = AFTER_PUNCTUATION;
-    this.#configNext = false;
+    this.#previousToken = AFTER_PUNCTUATION;
+    this.#expectsConfigCall = false;
   }
 
-  #comma(): void {
+  #writeComma(): void {
     this.nextElement();
-    this.#after = AFTER_PUNCTUATION;
-    this.#configNext = false;
+    this.#previousToken = AFTER_PUNCTUATION;
+    this.#expectsConfigCall = false;
     if (this.#depth === this.#configDepth) this.#configArgument++;
   }
 
-  #colon(): void {
+  #scanColon(): void {
     const next = this.#byteAt(1);
-    this.#space();
+    this.#writeSeparator();
     this.push(58);
-    this.#at++;
+    this.#position++;
     if (next === 58 || next === 61) {
       this.push(next);
-      this.#at++;
+      this.#position++;
     }
-    this.#other(AFTER_TOKEN);
+    this.#afterOtherToken(AFTER_TOKEN);
   }
 
-  #operatorOrComment(byte: number): void {
+  #scanOperatorOrComment(byte: number): void {
     const next = this.#byteAt(1);
-    if (byte === HYPHEN && next === HYPHEN) return this.#comment(skipLineComment(this.#source, this.#at, this.#end));
-    if (byte === SLASH && next === STAR) return this.#comment(skipBlockComment(this.#source, this.#at, this.#end));
+    if (byte === HYPHEN && next === HYPHEN) return this.#scanComment(skipLineComment(this.#source, this.#position, this.#end));
+    if (byte === SLASH && next === STAR) return this.#scanComment(skipBlockComment(this.#source, this.#position, this.#end));
     if (this.#isSign(byte, next)) {
-      this.#at++;
+      this.#position++;
       return;
     }
-    this.#space();
+    this.#writeSeparator();
     do {
-      this.push(this.#source[this.#at++] as number);
-    } while (this.#at < this.#end && classOf(this.#source[this.#at]) === OPERATOR && !this.#commentStarts());
-    this.#other(AFTER_TOKEN);
+      this.push(this.#source[this.#position++] as number);
+    } while (this.#position < this.#end && getByteClass(this.#source[this.#position]) === BYTE_OPERATOR && !this.#commentStarts());
+    this.#afterOtherToken(AFTER_TOKEN);
   }
 
   /** Returns true for the sign of a number in a list, which is treated as part of the constant. */
   #isSign(byte: number, next: number | undefined): boolean {
-    if ((byte !== HYPHEN && byte !== 43) || classOf(next) !== DIGIT || this.#mode !== STRIP || this.length === 0) return false;
+    if ((byte !== HYPHEN && byte !== 43) || getByteClass(next) !== BYTE_DIGIT || this.#literalMode !== STRIP || this.length === 0) return false;
     const last = this.bytes[this.length - 1];
-    return this.#after === AFTER_PUNCTUATION && (last === OPEN || last === COMMA);
+    return this.#previousToken === AFTER_PUNCTUATION && (last === OPEN_PAREN || last === COMMA);
   }
 
   #commentStarts(): boolean {
-    const byte = this.#source[this.#at];
+    const byte = this.#source[this.#position];
     const next = this.#byteAt(1);
     return (byte === HYPHEN && next === HYPHEN) || (byte === SLASH && next === STAR);
   }
 
-  #comment(end: number): void {
+  #scanComment(end: number): void {
     if (end > this.#end) {
       // The server rejects an unterminated comment, so the parser must reject the fingerprint too.
-      this.#space();
+      this.#writeSeparator();
       this.push(SLASH);
       this.push(STAR);
-      this.#at = this.#end;
+      this.#position = this.#end;
       return;
     }
-    if (this.#leading && this.#isHint()) {
-      this.copy(this.#source, this.#at, Math.min(end, this.#end));
-      if (this.#source[this.#at] === HYPHEN) this.push(NEWLINE);
+    if (this.#beforeFirstToken && this.#isHint()) {
+      this.copy(this.#source, this.#position, Math.min(end, this.#end));
+      if (this.#source[this.#position] === HYPHEN) this.push(NEWLINE);
     }
-    this.#at = end;
+    this.#position = end;
   }
 
   #isHint(): boolean {
-    let at = this.#at + 2;
-    while (at < this.#end && classOf(this.#source[at]) === SPACE) at++;
-    for (let i = 0; i < HINT_MARK.length; i++) {
-      if (at + i >= this.#end || lower(this.#source[at + i] as number) !== HINT_MARK.charCodeAt(i)) return false;
+    let at = this.#position + 2;
+    while (at < this.#end && getByteClass(this.#source[at]) === BYTE_SPACE) at++;
+    for (let i = 0; i < HINT_PREFIX.length; i++) {
+      if (at + i >= this.#end || toLowerAscii(this.#source[at + i] as number) !== HINT_PREFIX.charCodeAt(i)) return false;
     }
     return true;
   }
 
-  #dollar(): void {
-    if (classOf(this.#byteAt(1)) === DIGIT) {
-      let end = this.#at + 1;
-      while (end < this.#end && classOf(this.#source[end]) === DIGIT) end++;
-      return this.#constant(end, PARAMETER);
+  #scanDollar(): void {
+    if (getByteClass(this.#byteAt(1)) === BYTE_DIGIT) {
+      let end = this.#position + 1;
+      while (end < this.#end && getByteClass(this.#source[end]) === BYTE_DIGIT) end++;
+      return this.#writeConstant(end, PARAMETER);
     }
-    const tag = tagEnd(this.#source, this.#at, this.#end);
-    if (tag < 0) return this.#punctuation(this.#source[this.#at] as number);
-    this.#constant(literalEnd(this.#source, this.#at, this.#end, false), STRING);
+    const tag = findDollarTagEnd(this.#source, this.#position, this.#end);
+    if (tag < 0) return this.#scanPunctuation(this.#source[this.#position] as number);
+    this.#writeConstant(findStringLiteralEnd(this.#source, this.#position, this.#end, false), STRING);
   }
 
   /** Updates the state after a token other than a constant, comma or parenthesis. */
-  #other(after: number): void {
-    this.#leading = false;
-    this.#after = after;
+  #afterOtherToken(after: number): void {
+    this.#beforeFirstToken = false;
+    this.#previousToken = after;
     this.endLists();
-    this.#configNext = false;
+    this.#expectsConfigCall = false;
   }
 
   /** Writes a space between words, literals and operators, but not after punctuation. */
-  #space(): void {
-    if (this.#after === AFTER_TOKEN) this.push(BLANK);
+  #writeSeparator(): void {
+    if (this.#previousToken === AFTER_TOKEN) this.push(BLANK);
   }
 }
 
@@ -415,12 +415,12 @@ const PARAMETER = ascii('$1');
 
 /** Returns true for e, b, x or n in either case. */
 function isStringPrefix(byte: number): boolean {
-  const letter = lower(byte);
+  const letter = toLowerAscii(byte);
   return letter === 101 || letter === 98 || letter === 120 || letter === 110;
 }
 
 /** Returns the fingerprint of one text as a string, or null if the text is too long. It allocates a new scanner, so it suits tools and tests but not the hot path. */
-export function fingerprint(sql: string | Uint8Array): string | null {
+export function fingerprintSql(sql: string | Uint8Array): string | null {
   const fingerprinter = new Fingerprinter();
   if (typeof sql === 'string') fingerprinter.scanText(sql);
   else fingerprinter.scan(sql);

@@ -1,16 +1,16 @@
 // Maps calls of built-in functions, such as set_config() and the advisory lock functions, to their effects on the session.
 
-import { builtinRole } from './builtins.ts';
-import type { FoundCall } from './inspect.ts';
-import { booleanSetting, settingName } from './settings.ts';
+import { getBuiltinCategory } from './builtins.ts';
+import type { FunctionCallSite } from './inspect.ts';
+import { parseBooleanSetting, normalizeSettingName } from './settings.ts';
 import type { SessionEffect, SettingScope } from './statement.ts';
 
 /** Returns the session effect of a call to a built-in function, or null if it has none. */
-export function functionEffect(call: FoundCall): SessionEffect | null {
+export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | null {
   if (call.schema !== null && call.schema !== 'pg_catalog') return null;
   switch (call.name) {
     case 'set_config':
-      return configEffect(call);
+      return getSetConfigEffect(call);
     case 'pg_advisory_lock':
     case 'pg_advisory_lock_shared':
     case 'pg_try_advisory_lock':
@@ -44,20 +44,20 @@ export function functionEffect(call: FoundCall): SessionEffect | null {
       return { kind: 'export-snapshot' };
     default:
       // A `volatile` built-in runs SQL passed as text, which may call currval() or lastval().
-      return builtinRole(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
+      return getBuiltinCategory(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
   }
 }
 
-function configEffect(call: FoundCall): SessionEffect {
+function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
   const [name = null] = call.constants;
   // The seed is not a setting that could be restored on another connection, and it outlasts the transaction.
-  if (name !== null && settingName(name) === 'seed') return { kind: 'random-seed' };
-  const effect = { kind: 'set-config', name: name === null ? null : settingName(name), scope: configScope(call) } as const;
+  if (name !== null && normalizeSettingName(name) === 'seed') return { kind: 'random-seed' };
+  const effect = { kind: 'set-config', name: name === null ? null : normalizeSettingName(name), scope: getSetConfigScope(call) } as const;
   return call.nulls?.[1] === true ? { ...effect, resets: true } : effect;
 }
 
-function configScope(call: FoundCall): SettingScope {
+function getSetConfigScope(call: FunctionCallSite): SettingScope {
   const local = call.constants[2];
-  const isLocal = typeof local === 'string' ? booleanSetting(local) : null;
+  const isLocal = typeof local === 'string' ? parseBooleanSetting(local) : null;
   return isLocal === null ? 'unknown' : isLocal ? 'transaction' : 'session';
 }

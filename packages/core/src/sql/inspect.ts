@@ -1,13 +1,13 @@
 // Walks a statement's parse tree and collects the functions, relations, operators, types and locking clauses that affect routing.
 
-import { builtinRole, isCommandNumber, relationOwner } from './builtins.ts';
+import { getBuiltinCategory, isCommandIdColumn, getRelationScope } from './builtins.ts';
 import type { ParseNode } from './parser.ts';
-import type { Reason, ReasonCode } from './reasons.ts';
+import type { ClassificationReason, ReasonCode } from './reasons.ts';
 import type { FunctionCall } from './statement.ts';
-import { constantText, isNull, isRecord, listField, recordField, stringNode, textField } from './tree.ts';
+import { getConstantText, isNullConstant, isRecord, getListField, getRecordField, getStringNodeValue, getTextField } from './tree.ts';
 
 /** A function call with the arguments that may affect its routing. */
-export interface FoundCall extends FunctionCall {
+export interface FunctionCallSite extends FunctionCall {
   /** The constant arguments as text, in order. An entry is null if the argument is not a constant or is passed by name. */
   readonly constants: readonly (string | null)[];
   /** For each argument, whether it is the constant NULL. */
@@ -15,13 +15,13 @@ export interface FoundCall extends FunctionCall {
 }
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
-export interface Findings {
+export interface StatementReferences {
   /** The highest-priority construct that needs the primary regardless of the functions called, or null if there is none. */
-  strong: Reason | null;
+  writeReason: ClassificationReason | null;
   /** Set if the statement reads a relation or system column that is specific to the server or the session. */
-  owned: Reason | null;
-  readonly calls: FoundCall[];
-  makesTemporary: boolean;
+  nonReplicatedReason: ClassificationReason | null;
+  readonly calls: FunctionCallSite[];
+  createsTemporaryTable: boolean;
   /** All names used as relations, including references to WITH queries. */
   readonly relations: RelationName[];
   /** The relations that the statement writes to. */
@@ -33,11 +33,11 @@ export interface Findings {
   /** The names used as `row.name`: a column, or a function called with field notation. */
   readonly fields: Set<string>;
   /** The names used as `(value).name`: a field, or a function applied to a value of any type. */
-  readonly parts: Set<string>;
+  readonly indirections: Set<string>;
   /** The aliases of functions in FROM, which can stand for values of any type. */
-  readonly valueRanges: Set<string>;
+  readonly functionAliases: Set<string>;
   /** Both parts of each `range.name` reference. */
-  readonly qualified: (readonly [range: string, name: string])[];
+  readonly qualifiedColumns: (readonly [range: string, name: string])[];
 }
 
 export interface RelationName {
@@ -46,15 +46,15 @@ export interface RelationName {
 }
 
 /** If a statement has several of these constructs, the earliest in this list is reported as the reason. */
-const STRENGTH: readonly ReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
+const WRITE_REASON_PRIORITY: readonly ReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
 
 /** Collects the references in a parse tree. It uses an explicit stack because the client controls the depth of the tree. Nodes are matched by tag at any position, so an unfamiliar construct cannot hide a known one. */
-export function inspect(root: unknown): Findings {
-  const findings: Findings = {
-    strong: null,
-    owned: null,
+export function collectReferences(root: unknown): StatementReferences {
+  const references: StatementReferences = {
+    writeReason: null,
+    nonReplicatedReason: null,
     calls: [],
-    makesTemporary: false,
+    createsTemporaryTable: false,
     relations: [],
     written: [],
     withQueries: new Set(),
@@ -62,9 +62,9 @@ export function inspect(root: unknown): Findings {
     operators: new Set(['=']),
     types: new Set(),
     fields: new Set(),
-    parts: new Set(),
-    valueRanges: new Set(),
-    qualified: [],
+    indirections: new Set(),
+    functionAliases: new Set(),
+    qualifiedColumns: [],
   };
   const pending: unknown[] = [root];
   while (pending.length > 0) {
@@ -72,134 +72,134 @@ export function inspect(root: unknown): Findings {
     if (Array.isArray(node)) {
       for (let i = node.length - 1; i >= 0; i--) pending.push(node[i]);
     } else if (isRecord(node)) {
-      const below: unknown[] = [];
+      const children: unknown[] = [];
       for (const field in node) {
         const value = node[field];
         if (typeof value !== 'object' || value === null) continue;
-        if (isRecord(value)) note(findings, field, value);
-        below.push(value);
+        if (isRecord(value)) visitNode(references, field, value);
+        children.push(value);
       }
-      for (let i = below.length - 1; i >= 0; i--) pending.push(below[i]);
+      for (let i = children.length - 1; i >= 0; i--) pending.push(children[i]);
     }
   }
   // A function in FROM without an alias is referenced by its own name.
-  if (findings.valueRanges.has('')) for (const { name } of findings.calls) findings.valueRanges.add(name);
-  for (const [range, name] of findings.qualified) if (findings.valueRanges.has(range)) notePart(findings, name);
-  return findings;
+  if (references.functionAliases.has('')) for (const { name } of references.calls) references.functionAliases.add(name);
+  for (const [range, name] of references.qualifiedColumns) if (references.functionAliases.has(range)) recordIndirection(references, name);
+  return references;
 }
 
-function note(findings: Findings, tag: string, node: ParseNode): void {
+function visitNode(references: StatementReferences, tag: string, node: ParseNode): void {
   switch (tag) {
     case 'FuncCall':
     case 'funccall':
-      findings.calls.push(functionCall(node));
+      references.calls.push(toCallSite(node));
       return;
     case 'SQLValueFunction':
-      findings.calls.push({ schema: 'pg_catalog', name: valueFunction(textField(node, 'op')), constants: [] });
+      references.calls.push({ schema: 'pg_catalog', name: getValueFunctionName(getTextField(node, 'op')), constants: [] });
       return;
     case 'LockingClause':
-      return strengthen(findings, { code: 'row-lock', detail: '' });
+      return recordWriteReason(references, { code: 'row-lock', detail: '' });
     case 'InsertStmt':
     case 'UpdateStmt':
     case 'DeleteStmt':
     case 'MergeStmt':
-      return strengthen(findings, { code: 'writing-cte', detail: '' });
+      return recordWriteReason(references, { code: 'writing-cte', detail: '' });
     case 'intoClause':
-      findings.makesTemporary ||= isTemporary(recordField(node, 'rel'));
-      return strengthen(findings, { code: 'select-into', detail: '' });
+      references.createsTemporaryTable ||= isTemporaryRelation(getRecordField(node, 'rel'));
+      return recordWriteReason(references, { code: 'select-into', detail: '' });
     case 'RangeVar':
-      return noteRelation(findings, node);
+      return recordRelation(references, node);
     case 'relation':
-      if (node['relname'] !== undefined) findings.written.push(relationName(node));
+      if (node['relname'] !== undefined) references.written.push(relationName(node));
       return;
     case 'CommonTableExpr':
-      findings.withQueries.add(textField(node, 'ctename'));
+      references.withQueries.add(getTextField(node, 'ctename'));
       return;
     case 'A_Expr':
-      return noteOperator(findings, lastName(node, 'name'));
+      return recordOperator(references, lastName(node, 'name'));
     case 'SubLink':
-      return noteOperator(findings, lastName(node, 'operName'));
+      return recordOperator(references, lastName(node, 'operName'));
     case 'SortBy':
-      return noteOperator(findings, lastName(node, 'useOp'));
+      return recordOperator(references, lastName(node, 'useOp'));
     case 'TypeName':
     case 'typeName':
-      findings.types.add(lastName(node, 'names'));
+      references.types.add(lastName(node, 'names'));
       return;
     case 'ColumnRef':
-      return noteColumn(findings, node);
+      return recordColumn(references, node);
     case 'A_Indirection':
-      for (const step of listField(node, 'indirection')) notePart(findings, stringNode(step));
+      for (const step of getListField(node, 'indirection')) recordIndirection(references, getStringNodeValue(step));
       return;
     case 'RangeFunction':
-      findings.valueRanges.add(textField(recordField(node, 'alias') ?? {}, 'aliasname'));
+      references.functionAliases.add(getTextField(getRecordField(node, 'alias') ?? {}, 'aliasname'));
       return;
     case 'RangeTableSample':
-      return noteSampling(findings, lastName(node, 'method'));
+      return recordSamplingMethod(references, lastName(node, 'method'));
     default:
   }
 }
 
 /** Maps CURRENT_TIMESTAMP and the other functions without parentheses (SQLValueFunctionOp in primnodes.h) to a function that routes the same way. */
-function valueFunction(op: string): string {
+function getValueFunctionName(op: string): string {
   if (/(?:DATE|TIME|TIMESTAMP)(?:_N)?$/.test(op)) return 'now';
   return /_(CATALOG|SCHEMA)$/.test(op) ? 'current_schema' : 'current_user';
 }
 
-function strengthen(findings: Findings, reason: Reason): void {
-  if (findings.strong === null || STRENGTH.indexOf(reason.code) < STRENGTH.indexOf(findings.strong.code)) findings.strong = reason;
+function recordWriteReason(references: StatementReferences, reason: ClassificationReason): void {
+  if (references.writeReason === null || WRITE_REASON_PRIORITY.indexOf(reason.code) < WRITE_REASON_PRIORITY.indexOf(references.writeReason.code)) references.writeReason = reason;
 }
 
 const relationName = (relation: ParseNode): RelationName => ({
-  schema: textField(relation, 'schemaname') || null,
-  name: textField(relation, 'relname'),
+  schema: getTextField(relation, 'schemaname') || null,
+  name: getTextField(relation, 'relname'),
 });
 
 /** Returns the last part of a qualified name. */
-const lastName = (node: ParseNode, field: string): string => stringNode(listField(node, field).at(-1));
+const lastName = (node: ParseNode, field: string): string => getStringNodeValue(getListField(node, field).at(-1));
 
-function noteOperator(findings: Findings, name: string): void {
-  if (name.includes('BETWEEN')) for (const bound of ['<', '<=', '>', '>=']) findings.operators.add(bound);
-  else findings.operators.add(name);
+function recordOperator(references: StatementReferences, name: string): void {
+  if (name.includes('BETWEEN')) for (const bound of ['<', '<=', '>', '>=']) references.operators.add(bound);
+  else references.operators.add(name);
 }
 
-function noteColumn(findings: Findings, column: ParseNode): void {
+function recordColumn(references: StatementReferences, column: ParseNode): void {
   const name = lastName(column, 'fields');
-  if (isCommandNumber(name)) findings.owned ??= { code: 'relation-of-primary', detail: name };
-  const range = listField(column, 'fields').at(-2);
+  if (isCommandIdColumn(name)) references.nonReplicatedReason ??= { code: 'relation-of-primary', detail: name };
+  const range = getListField(column, 'fields').at(-2);
   if (range === undefined) return;
-  findings.fields.add(name);
-  findings.qualified.push([stringNode(range), name]);
+  references.fields.add(name);
+  references.qualifiedColumns.push([getStringNodeValue(range), name]);
 }
 
-function notePart(findings: Findings, name: string): void {
-  findings.parts.add(name);
-  if ((builtinRole(name) ?? 'plain') !== 'plain') findings.calls.push({ schema: null, name, constants: [] });
+function recordIndirection(references: StatementReferences, name: string): void {
+  references.indirections.add(name);
+  if ((getBuiltinCategory(name) ?? 'plain') !== 'plain') references.calls.push({ schema: null, name, constants: [] });
 }
 
 /** A TABLESAMPLE method is a function. */
-function noteSampling(findings: Findings, method: string): void {
-  if (method !== 'system' && method !== 'bernoulli') findings.calls.push({ schema: null, name: method, constants: [] });
+function recordSamplingMethod(references: StatementReferences, method: string): void {
+  if (method !== 'system' && method !== 'bernoulli') references.calls.push({ schema: null, name: method, constants: [] });
 }
 
-function noteRelation(findings: Findings, relation: ParseNode): void {
+function recordRelation(references: StatementReferences, relation: ParseNode): void {
   const found = relationName(relation);
   const { schema, name } = found;
-  findings.relations.push(found);
-  const owner = relationOwner(schema, name);
-  if (owner) findings.owned ??= { code: owner === 'server' ? 'relation-of-server' : 'relation-of-session', detail: name };
+  references.relations.push(found);
+  const scope = getRelationScope(schema, name);
+  if (scope) references.nonReplicatedReason ??= { code: scope === 'server' ? 'relation-of-server' : 'relation-of-session', detail: name };
 }
 
 /** Returns true if a relation is being created with TEMP or in the pg_temp schema. */
-export function isTemporary(relation: ParseNode | null): boolean {
-  return relation !== null && (relation['relpersistence'] === 't' || textField(relation, 'schemaname') === 'pg_temp');
+export function isTemporaryRelation(relation: ParseNode | null): boolean {
+  return relation !== null && (relation['relpersistence'] === 't' || getTextField(relation, 'schemaname') === 'pg_temp');
 }
 
-function functionCall(node: ParseNode): FoundCall {
-  const path = listField(node, 'funcname').map(stringNode);
+function toCallSite(node: ParseNode): FunctionCallSite {
+  const path = getListField(node, 'funcname').map(getStringNodeValue);
   return {
     schema: path.length > 1 ? (path[path.length - 2] as string) : null,
     name: path[path.length - 1] ?? '',
-    constants: listField(node, 'args').map(constantText),
-    nulls: listField(node, 'args').map(isNull),
+    constants: getListField(node, 'args').map(getConstantText),
+    nulls: getListField(node, 'args').map(isNullConstant),
   };
 }

@@ -8,9 +8,9 @@
  * - `state`: state that an audit of the backend can detect.
  * - `unknown`: also state that cannot be queried, such as custom settings whose names are not known.
  */
-export type Leftover = 'nothing' | 'transaction' | 'state' | 'unknown';
+export type SessionSideEffect = 'nothing' | 'transaction' | 'state' | 'unknown';
 
-const SEVERITY: Readonly<Record<Leftover, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
+const SEVERITY: Readonly<Record<SessionSideEffect, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
 
 /** Returns the more severe of two side effects. */
-export const worse = (a: Leftover, b: Leftover): Leftover => (SEVERITY[a] >= SEVERITY[b] ? a : b);
+export const worseSideEffect = (a: SessionSideEffect, b: SessionSideEffect): SessionSideEffect => (SEVERITY[a] >= SEVERITY[b] ? a : b);

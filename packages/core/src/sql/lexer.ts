@@ -1,6 +1,6 @@
 // Finds where SQL tokens end, following PostgreSQL's scanner (scan.l). The functions return the offset after the token, or `end + 1` if the token is unterminated.
 
-import { classOf, DIGIT, lower, SPACE, WORD, WORD_PART } from './chars.ts';
+import { getByteClass, BYTE_DIGIT, toLowerAscii, BYTE_SPACE, BYTE_WORD, IS_IDENTIFIER_BYTE } from './chars.ts';
 
 
 const BACKSLASH = 92;
@@ -37,7 +37,7 @@ export function skipBlockComment(source: Uint8Array, at: number, end: number): n
 }
 
 /** Returns the end of a quoted identifier, in which `""` is an escaped quote. `at` points to the opening quote. */
-export function quotedEnd(source: Uint8Array, at: number, end: number): number {
+export function findQuotedIdentifierEnd(source: Uint8Array, at: number, end: number): number {
   for (at++; at < end; at++) {
     if (source[at] !== 34) continue;
     if (at + 1 < end && source[at + 1] === 34) at++;
@@ -50,18 +50,18 @@ export function quotedEnd(source: Uint8Array, at: number, end: number): number {
  * Returns the end of a string literal. `at` points to the opening quote or to the `$` of a dollar quote. Strings separated by whitespace that includes a newline form one literal ("quotecontinue" in scan.l).
  * @param escapes True for E'' strings, in which a backslash escapes the next byte.
  */
-export function literalEnd(source: Uint8Array, at: number, end: number, escapes: boolean): number {
-  if (source[at] === DOLLAR_SIGN) return dollarQuoteEnd(source, at, end);
+export function findStringLiteralEnd(source: Uint8Array, at: number, end: number, escapes: boolean): number {
+  if (source[at] === DOLLAR_SIGN) return findDollarQuoteEnd(source, at, end);
   for (;;) {
-    at = segmentEnd(source, at, end, escapes);
+    at = findStringSegmentEnd(source, at, end, escapes);
     if (at > end) return at;
-    const next = continuation(source, at, end);
+    const next = findStringContinuation(source, at, end);
     if (next < 0) return at;
     at = next;
   }
 }
 
-function segmentEnd(source: Uint8Array, at: number, end: number, escapes: boolean): number {
+function findStringSegmentEnd(source: Uint8Array, at: number, end: number, escapes: boolean): number {
   for (at++; at < end; at++) {
     const byte = source[at];
     if (byte === BACKSLASH && escapes) at++;
@@ -74,7 +74,7 @@ function segmentEnd(source: Uint8Array, at: number, end: number, escapes: boolea
 }
 
 /** Returns the offset of the quote at which a string continues after whitespace with a newline, or -1. */
-function continuation(source: Uint8Array, at: number, end: number): number {
+function findStringContinuation(source: Uint8Array, at: number, end: number): number {
   let newline = false;
   while (at < end) {
     const byte = source[at];
@@ -82,7 +82,7 @@ function continuation(source: Uint8Array, at: number, end: number): number {
     if (byte === NEWLINE || byte === RETURN) {
       newline = true;
       at++;
-    } else if (classOf(byte) === SPACE) at++;
+    } else if (getByteClass(byte) === BYTE_SPACE) at++;
     // A comment counts as whitespace between the segments only after the newline.
     else if (newline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN) at = skipLineComment(source, at, end);
     else return -1;
@@ -91,64 +91,64 @@ function continuation(source: Uint8Array, at: number, end: number): number {
 }
 
 /** Returns the offset after `$tag$`, or -1 if no dollar-quote tag starts here. */
-export function tagEnd(source: Uint8Array, at: number, end: number): number {
+export function findDollarTagEnd(source: Uint8Array, at: number, end: number): number {
   const first = at + 1 < end ? source[at + 1] : undefined;
   if (first === DOLLAR_SIGN) return at + 2;
-  if (classOf(first) !== WORD) return -1;
+  if (getByteClass(first) !== BYTE_WORD) return -1;
   for (let i = at + 2; i < end; i++) {
     if (source[i] === DOLLAR_SIGN) return i + 1;
-    if (WORD_PART[source[i] as number] !== 1) return -1;
+    if (IS_IDENTIFIER_BYTE[source[i] as number] !== 1) return -1;
   }
   return -1;
 }
 
-function dollarQuoteEnd(source: Uint8Array, at: number, end: number): number {
-  const body = tagEnd(source, at, end);
+function findDollarQuoteEnd(source: Uint8Array, at: number, end: number): number {
+  const body = findDollarTagEnd(source, at, end);
   const tagLength = body - at;
   for (let i = body; i + tagLength <= end; i++) {
     if (source[i] !== DOLLAR_SIGN) continue;
-    let same = 1;
-    while (same < tagLength && source[i + same] === source[at + same]) same++;
-    if (same === tagLength) return i + tagLength;
+    let matched = 1;
+    while (matched < tagLength && source[i + matched] === source[at + matched]) matched++;
+    if (matched === tagLength) return i + tagLength;
     // A tag contains no inner dollar sign, so it cannot start within the matched bytes. Skipping them keeps the search linear.
-    i += same - 1;
+    i += matched - 1;
   }
   return end + 1;
 }
 
 /** Returns the end of a number: decimal with optional fraction and exponent, hexadecimal, octal or binary, with `_` allowed between digits. Trailing letters are not included, because before PostgreSQL 15 `select 1into t` meant `select 1 into t`. */
-export function numberEnd(source: Uint8Array, at: number, end: number): number {
-  const radix = source[at] === 48 && at + 2 < end ? radixOf(source[at + 1] as number) : 0;
-  if (radix > 0 && isDigitOf(radix, source[at + 2] as number)) {
+export function findNumberEnd(source: Uint8Array, at: number, end: number): number {
+  const radix = source[at] === 48 && at + 2 < end ? getRadix(source[at + 1] as number) : 0;
+  if (radix > 0 && isDigitInRadix(radix, source[at + 2] as number)) {
     at += 2;
-    while (at < end && (isDigitOf(radix, source[at] as number) || source[at] === 95)) at++;
+    while (at < end && (isDigitInRadix(radix, source[at] as number) || source[at] === 95)) at++;
     return at;
   }
-  at = digitsEnd(source, at, end);
+  at = skipDigits(source, at, end);
   // In PL/pgSQL, `1..10` is a range rather than the numbers `1.` and `.10`.
-  if (at < end && source[at] === 46 && source[at + 1] !== 46) at = digitsEnd(source, at + 1, end);
-  return exponentEnd(source, at, end);
+  if (at < end && source[at] === 46 && source[at + 1] !== 46) at = skipDigits(source, at + 1, end);
+  return skipExponent(source, at, end);
 }
 
-function digitsEnd(source: Uint8Array, at: number, end: number): number {
-  while (at < end && (classOf(source[at]) === DIGIT || (source[at] === 95 && at + 1 < end && classOf(source[at + 1]) === DIGIT))) at++;
+function skipDigits(source: Uint8Array, at: number, end: number): number {
+  while (at < end && (getByteClass(source[at]) === BYTE_DIGIT || (source[at] === 95 && at + 1 < end && getByteClass(source[at + 1]) === BYTE_DIGIT))) at++;
   return at;
 }
 
-function exponentEnd(source: Uint8Array, at: number, end: number): number {
-  if (at >= end || lower(source[at] as number) !== 101) return at;
+function skipExponent(source: Uint8Array, at: number, end: number): number {
+  if (at >= end || toLowerAscii(source[at] as number) !== 101) return at;
   const sign = source[at + 1] === 43 || source[at + 1] === HYPHEN ? 1 : 0;
   const digits = at + 1 + sign;
-  return digits < end && classOf(source[digits]) === DIGIT ? digitsEnd(source, digits, end) : at;
+  return digits < end && getByteClass(source[digits]) === BYTE_DIGIT ? skipDigits(source, digits, end) : at;
 }
 
-function radixOf(letter: number): number {
-  const folded = lower(letter);
+function getRadix(letter: number): number {
+  const folded = toLowerAscii(letter);
   return folded === 120 ? 16 : folded === 111 ? 8 : folded === 98 ? 2 : 0;
 }
 
-function isDigitOf(radix: number, byte: number): boolean {
-  const folded = lower(byte);
+function isDigitInRadix(radix: number, byte: number): boolean {
+  const folded = toLowerAscii(byte);
   if (folded >= 97) return radix === 16 && folded <= 102;
   return byte >= 48 && byte < 48 + Math.min(radix, 10);
 }

@@ -1,6 +1,6 @@
 // Predicts what a group of statements does to the transaction: whether it writes, whether it may commit, and which state follows. The router uses this to decide what to do when a connection is lost.
 
-import type { Demand, Statement } from './statement.ts';
+import type { RouteDemand, Statement } from './statement.ts';
 
 /** The transaction status of a ReadyForQuery message: idle, in a transaction, or in a failed transaction. */
 export type TransactionState = 'I' | 'T' | 'E';
@@ -8,15 +8,15 @@ export type TransactionState = 'I' | 'T' | 'E';
 /** Statements that run together, with their combined routing demand. */
 export interface StatementGroup {
   readonly statements: readonly Statement[];
-  readonly demand: Demand;
+  readonly demand: RouteDemand;
 }
 
 /** Returns true if any statement may change data, which is anything but a proven read, a session command or transaction control. */
-export function groupWrites({ statements, demand }: StatementGroup): boolean {
-  return demand !== 'replica' && statements.some(statementWrites);
+export function groupMayWrite({ statements, demand }: StatementGroup): boolean {
+  return demand !== 'replica' && statements.some(statementMayWrite);
 }
 
-function statementWrites(statement: Statement): boolean {
+function statementMayWrite(statement: Statement): boolean {
   const { reason } = statement;
   switch (statement.kind) {
     case 'write':
@@ -50,36 +50,36 @@ function statementWrites(statement: Statement): boolean {
 export function groupMayCommit(group: StatementGroup, before: TransactionState, wroteBefore: boolean): boolean {
   let open = before !== 'I';
   let wrote = wroteBefore;
-  for (const s of group.statements) {
-    if (s.kind === 'transaction') {
-      if (s.control.kind === 'commit' || s.control.kind === 'prepare-transaction') {
+  for (const statement of group.statements) {
+    if (statement.kind === 'transaction') {
+      if (statement.control.kind === 'commit' || statement.control.kind === 'prepare-transaction') {
         if (wrote) return true;
-        open = s.control.kind === 'commit' && s.control.chain;
-      } else if (s.control.kind === 'commit-prepared' || s.control.kind === 'rollback-prepared') return true;
-      else if (s.control.kind === 'begin') open = true;
-      else if (s.control.kind === 'rollback') {
-        open = s.control.chain;
+        open = statement.control.kind === 'commit' && statement.control.chain;
+      } else if (statement.control.kind === 'commit-prepared' || statement.control.kind === 'rollback-prepared') return true;
+      else if (statement.control.kind === 'begin') open = true;
+      else if (statement.control.kind === 'rollback') {
+        open = statement.control.chain;
         wrote = false;
       }
-    } else if (group.demand !== 'replica' && statementWrites(s)) wrote = true;
+    } else if (group.demand !== 'replica' && statementMayWrite(statement)) wrote = true;
   }
   return !open && wrote;
 }
 
 /** Returns the transaction status after the statements, assuming that none fails. */
-export function stateAfter(statements: readonly Statement[], before: TransactionState): TransactionState {
+export function transactionStateAfter(statements: readonly Statement[], before: TransactionState): TransactionState {
   let status = before;
-  for (const s of statements) {
-    if (s.kind !== 'transaction') continue;
-    if (s.control.kind === 'begin') status = status === 'I' ? 'T' : status;
-    else if (s.control.kind === 'commit' || s.control.kind === 'rollback') status = s.control.chain ? 'T' : 'I';
-    else if (s.control.kind === 'prepare-transaction') status = 'I';
+  for (const statement of statements) {
+    if (statement.kind !== 'transaction') continue;
+    if (statement.control.kind === 'begin') status = status === 'I' ? 'T' : status;
+    else if (statement.control.kind === 'commit' || statement.control.kind === 'rollback') status = statement.control.chain ? 'T' : 'I';
+    else if (statement.control.kind === 'prepare-transaction') status = 'I';
   }
   return status;
 }
 
 /** Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. Either one ends a transaction whose server was lost. */
-export function endOfTransaction(statements: readonly Statement[]): 'commit' | 'rollback' | null {
+export function getTransactionEndCommand(statements: readonly Statement[]): 'commit' | 'rollback' | null {
   const only = statements.length === 1 ? statements[0] : undefined;
   if (only?.kind !== 'transaction') return null;
   return only.control.kind === 'commit' || only.control.kind === 'rollback' ? only.control.kind : null;

@@ -1,7 +1,7 @@
 // The settings that affect how PostgreSQL parses and plans a statement, and so limit which sessions can share a prepared statement.
 
 /** The settings that affect parsing. Constants are converted to values at parse time, so sessions can share a prepared statement only if they agree on these. */
-export const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
+export const PARSER_SETTINGS: ReadonlySet<string> = new Set([
   'array_nulls',
   'backslash_quote',
   'bytea_output',
@@ -22,11 +22,11 @@ export const SEEN_BY_PARSER: ReadonlySet<string> = new Set([
 ]);
 
 /** Returns true if the setting affects how statements are parsed. */
-export function isSeenByParser(name: string): boolean {
-  return SEEN_BY_PARSER.has(name);
+export function isParserSetting(name: string): boolean {
+  return PARSER_SETTINGS.has(name);
 }
 
 /** Returns true if the setting selects the role that runs statements. A cached plan can depend on the role. */
-export function isIdentity(name: string): boolean {
+export function isRoleSetting(name: string): boolean {
   return name === 'role' || name === 'session_authorization';
 }

@@ -58,12 +58,12 @@ export type ReasonCode =
   | 'hint-replica';
 
 /** A reason code with its detail: the function, relation or setting concerned, or an empty string. */
-export interface Reason {
+export interface ClassificationReason {
   readonly code: ReasonCode;
   readonly detail: string;
 }
 
-const SENTENCES: Readonly<Record<ReasonCode, string>> = {
+const DESCRIPTIONS: Readonly<Record<ReasonCode, string>> = {
   read: 'reads only; any replica that is fresh enough may answer',
   'read-catalog': 'reads the system catalogs, which are the same on every server',
   empty: 'no statement in the text',
@@ -121,7 +121,7 @@ const SENTENCES: Readonly<Record<ReasonCode, string>> = {
 };
 
 /** Returns the user-facing description of a reason, such as `calls a function that writes: nextval`. */
-export function describeReason(reason: Reason): string {
-  const sentence = SENTENCES[reason.code];
-  return reason.detail === '' ? sentence : `${sentence}: ${reason.detail}`;
+export function describeReason(reason: ClassificationReason): string {
+  const description = DESCRIPTIONS[reason.code];
+  return reason.detail === '' ? description : `${description}: ${reason.detail}`;
 }

@@ -1,23 +1,23 @@
 // Works with transaction modes (isolation level, read only, deferrable) and decides whether a transaction and its statements can run on a replica. The router defers BEGIN until the first statement, so it also rebuilds the BEGIN from the collected modes.
 
-import { isOfServer } from './server-settings.ts';
-import { NO_MODES } from './settings.ts';
-import type { SessionEffect, Statement, TransactionControl, TransactionModes, Unit } from './statement.ts';
+import { isServerSpecificSetting } from './server-settings.ts';
+import { NO_TRANSACTION_MODES } from './settings.ts';
+import type { SessionEffect, Statement, TransactionControl, TransactionModes, ParsedQuery } from './statement.ts';
 
 /** Returns the transaction control command if it is the query's only statement, otherwise null. */
-export function loneControl({ statements }: Pick<Unit, 'statements'>): TransactionControl | null {
+export function getSoleTransactionControl({ statements }: Pick<ParsedQuery, 'statements'>): TransactionControl | null {
   const only = statements.length === 1 ? statements[0] : undefined;
   return only?.kind === 'transaction' ? only.control : null;
 }
 
 /** Returns the modes of a SET TRANSACTION that is the query's only statement, otherwise null. */
-export function loneTransactionModes({ statements }: Pick<Unit, 'statements'>): TransactionModes | null {
+export function getSoleSetTransactionModes({ statements }: Pick<ParsedQuery, 'statements'>): TransactionModes | null {
   const only = statements.length === 1 ? statements[0] : undefined;
   return only?.kind === 'session' && only.effect.kind === 'set-transaction' ? only.effect.modes : null;
 }
 
 /** Combines two sets of modes. Those specified in `later` take precedence. */
-export function mergeModes(before: TransactionModes, later: TransactionModes): TransactionModes {
+export function mergeTransactionModes(before: TransactionModes, later: TransactionModes): TransactionModes {
   return {
     isolation: later.isolation ?? before.isolation,
     readOnly: later.readOnly ?? before.readOnly,
@@ -29,11 +29,11 @@ export function mergeModes(before: TransactionModes, later: TransactionModes): T
  * Returns the statements that begin a transaction with these modes.
  * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails, PostgreSQL reverts the modes from BEGIN and SET TRANSACTION but keeps inherited ones, so they are reproduced with a real AND CHAIN.
  */
-export function beginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
-  const chained = listOf(inherited);
-  if (chained === '') return [`BEGIN${listOf(modes)}`];
-  const begun = [`BEGIN${chained}`, 'ROLLBACK AND CHAIN'];
-  return listOf(modes) === chained ? begun : [...begun, `SET TRANSACTION${listOf(modes)}`];
+export function buildBeginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
+  const chained = formatModes(inherited);
+  if (chained === '') return [`BEGIN${formatModes(modes)}`];
+  const statements = [`BEGIN${chained}`, 'ROLLBACK AND CHAIN'];
+  return formatModes(modes) === chained ? statements : [...statements, `SET TRANSACTION${formatModes(modes)}`];
 }
 
 /**
@@ -41,25 +41,25 @@ export function beginStatements(modes: TransactionModes, inherited: TransactionM
  *
  * Returns an empty string if no statement has to precede the snapshot. Returns null if this cannot work: PostgreSQL rejects the statement after a snapshot even as a repetition (check_transaction_deferrable in variable.c), or it is not the first statement.
  */
-export function modesAhead([first, ...rest]: readonly Statement[]): string | null {
-  if (rest.some(mindsSnapshot)) return null;
-  if (first === undefined || !mindsSnapshot(first)) return '';
-  const modes = modesOf(first);
-  return modes?.deferrable === null ? `SET TRANSACTION${listOf(modes)}` : null;
+export function buildEarlySetTransaction([first, ...rest]: readonly Statement[]): string | null {
+  if (rest.some(mustPrecedeSnapshot)) return null;
+  if (first === undefined || !mustPrecedeSnapshot(first)) return '';
+  const modes = getStatementModes(first);
+  return modes?.deferrable === null ? `SET TRANSACTION${formatModes(modes)}` : null;
 }
 
-function mindsSnapshot(statement: Statement): boolean {
-  const modes = modesOf(statement);
+function mustPrecedeSnapshot(statement: Statement): boolean {
+  const modes = getStatementModes(statement);
   if (modes === null) return statement.kind === 'session' && statement.effect.kind === 'import-snapshot';
   return modes.isolation !== null || modes.readOnly === false || modes.deferrable !== null;
 }
 
-function modesOf(statement: Statement): TransactionModes | null {
-  const said = statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;
-  return said?.kind === 'begin' || said?.kind === 'set-transaction' ? said.modes : null;
+function getStatementModes(statement: Statement): TransactionModes | null {
+  const command = statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;
+  return command?.kind === 'begin' || command?.kind === 'set-transaction' ? command.modes : null;
 }
 
-function listOf({ isolation, readOnly, deferrable }: TransactionModes): string {
+function formatModes({ isolation, readOnly, deferrable }: TransactionModes): string {
   const modes = [
     ...(isolation === null ? [] : [`ISOLATION LEVEL ${isolation.toUpperCase()}`]),
     ...(readOnly === null ? [] : [readOnly ? 'READ ONLY' : 'READ WRITE']),
@@ -72,12 +72,12 @@ function listOf({ isolation, readOnly, deferrable }: TransactionModes): string {
  * Returns true if the transaction is read only and not SERIALIZABLE, which a hot standby does not allow (predicate.c).
  * @param defaults The session's default_transaction_* settings, used for unspecified modes.
  */
-export function mayRunOnReplica(modes: TransactionModes, defaults: TransactionModes = NO_MODES): boolean {
+export function canRunTransactionOnReplica(modes: TransactionModes, defaults: TransactionModes = NO_TRANSACTION_MODES): boolean {
   return (modes.readOnly ?? defaults.readOnly) === true && (modes.isolation ?? defaults.isolation) !== 'serializable';
 }
 
 /** Returns the default transaction modes from a session's settings. */
-export function transactionDefaults(settings: ReadonlyMap<string, string>): TransactionModes {
+export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>): TransactionModes {
   const readOnly = settings.get('default_transaction_read_only');
   return {
     isolation: settings.get('default_transaction_isolation') === 'serializable' ? 'serializable' : null,
@@ -87,11 +87,11 @@ export function transactionDefaults(settings: ReadonlyMap<string, string>): Tran
 }
 
 /** Returns true if the query, inside a read-only transaction, has the same result and session effects on a replica as on the primary. */
-export function fitsReplicaTransaction({ demand, statements, effects }: Unit): boolean {
-  return effects.every(isOfTransaction) && (demand === 'replica' || statements.every(fits));
+export function isReplicaSafeInTransaction({ demand, statements, effects }: ParsedQuery): boolean {
+  return effects.every(isEffectAllowedOnReplica) && (demand === 'replica' || statements.every(isAllowedOnReplica));
 }
 
-function fits(statement: Statement): boolean {
+function isAllowedOnReplica(statement: Statement): boolean {
   switch (statement.kind) {
     case 'transaction':
       if (statement.control.kind === 'begin') return isPossibleInRecovery(statement.control.modes);
@@ -99,7 +99,7 @@ function fits(statement: Statement): boolean {
     case 'session':
       return true;
     case 'utility':
-      return statement.reason.code === 'session-state' || (statement.reason.code === 'show' && showsTheSame(statement.reason.detail));
+      return statement.reason.code === 'session-state' || (statement.reason.code === 'show' && isSameOnAllServers(statement.reason.detail));
     case 'read':
     case 'copy':
       return statement.reason.code.startsWith('read') || statement.reason.code === 'copy-out' || statement.reason.code === 'explain-read';
@@ -127,16 +127,16 @@ export function isEndOfTransaction(statement: Statement): boolean {
 }
 
 /** Returns true if the first statement leaves the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and more statements follow, which the server will then run. */
-export function goOnAfterFailure(statements: readonly Statement[]): boolean {
+export function continuesAfterAbort(statements: readonly Statement[]): boolean {
   const [first, second] = statements;
   return first?.kind === 'transaction' && second !== undefined && (isEndOfTransaction(first) || first.control.kind === 'rollback-to');
 }
 
 /** Inside a read-only transaction, transaction_read_only is on for every server. */
-const showsTheSame = (setting: string): boolean => setting === 'transaction_read_only' || !isOfServer(setting);
+const isSameOnAllServers = (setting: string): boolean => setting === 'transaction_read_only' || !isServerSpecificSetting(setting);
 
 /** Returns true for effects that end with the transaction, and for ordinary settings, which the router reads back when it ends. */
-function isOfTransaction(effect: SessionEffect): boolean {
+function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':
     case 'reset':

@@ -1,7 +1,7 @@
 // The settings whose values differ between the primary and its replicas.
 
 /** Settings that describe the server rather than the session: its recovery state and its per-server configuration. A client must see the primary's values. */
-export const OF_SERVER: ReadonlySet<string> = new Set([
+export const SERVER_SPECIFIC_SETTINGS: ReadonlySet<string> = new Set([
   'all',
   'cluster_name',
   'config_file',
@@ -21,4 +21,4 @@ export const OF_SERVER: ReadonlySet<string> = new Set([
 ]);
 
 /** Returns true if a replica may have a different value for the setting. Pass null for a name that is computed at run time. */
-export const isOfServer = (name: string | null): boolean => name === null || OF_SERVER.has(name.toLowerCase());
+export const isServerSpecificSetting = (name: string | null): boolean => name === null || SERVER_SPECIFIC_SETTINGS.has(name.toLowerCase());

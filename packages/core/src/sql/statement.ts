@@ -1,8 +1,8 @@
 // The result of SQL classification: the statements in a query, where they can run, and their effects on the session.
 
-import type { Leftover } from './leftover.ts';
-import type { Hints } from './hints.ts';
-import type { Reason } from './reasons.ts';
+import type { SessionSideEffect } from './leftover.ts';
+import type { RoutingHints } from './hints.ts';
+import type { ClassificationReason } from './reasons.ts';
 import type { RouterCommand } from './router-commands.ts';
 
 /**
@@ -13,7 +13,7 @@ import type { RouterCommand } from './router-commands.ts';
  * - `session`: it only reads or changes session state (SET, transaction control, FETCH), on whichever server the session is using.
  * - `router`: the router answers it itself (`SHOW understudy.token`).
  */
-export type Demand = 'replica' | 'primary' | 'session' | 'router';
+export type RouteDemand = 'replica' | 'primary' | 'session' | 'router';
 
 export type IsolationLevel = 'read uncommitted' | 'read committed' | 'repeatable read' | 'serializable';
 
@@ -85,25 +85,25 @@ export interface FunctionCall {
 
 /** One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A `read` only reads as far as its syntax shows; its reason indicates whether a function or relation requires the primary anyway. */
 export type Statement =
-  | { readonly kind: 'read'; readonly reason: Reason }
-  | { readonly kind: 'write'; readonly reason: Reason }
-  | { readonly kind: 'transaction'; readonly reason: Reason; readonly control: TransactionControl }
-  | { readonly kind: 'session'; readonly reason: Reason; readonly effect: SessionEffect }
-  | { readonly kind: 'utility'; readonly reason: Reason }
-  | { readonly kind: 'copy'; readonly reason: Reason; readonly direction: 'in' | 'out'; readonly through: 'client' | 'server-file' }
-  | { readonly kind: 'router'; readonly reason: Reason; readonly command: RouterCommand }
-  | { readonly kind: 'unknown'; readonly reason: Reason };
+  | { readonly kind: 'read'; readonly reason: ClassificationReason }
+  | { readonly kind: 'write'; readonly reason: ClassificationReason }
+  | { readonly kind: 'transaction'; readonly reason: ClassificationReason; readonly control: TransactionControl }
+  | { readonly kind: 'session'; readonly reason: ClassificationReason; readonly effect: SessionEffect }
+  | { readonly kind: 'utility'; readonly reason: ClassificationReason }
+  | { readonly kind: 'copy'; readonly reason: ClassificationReason; readonly direction: 'in' | 'out'; readonly through: 'client' | 'server-file' }
+  | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
+  | { readonly kind: 'unknown'; readonly reason: ClassificationReason };
 
 /** The classification of the text of one Query or Parse message. Several statements in one text form one implicit transaction, so they run on one server and the strictest demand applies. An empty text has no statements and the demand `session`, because any backend can return EmptyQueryResponse. */
-export interface Unit {
-  readonly demand: Demand;
+export interface ParsedQuery {
+  readonly demand: RouteDemand;
   /** The reason for `demand`. */
-  readonly reason: Reason;
+  readonly reason: ClassificationReason;
   readonly statements: readonly Statement[];
   /** All session effects in the order of the text, including those of functions called in reads. */
   readonly effects: readonly SessionEffect[];
   /** The session effects grouped by statement. */
-  readonly effectsOf: readonly (readonly SessionEffect[])[];
+  readonly effectsByStatement: readonly (readonly SessionEffect[])[];
   /** The distinct functions called anywhere in the text. */
   readonly functions: readonly FunctionCall[];
   /** The functions found neither among the built-ins nor in the catalog facts. The caller should reload the catalog and call `SqlClassifier.invalidate()`. */
@@ -111,11 +111,11 @@ export interface Unit {
   /** The relations missing from the catalog facts, to be handled like `unknownFunctions`. */
   readonly unknownRelations: readonly string[];
   /** The session side effects that the query may have through the database's functions and triggers. Those visible in the text are in `effects`. */
-  readonly leaves: Leftover;
+  readonly sideEffects: SessionSideEffect;
   /** True if the result depends on the current time, directly or through a view or function. */
-  readonly asksTime: boolean;
+  readonly dependsOnTime: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `demand`. */
-  readonly hints: Hints;
+  readonly hints: RoutingHints;
   /** True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. Its result depends only on the data and the settings, so it can be multiplexed with other clients' reads. */
   readonly plainRead: boolean;
 }

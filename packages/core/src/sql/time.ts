@@ -1,7 +1,7 @@
 // The built-in functions whose results depend on the current time.
 
 /** The functions and keywords that return the current date or time. */
-export const TELLING_TIME: readonly string[] = [
+export const CURRENT_TIME_FUNCTIONS: readonly string[] = [
   'now',
   'transaction_timestamp',
   'statement_timestamp',
@@ -14,6 +14,6 @@ export const TELLING_TIME: readonly string[] = [
   'localtimestamp',
 ];
 /** age() is included because with one argument it measures from the current date. */
-const NAMES: ReadonlySet<string> = new Set([...TELLING_TIME, 'age']);
+const TIME_DEPENDENT_FUNCTIONS: ReadonlySet<string> = new Set([...CURRENT_TIME_FUNCTIONS, 'age']);
 
-export const tellsTime = (name: string): boolean => NAMES.has(name);
+export const isTimeDependentFunction = (name: string): boolean => TIME_DEPENDENT_FUNCTIONS.has(name);

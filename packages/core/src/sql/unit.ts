@@ -1,54 +1,54 @@
 // Combines the classified statements of one query into a `ParsedQuery` and applies its routing hints.
 
-import { type Classified, classifyStatement, type Knowledge, isReplicaRead } from './classify.ts';
-import { type Leftover, worse } from './leftover.ts';
-import { type Hints, NO_HINTS } from './hints.ts';
+import { type ClassifiedStatement, classifyStatement, type ClassificationContext, isReplicaRead } from './classify.ts';
+import { type SessionSideEffect, worseSideEffect } from './leftover.ts';
+import { type RoutingHints, NO_HINTS } from './hints.ts';
 import type { ParseTree } from './parser.ts';
-import type { Reason, ReasonCode } from './reasons.ts';
-import type { Demand, FunctionCall, Statement, Unit } from './statement.ts';
+import type { ClassificationReason, ReasonCode } from './reasons.ts';
+import type { RouteDemand, FunctionCall, Statement, ParsedQuery } from './statement.ts';
 
 /** Classifies all statements of one query. They run on the same server, so the strictest demand wins. */
-export function unitOf(tree: ParseTree, hints: Hints, knowledge: Knowledge): Unit {
-  const classified: Classified[] = [];
-  for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, knowledge));
-  const statements = classified.map(one => one.statement);
-  const [demand, reason] = hinted(statements, hints);
+export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
+  const classified: ClassifiedStatement[] = [];
+  for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
+  const statements = classified.map(item => item.statement);
+  const [demand, reason] = applyHints(statements, hints);
   return {
     demand,
     reason,
     statements,
-    effects: classified.flatMap(one => one.effects),
-    effectsOf: classified.map(one => one.effects),
-    functions: distinct(classified.flatMap(one => one.functions)),
-    unknownFunctions: distinct(classified.flatMap(one => one.unknownFunctions)),
-    unknownRelations: [...new Set(classified.flatMap(one => one.unknownRelations))],
-    leaves: classified.reduce<Leftover>((leaves, one) => worse(leaves, one.leaves), 'nothing'),
-    asksTime: classified.some(one => one.asksTime === true),
+    effects: classified.flatMap(item => item.effects),
+    effectsByStatement: classified.map(item => item.effects),
+    functions: distinctCalls(classified.flatMap(item => item.functions)),
+    unknownFunctions: distinctCalls(classified.flatMap(item => item.unknownFunctions)),
+    unknownRelations: [...new Set(classified.flatMap(item => item.unknownRelations))],
+    sideEffects: classified.reduce<SessionSideEffect>((sideEffects, item) => worseSideEffect(sideEffects, item.sideEffects), 'nothing'),
+    dependsOnTime: classified.some(item => item.dependsOnTime === true),
     hints,
     plainRead: demand === 'replica' && classified.length === 1 && classified[0]?.plain === true,
   };
 }
 
 /** Returns the classification of a query that could not be parsed: it goes to the primary and may leave session state. */
-export function unknownUnit(code: ReasonCode, hints: Hints = NO_HINTS): Unit {
-  const reason: Reason = { code, detail: '' };
+export function buildUnparsedQuery(code: ReasonCode, hints: RoutingHints = NO_HINTS): ParsedQuery {
+  const reason: ClassificationReason = { code, detail: '' };
   return {
     demand: 'primary',
     reason,
     statements: [{ kind: 'unknown', reason }],
     effects: [],
-    effectsOf: [],
+    effectsByStatement: [],
     functions: [],
     unknownFunctions: [],
     unknownRelations: [],
-    leaves: 'state',
-    asksTime: false,
+    sideEffects: 'state',
+    dependsOnTime: false,
     hints,
     plainRead: false,
   };
 }
 
-function combinedDemand(statements: readonly Statement[]): [Demand, Reason] {
+function combinedDemand(statements: readonly Statement[]): [RouteDemand, ClassificationReason] {
   const first = statements[0];
   if (first === undefined) return ['session', { code: 'empty', detail: '' }];
   if (statements.length === 1) return [statementDemand(first), first.reason];
@@ -58,7 +58,7 @@ function combinedDemand(statements: readonly Statement[]): [Demand, Reason] {
   return ['primary', { code: 'several-statements', detail: '' }];
 }
 
-function statementDemand(statement: Statement): Demand {
+function statementDemand(statement: Statement): RouteDemand {
   switch (statement.kind) {
     case 'read':
     case 'copy':
@@ -79,7 +79,7 @@ function statementDemand(statement: Statement): Demand {
 }
 
 /** The reasons that are only cautious guesses about a read, which an `understudy:replica` hint may override. A statement that definitely writes stays on the primary. */
-const OVERRULED: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
+const OVERRIDABLE_REASONS: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
   'function-unknown',
   'function-volatile',
   'function-leads',
@@ -93,17 +93,17 @@ const OVERRULED: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
   'show',
 ]);
 
-const mayBeOverruled = (statement: Statement): boolean => statementDemand(statement) === 'replica' || OVERRULED.has(statement.reason.code);
+const allowsReplicaHint = (statement: Statement): boolean => statementDemand(statement) === 'replica' || OVERRIDABLE_REASONS.has(statement.reason.code);
 
-function hinted(statements: readonly Statement[], hints: Hints): [Demand, Reason] {
+function applyHints(statements: readonly Statement[], hints: RoutingHints): [RouteDemand, ClassificationReason] {
   const [demand, reason] = combinedDemand(statements);
   if (hints.route === 'primary' && demand === 'replica') return ['primary', { code: 'hint-primary', detail: '' }];
-  if (hints.route === 'replica' && demand === 'primary' && statements.every(mayBeOverruled))
+  if (hints.route === 'replica' && demand === 'primary' && statements.every(allowsReplicaHint))
     return ['replica', { code: 'hint-replica', detail: '' }];
   return [demand, reason];
 }
 
-function distinct(calls: readonly FunctionCall[]): readonly FunctionCall[] {
+function distinctCalls(calls: readonly FunctionCall[]): readonly FunctionCall[] {
   if (calls.length < 2) return calls;
   return [...new Map(calls.map(call => [JSON.stringify([call.schema, call.name]), call])).values()];
 }

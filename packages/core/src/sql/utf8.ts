@@ -1,33 +1,33 @@
 // UTF-8 encoding and decoding in plain JavaScript, since core uses no platform APIs.
 
-const REPLACEMENT = 0xfffd;
+const REPLACEMENT_CHARACTER = 0xfffd;
 
 /** Returns the maximum number of bytes that `text` can take in UTF-8. */
-export function utf8Bound(text: string): number {
+export function maxUtf8Length(text: string): number {
   return text.length * 3;
 }
 
 /** Writes `text` as UTF-8 and returns the number of bytes written. `target` must hold at least {@link maxUtf8Length} bytes. Lone surrogates become U+FFFD. */
-export function encodeUtf8(text: string, into: Uint8Array): number {
+export function encodeUtf8(text: string, target: Uint8Array): number {
   let at = 0;
   for (let i = 0; i < text.length; i++) {
-    const unit = text.charCodeAt(i);
-    if (unit < 0x80) {
-      into[at++] = unit;
-    } else if (unit < 0x800) {
-      into[at++] = 0xc0 | (unit >> 6);
-      into[at++] = 0x80 | (unit & 0x3f);
+    const codeUnit = text.charCodeAt(i);
+    if (codeUnit < 0x80) {
+      target[at++] = codeUnit;
+    } else if (codeUnit < 0x800) {
+      target[at++] = 0xc0 | (codeUnit >> 6);
+      target[at++] = 0x80 | (codeUnit & 0x3f);
     } else {
-      const point = unit >= 0xd800 && unit <= 0xdfff ? surrogatePair(text, i) : unit;
+      const point = codeUnit >= 0xd800 && codeUnit <= 0xdfff ? surrogatePair(text, i) : codeUnit;
       if (point > 0xffff) {
         i++;
-        into[at++] = 0xf0 | (point >> 18);
-        into[at++] = 0x80 | ((point >> 12) & 0x3f);
+        target[at++] = 0xf0 | (point >> 18);
+        target[at++] = 0x80 | ((point >> 12) & 0x3f);
       } else {
-        into[at++] = 0xe0 | (point >> 12);
+        target[at++] = 0xe0 | (point >> 12);
       }
-      into[at++] = 0x80 | ((point >> 6) & 0x3f);
-      into[at++] = 0x80 | (point & 0x3f);
+      target[at++] = 0x80 | ((point >> 6) & 0x3f);
+      target[at++] = 0x80 | (point & 0x3f);
     }
   }
   return at;
@@ -35,7 +35,7 @@ export function encodeUtf8(text: string, into: Uint8Array): number {
 
 function surrogatePair(text: string, at: number): number {
   const point = text.codePointAt(at) as number;
-  return point > 0xffff ? point : REPLACEMENT;
+  return point > 0xffff ? point : REPLACEMENT_CHARACTER;
 }
 
 /** Decodes UTF-8. It never throws: a byte that is not part of a valid sequence becomes U+FFFD. */
@@ -47,7 +47,7 @@ export function decodeUtf8(bytes: Uint8Array, start: number, end: number): strin
     const length =
       lead < 0x80 ? 1 : lead >= 0xc2 && lead < 0xe0 ? 2 : lead >= 0xe0 && lead < 0xf0 ? 3 : lead >= 0xf0 && lead < 0xf5 ? 4 : 0;
     const point = length === 0 ? -1 : decodePoint(bytes, at, length, end);
-    points.push(point < 0 ? REPLACEMENT : point);
+    points.push(point < 0 ? REPLACEMENT_CHARACTER : point);
     at += point < 0 ? 1 : length;
     if (points.length === 4096) {
       parts.push(String.fromCodePoint(...points));

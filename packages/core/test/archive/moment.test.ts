@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { exactText, type Moment, momentText, parseMoment } from '@understudy/core/archive';
+import { formatRecoveryTarget, type RecoveryTarget, formatRecoveryTargetTime, parseRecoveryTarget } from '@understudy/core/archive';
 
 const HOUR_MS = 3_600_000;
 const NOW = Date.UTC(2026, 11, 17, 12);
@@ -8,9 +8,9 @@ const NOW = Date.UTC(2026, 11, 17, 12);
 const offsetAt = (atMs: number): number => (atMs >= Date.UTC(2026, 2, 29, 1) && atMs < Date.UTC(2026, 9, 25, 1) ? 2 : 1) * HOUR_MS;
 
 const read = (text: string): string => {
-  const result = parseMoment(text, NOW, offsetAt);
+  const result = parseRecoveryTarget(text, NOW, offsetAt);
   if (!result.ok) return result.why;
-  return result.moment.kind === 'time' ? momentText(result.moment) : result.moment.kind;
+  return result.target.kind === 'time' ? formatRecoveryTargetTime(result.target) : result.target.kind;
 };
 
 describe('recovery targets', () => {
@@ -41,17 +41,17 @@ describe('recovery targets', () => {
   it.each(['', 'yesterday', '10m', '2026-02-30 00:00:00', '2026-12-17 25:00:00', '2026-12-17 15:60:00', '15:04:05', '17/12/2026 15:04'])(
     'rejects %j',
     text => {
-      expect(parseMoment(text, NOW, offsetAt).ok).toBe(false);
+      expect(parseRecoveryTarget(text, NOW, offsetAt).ok).toBe(false);
     },
   );
 
   it.each(['10m-ago', '2026-12-17 15:04:05.123456', 'latest', '0/3000060'])('formats %j so that it parses to the same target later', text => {
-    const said = parseMoment(text, NOW, offsetAt) as { readonly moment: Moment };
-    expect(parseMoment(exactText(said.moment), NOW + HOUR_MS, () => 0)).toEqual(said);
+    const parsed = parseRecoveryTarget(text, NOW, offsetAt) as { readonly target: RecoveryTarget };
+    expect(parseRecoveryTarget(formatRecoveryTarget(parsed.target), NOW + HOUR_MS, () => 0)).toEqual(parsed);
   });
 
   it('formats a time as PostgreSQL expects it', () => {
-    const moment: Moment = { kind: 'time', atMs: Date.UTC(2026, 0, 2, 3, 4, 5, 6), microseconds: 7 };
-    expect(momentText(moment)).toBe('2026-01-02 03:04:05.006007+00');
+    const target: RecoveryTarget = { kind: 'time', atMs: Date.UTC(2026, 0, 2, 3, 4, 5, 6), microseconds: 7 };
+    expect(formatRecoveryTargetTime(target)).toBe('2026-01-02 03:04:05.006007+00');
   });
 });

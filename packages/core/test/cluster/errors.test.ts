@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest';
-import { ERRORS, type ErrorCode, EVENT_KINDS, EXIT, UnderstudyError } from '../../src/cluster/index.ts';
+import { ERROR_CATALOG, type ErrorCode, EVENT_KINDS, EXIT_CODES, UnderstudyError } from '../../src/cluster/index.ts';
 
-const codes = Object.keys(ERRORS) as ErrorCode[];
+const codes = Object.keys(ERROR_CATALOG) as ErrorCode[];
 
 /** Returns a recognizable value for every {placeholder} of a catalog entry. */
 function detailsOf(code: ErrorCode): Record<string, string> {
-  const { message, action } = ERRORS[code];
+  const { message, action } = ERROR_CATALOG[code];
   const names = [...`${message}${action}`.matchAll(/\{(\w+)\}/g)].map(match => match[1]!);
   return Object.fromEntries(names.map(name => [name, `<${name}>`]));
 }
@@ -22,13 +22,13 @@ describe.each(codes)('%s', code => {
   test('has a message, an action and a known non-zero exit code', () => {
     expect(error.message).not.toBe('');
     expect(error.action).not.toBe('');
-    expect(Object.values(EXIT)).toContain(error.exit);
-    expect(error.exit).not.toBe(EXIT.ok);
+    expect(Object.values(EXIT_CODES)).toContain(error.exit);
+    expect(error.exit).not.toBe(EXIT_CODES.ok);
   });
 });
 
 test('exit codes match the reference', () => {
-  expect(EXIT).toEqual({ ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4, timedOut: 5, refused: 6 });
+  expect(EXIT_CODES).toEqual({ ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4, timedOut: 5, refused: 6 });
   expect(new UnderstudyError('bad-usage', { why: 'x', help: 'y' }).exit).toBe(2);
   expect(new UnderstudyError('no-primary', { why: 'x' }).exit).toBe(4);
   expect(new UnderstudyError('timed-out', { what: 'x', limitMs: 1 }).exit).toBe(5);

@@ -1,14 +1,14 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { cascadeName, isMemberId, parseFollowName, parseStreamName, streamName } from '../../src/cluster/index.ts';
+import { formatCascadeStreamName, isMemberId, parseReplicationName, parseStreamName, formatStreamName } from '../../src/cluster/index.ts';
 
 const memberId = fc.stringMatching(/^[a-z][a-z0-9]{0,15}$/);
 
 test('a stream name encodes the member and the term', () => {
-  expect(streamName('n2', 7)).toBe('n2_t7');
+  expect(formatStreamName('n2', 7)).toBe('n2_t7');
   fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), (id, term) => {
-      const name = streamName(id, term);
+      const name = formatStreamName(id, term);
       expect(parseStreamName(name)).toEqual({ id, term });
       // PostgreSQL truncates application_name to 63 bytes, so a longer name would never match.
       expect(name.length).toBeLessThanOrEqual(63);
@@ -20,15 +20,15 @@ test('a stream name encodes the member and the term', () => {
 test('a cascade name also encodes the upstream, and does not parse as a stream name', () => {
   fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), memberId, (id, term, upstream) => {
-      const name = cascadeName(id, term, upstream);
-      expect(parseFollowName(name)).toEqual({ id, term, upstream: { member: upstream } });
-      expect(parseFollowName(streamName(id, term))).toEqual({ id, term, upstream: null });
+      const name = formatCascadeStreamName(id, term, upstream);
+      expect(parseReplicationName(name)).toEqual({ id, term, upstream: { member: upstream } });
+      expect(parseReplicationName(formatStreamName(id, term))).toEqual({ id, term, upstream: null });
       expect(parseStreamName(name)).toBeNull();
       expect(name.length).toBeLessThanOrEqual(63);
     }),
     { seed: 3 },
   );
-  expect(parseFollowName('n4_t7_from_')).toBeNull();
+  expect(parseReplicationName('n4_t7_from_')).toBeNull();
 });
 
 test.each(['', 'n2', 'n2_t', '_t7', 'N2_t7', '2n_t7', 'n2_t7 ', 'n2_t-7', 'n2_tx', 'pg_basebackup', 'n2_t7_t8', 'n_2_t7'])(

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { type AckRule, mayElect, type Rule, suffices } from '../../src/cluster/index.ts';
+import { type AckRule, hasElectionQuorum, type ReplicationRule, isRevocationQuorum } from '../../src/cluster/index.ts';
 
 const IDS = ['n1', 'n2', 'n3', 'n4', 'n5'];
 
@@ -10,7 +10,7 @@ function subsets(ids: readonly string[]): readonly (readonly string[])[] {
 }
 
 /** The definition: every set of replicas that could have acknowledged a commit includes a voter. */
-function sufficesByMeaning(rule: AckRule, recruits: ReadonlySet<string>): boolean {
+function isQuorumByDefinition(rule: AckRule, recruits: ReadonlySet<string>): boolean {
   if (recruits.has(rule.primary)) return true;
   const acknowledging = subsets(rule.cohort).filter(set => set.length === rule.acks);
   return acknowledging.every(set => set.some(id => recruits.has(id)));
@@ -32,7 +32,7 @@ test('voters form a quorum exactly when they intersect every set that could have
   for (const rule of rules) {
     for (const recruits of subsets(IDS)) {
       const set = new Set(recruits);
-      expect([rule, recruits, suffices(rule, set)]).toEqual([rule, recruits, sufficesByMeaning(rule, set)]);
+      expect([rule, recruits, isRevocationQuorum(rule, set)]).toEqual([rule, recruits, isQuorumByDefinition(rule, set)]);
     }
   }
 });
@@ -41,7 +41,7 @@ test('the members outside a quorum are too few to acknowledge a commit', () => {
   for (const rule of everyRule(7)) {
     for (const recruits of subsets(IDS)) {
       const set = new Set(recruits);
-      if (set.has(rule.primary) || !suffices(rule, set)) continue;
+      if (set.has(rule.primary) || !isRevocationQuorum(rule, set)) continue;
       expect(rule.cohort.filter(id => !set.has(id)).length).toBeLessThan(rule.acks);
     }
   }
@@ -49,7 +49,7 @@ test('the members outside a quorum are too few to acknowledge a commit', () => {
 
 const older: AckRule = { term: 5, primary: 'n1', cohort: ['n2', 'n3'], acks: 1 };
 const middle: AckRule = { term: 6, primary: 'n2', cohort: ['n3', 'n4'], acks: 1 };
-const newest: Rule = { term: 7, primary: 'n5', cohort: ['n4'], acks: 1, timeline: 4, established: false, before: [older, middle] };
+const newest: ReplicationRule = { term: 7, primary: 'n5', cohort: ['n4'], acks: 1, timeline: 4, established: false, before: [older, middle] };
 
 test.each([
   { recruits: ['n5'], may: true, why: 'the primary of the newest rule was elected with all that was acknowledged before' },
@@ -59,21 +59,21 @@ test.each([
   { recruits: ['n1', 'n3', 'n4'], may: true, why: 'all three terms are covered' },
   { recruits: ['n1', 'n2', 'n3'], may: false, why: 'nobody of the newest rule' },
 ])('under an unestablished rule, $recruits is a quorum: $may, because $why', ({ recruits, may }) => {
-  expect(mayElect(newest, new Set(recruits))).toBe(may);
+  expect(hasElectionQuorum(newest, new Set(recruits))).toBe(may);
 });
 
 test('an established rule needs no quorum under earlier rules', () => {
   const established = { ...newest, established: true, before: [] };
   for (const recruits of subsets(IDS)) {
     const set = new Set(recruits);
-    expect(mayElect(established, set)).toBe(suffices(established, set));
+    expect(hasElectionQuorum(established, set)).toBe(isRevocationQuorum(established, set));
   }
 });
 
 test('adding a voter never loses the quorum', () => {
   for (const recruits of subsets(IDS)) {
     for (const id of IDS) {
-      if (mayElect(newest, new Set(recruits))) expect(mayElect(newest, new Set([...recruits, id]))).toBe(true);
+      if (hasElectionQuorum(newest, new Set(recruits))) expect(hasElectionQuorum(newest, new Set([...recruits, id]))).toBe(true);
     }
   }
 });

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { DEFAULT_FAILOVER, formatBytes, nearestName, parseBytes } from '../../src/cluster/index.ts';
+import { DEFAULT_FAILOVER_CONFIG, formatBytes, findClosestName, parseBytes } from '../../src/cluster/index.ts';
 import { describeSettings, parseSettings } from '../../src/schemas/index.ts';
 
 describe('parseSettings', () => {
@@ -9,7 +9,7 @@ describe('parseSettings', () => {
       ok: true,
       settings: { cluster: 'main', port: 5432, httpPort: 8008, replicas: 2, durability: 'quorum' },
     });
-    expect(result.ok && result.settings.failover).toEqual(DEFAULT_FAILOVER);
+    expect(result.ok && result.settings.failover).toEqual(DEFAULT_FAILOVER_CONFIG);
   });
 
   it('reads numbers and sizes written as text', () => {
@@ -91,7 +91,7 @@ describe('findClosestName', () => {
     ['replica', 'replicas'],
     ['zebra', null],
   ])('%s -> %s', (word, expected) => {
-    expect(nearestName(word, ['port', 'httpPort', 'replicas', 'durability'])).toBe(expected);
+    expect(findClosestName(word, ['port', 'httpPort', 'replicas', 'durability'])).toBe(expected);
   });
 });
 

@@ -1,25 +1,25 @@
 import { describe, expect, test } from 'vitest';
 import {
-  addressText,
-  eventsOfChange,
-  parseFollowName,
-  parseSource,
+  formatSourceAddress,
+  deriveStateChangeEvents,
+  parseReplicationName,
+  parseSourceConninfo,
   parseStreamName,
-  sourceText,
+  formatSourceHosts,
   standbySlotName,
-  standbyStreamName,
+  formatStandbyStreamName,
 } from '../../src/cluster/index.ts';
 import { decodeState, encodeState } from '../../src/cluster/state-text.ts';
 import { parseClusterState } from '../../src/cluster/state-schema.ts';
-import { stateOf } from '../failover/view-builder.ts';
+import { buildState } from '../failover/view-builder.ts';
 
 const parsed = (text: string) => {
-  const result = parseSource(text);
+  const result = parseSourceConninfo(text);
   if (!result.ok) throw new Error(result.why);
   return result.source;
 };
-const fault = (text: string): string | null => {
-  const result = parseSource(text);
+const parseError = (text: string): string | null => {
+  const result = parseSourceConninfo(text);
   return result.ok ? null : result.why;
 };
 
@@ -68,37 +68,37 @@ describe('the source connection string', () => {
     ['host=a sslmode=verify-ca', 'must name sslrootcert'],
     ['host=a sslrootcert=/ca.crt', 'must say sslmode'],
     ['host=a sslmode=require sslcert=/m.crt', 'must name both sslcert and sslkey'],
-  ])('rejects %j', (text, why) => expect(fault(text)).toContain(why));
+  ])('rejects %j', (text, why) => expect(parseError(text)).toContain(why));
 
   test('is formatted for display', () => {
-    expect(addressText({ host: '::1', port: 1 })).toBe('[::1]:1');
-    expect(sourceText(parsed('host=a,b'))).toBe('a:5432, b:5432');
+    expect(formatSourceAddress({ host: '::1', port: 1 })).toBe('[::1]:1');
+    expect(formatSourceHosts(parsed('host=a,b'))).toBe('a:5432, b:5432');
   });
 });
 
 test('the source cannot mistake a standby leader for one of its own members', () => {
-  const name = standbyStreamName('n1', 7);
+  const name = formatStandbyStreamName('n1', 7);
   expect(parseStreamName(name)).toBeNull();
-  expect(parseFollowName(name)).toEqual({ id: 'n1', term: 7, upstream: 'source' });
+  expect(parseReplicationName(name)).toEqual({ id: 'n1', term: 7, upstream: 'source' });
   // The prefix must differ from that of member slots, because the source drops member slots that it does not recognize.
   expect(standbySlotName('eu-west')).toBe('standby_eu_west');
 });
 
 test('the state preserves the source, and a state from an older release has none', () => {
   const standby = { source: parsed('host=a sslmode=disable'), sinceMs: 5 };
-  const state = stateOf({ standby });
+  const state = buildState({ standby });
   expect(parseClusterState(decodeState(encodeState(state)))).toEqual(state);
-  expect(parseClusterState(stateOf()).standby ?? null).toBeNull();
+  expect(parseClusterState(buildState()).standby ?? null).toBeNull();
 });
 
 test('a leader change, a promotion and a demotion each produce an event', () => {
   const cause = { by: 'n1', atMs: 0, reason: 'so', inputs: {} };
-  const before = stateOf({ standby: { source: parsed('host=a'), sinceMs: 0 } });
-  const kinds = (a: Parameters<typeof eventsOfChange>[0], b: typeof a) => eventsOfChange(a, b, cause).map(({ kind }) => kind);
+  const before = buildState({ standby: { source: parsed('host=a'), sinceMs: 0 } });
+  const kinds = (a: Parameters<typeof deriveStateChangeEvents>[0], b: typeof a) => deriveStateChangeEvents(a, b, cause).map(({ kind }) => kind);
   expect(kinds(before, { ...before, rule: { ...before.rule!, term: 8, primary: 'n2', cohort: [], acks: 0 } })).toEqual([
     'standby-leader-changed',
   ]);
   // No member is ever the primary of the term that a promotion inserts.
   expect(kinds(before, { ...before, standby: null, rule: { ...before.rule!, term: 8 } })).toEqual(['cluster-promoted']);
-  expect(kinds(stateOf(), before)).toEqual(['cluster-demoted']);
+  expect(kinds(buildState(), before)).toEqual(['cluster-demoted']);
 });

@@ -1,8 +1,8 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { type ClusterState, decodeState, encodeState, HISTORY_LIMIT, type TermRecord } from '../../src/cluster/index.ts';
+import { type ClusterState, decodeState, encodeState, MAX_TERM_HISTORY, type TermRecord } from '../../src/cluster/index.ts';
 import { parseClusterState } from '../../src/schemas/index.ts';
-import { RULE, spec, stateOf } from '../failover/view-builder.ts';
+import { DEFAULT_RULE, memberSpec, buildState } from '../failover/view-builder.ts';
 
 const record: TermRecord = {
   term: 7,
@@ -18,8 +18,8 @@ const record: TermRecord = {
   lostBytes: 0,
 };
 
-const full: ClusterState = stateOf({
-  rule: { ...RULE, established: false, before: [{ term: 6, primary: 'n2', cohort: ['n1'], acks: 1 }] },
+const full: ClusterState = buildState({
+  rule: { ...DEFAULT_RULE, established: false, before: [{ term: 6, primary: 'n2', cohort: ['n1'], acks: 1 }] },
   intent: { kind: 'failover', id: 'x', to: 'n2', acceptDataLoss: true, fromTerm: 7, atMs: 1 },
   paused: { atMs: 5 },
   history: [record],
@@ -52,11 +52,11 @@ describe('parseClusterState', () => {
 
   test('returns a well-formed state unchanged', () => {
     expect(parseClusterState(full)).toEqual(full);
-    expect(parseClusterState(stateOf({ rule: null, proposal: null, systemId: null }))).toBeDefined();
+    expect(parseClusterState(buildState({ rule: null, proposal: null, systemId: null }))).toBeDefined();
   });
 
   test('fills in defaults for a state from an older release', () => {
-    const { applyDelayMs: _delay, follows: _follows, ...older } = spec('n2');
+    const { applyDelayMs: _delay, follows: _follows, ...older } = memberSpec('n2');
     const members = { ...full.members, n2: older };
     const { acksFrom: _acksFrom, ...durability } = full.durability;
     expect(parseClusterState({ ...full, members, durability })).toEqual(full);
@@ -68,7 +68,7 @@ describe('parseClusterState', () => {
       quota: { bytes: 5n, of: ['n1'] },
       proposal: { ...full.proposal!, trigger: 'primary-too-hot', by: 'n1', degrees: 90 },
       rule: { ...full.rule!, witness: 'n3', before: full.rule!.before.map(rule => ({ ...rule, witness: null })) },
-      members: { ...full.members, n2: { ...spec('n2'), colour: 'blue' } },
+      members: { ...full.members, n2: { ...memberSpec('n2'), colour: 'blue' } },
       intent: { kind: 'rebalance', id: 'x', fromTerm: 7, atMs: 0, share: 0.5 },
       durability: { ...full.durability, patience: 'long' },
       history: full.history.map(each => ({ ...each, trigger: 'primary-too-hot', degrees: 90 })),
@@ -90,20 +90,20 @@ describe('parseClusterState', () => {
     ['another schema', { schema: 2 }],
     ['no name', { name: '' }],
     ['a system identifier that is no number', { systemId: '12x' }],
-    ['a rule of term 0', { rule: { ...RULE, term: 0 } }],
-    ['a rule with half an acknowledgement', { rule: { ...RULE, acks: 0.5 } }],
-    ['a rule with a negative number of acknowledgements', { rule: { ...RULE, acks: -1 } }],
-    ['a rule with a name that is none', { rule: { ...RULE, primary: 'N1' } }],
-    ['a rule that counts its own primary', { rule: { ...RULE, cohort: ['n1', 'n2'] } }],
-    ['a rule that asks for more than its cohort', { rule: { ...RULE, acks: 3 } }],
-    ['an older rule that asks for more than its cohort', { rule: { ...RULE, before: [{ term: 6, primary: 'n2', cohort: [], acks: 1 }] } }],
+    ['a rule of term 0', { rule: { ...DEFAULT_RULE, term: 0 } }],
+    ['a rule with half an acknowledgement', { rule: { ...DEFAULT_RULE, acks: 0.5 } }],
+    ['a rule with a negative number of acknowledgements', { rule: { ...DEFAULT_RULE, acks: -1 } }],
+    ['a rule with a name that is none', { rule: { ...DEFAULT_RULE, primary: 'N1' } }],
+    ['a rule that counts its own primary', { rule: { ...DEFAULT_RULE, cohort: ['n1', 'n2'] } }],
+    ['a rule that asks for more than its cohort', { rule: { ...DEFAULT_RULE, acks: 3 } }],
+    ['an older rule that asks for more than its cohort', { rule: { ...DEFAULT_RULE, before: [{ term: 6, primary: 'n2', cohort: [], acks: 1 }] } }],
     ['a proposal for no reason', { proposal: { term: 8, by: 'n1', trigger: '', atMs: 0, noticedMs: 0 } }],
-    ['a member under the name of another', { members: { n1: spec('n2') } }],
-    ['a member on port 0', { members: { n1: spec('n1', { port: 0 }) } }],
-    ['a member with an unknown lifecycle', { members: { n1: { ...spec('n1'), lifecycle: 'gone' } } }],
+    ['a member under the name of another', { members: { n1: memberSpec('n2') } }],
+    ['a member on port 0', { members: { n1: memberSpec('n1', { port: 0 }) } }],
+    ['a member with an unknown lifecycle', { members: { n1: { ...memberSpec('n1'), lifecycle: 'gone' } } }],
     ['an intent of no kind', { intent: { kind: 'restart', id: 'x', to: null, fromTerm: 1, atMs: 0 } }],
     ['a durability of no kind', { durability: { ...full.durability, mode: 'hope' } }],
-    ['a history without end', { history: Array.from({ length: HISTORY_LIMIT + 1 }, () => record) }],
+    ['a history without end', { history: Array.from({ length: MAX_TERM_HISTORY + 1 }, () => record) }],
   ])('rejects %s', (_what, change) => {
     refuses(change);
   });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { commonLsn, comparePositions, isAncestor, type WalPosition } from '../../src/cluster/index.ts';
+import { findLastCommonLsn, compareWalPositions, isAncestor, type WalPosition } from '../../src/cluster/index.ts';
 
 /** Builds a position from the ends of its ancestor timelines: `at(150n, [1, 100n])` is LSN 150 on timeline 2, which forked from timeline 1 at 100. */
 function at(lsn: bigint, ...ends: readonly (readonly [timeline: number, endLsn: bigint])[]): WalPosition {
@@ -21,8 +21,8 @@ const cases: readonly (readonly [name: string, a: WalPosition, b: WalPosition, c
 
 describe.each(cases)('%s', (_name, a, b, common) => {
   test('finds the same common LSN in either argument order', () => {
-    expect(commonLsn(a, b)).toBe(common);
-    expect(commonLsn(b, a)).toBe(common);
+    expect(findLastCommonLsn(a, b)).toBe(common);
+    expect(findLastCommonLsn(b, a)).toBe(common);
   });
 
   test('one position is an ancestor of the other exactly when all its WAL is common', () => {
@@ -35,6 +35,6 @@ test('positions are ordered by timeline, then by LSN', () => {
   const oldest = at(900n);
   const fork = at(150n, [1, 100n]);
   const further = at(151n, [1, 100n]);
-  expect([further, oldest, fork].toSorted(comparePositions)).toEqual([oldest, fork, further]);
-  expect(comparePositions(fork, at(150n, [1, 100n]))).toBe(0);
+  expect([further, oldest, fork].toSorted(compareWalPositions)).toEqual([oldest, fork, further]);
+  expect(compareWalPositions(fork, at(150n, [1, 100n]))).toBe(0);
 });

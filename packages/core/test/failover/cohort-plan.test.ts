@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { type AckSet, covers, nextCohortStep, parseSynchronousNames, synchronousNames, widensElection } from '../../src/failover/index.ts';
+import { type AckSet, coversAckSet, nextCohortStep, parseSynchronousNames, formatSynchronousNames, widensElectionQuorum } from '../../src/failover/index.ts';
 
 const MEMBERS = ['a', 'b', 'c', 'd'];
 
@@ -17,7 +17,7 @@ const ofSize = (items: readonly string[], size: number): readonly (readonly stri
 const acknowledging = (set: AckSet): readonly (readonly string[])[] => ofSize(set.cohort, set.acks);
 const electing = (set: AckSet): readonly (readonly string[])[] =>
   set.acks === 0 ? [] : ofSize(set.cohort, set.cohort.length - set.acks + 1);
-const meets = (a: readonly string[], b: readonly string[]): boolean => a.some(id => b.includes(id));
+const intersects = (a: readonly string[], b: readonly string[]): boolean => a.some(id => b.includes(id));
 
 const ALL: readonly AckSet[] = [
   { cohort: [], acks: 0 },
@@ -36,7 +36,7 @@ const keyOf = ({ store, postgres, holders }: State): string => `${text(store)}|$
 
 function violated({ store, holders }: State): string | null {
   for (const held of holders)
-    for (const elect of electing(store)) if (!meets(held.split(''), elect)) return `${held} does not meet ${elect.join('')}`;
+    for (const elect of electing(store)) if (!intersects(held.split(''), elect)) return `${held} does not meet ${elect.join('')}`;
   return null;
 }
 
@@ -82,15 +82,15 @@ describe('nextCohortStep', () => {
   it('coversAckSet agrees with the definition', () => {
     for (const store of ALL)
       for (const postgres of ALL)
-        if (covers(store, postgres))
-          expect(acknowledging(postgres).every(held => electing(store).every(elect => meets(held, elect)))).toBe(true);
+        if (coversAckSet(store, postgres))
+          expect(acknowledging(postgres).every(held => electing(store).every(elect => intersects(held, elect)))).toBe(true);
   });
 
   it('widensElectionQuorum holds exactly when each new electing set contains an old one', () => {
     for (const from of ALL)
       for (const to of ALL) {
         const contained = electing(to).every(elect => electing(from).some(old => old.every(id => elect.includes(id))));
-        expect(widensElection(from, to), `${text(from)} to ${text(to)}`).toBe(contained);
+        expect(widensElectionQuorum(from, to), `${text(from)} to ${text(to)}`).toBe(contained);
       }
   });
 
@@ -107,8 +107,8 @@ describe('nextCohortStep', () => {
 
 describe('synchronous_standby_names', () => {
   it('parses its own output and nothing else', () => {
-    for (const set of ALL) expect(parseSynchronousNames(synchronousNames(set, 7), 7)).toEqual(set);
-    expect(synchronousNames({ cohort: ['n2', 'n3'], acks: 1 }, 7)).toBe('ANY 1 (n2_t7, n3_t7)');
+    for (const set of ALL) expect(parseSynchronousNames(formatSynchronousNames(set, 7), 7)).toEqual(set);
+    expect(formatSynchronousNames({ cohort: ['n2', 'n3'], acks: 1 }, 7)).toBe('ANY 1 (n2_t7, n3_t7)');
     for (const other of ['ANY 1 (n2_t6)', 'ANY 2 (n2_t7)', 'FIRST 1 (n2_t7)', '*', 'ANY 0 (n2_t7)', 'ANY 1 (n2)'])
       expect(parseSynchronousNames(other, 7)).toBeNull();
   });

@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest';
 import type { ClusterState, MemberReport, ServerReport } from '../../src/cluster/index.ts';
-import { type Action, decide } from '../../src/failover/index.ts';
-import { HISTORY, healthy, NOW, primary, replica, report, RULE, spec, streaming, type ViewParts, viewOf } from './view-builder.ts';
+import { type AgentAction, decide } from '../../src/failover/index.ts';
+import { DEFAULT_HISTORY, healthyReports, NOW_MS, primary, replica, report, DEFAULT_RULE, memberSpec, streaming, type ViewParts, buildView } from './view-builder.ts';
 
-const actions = (parts: ViewParts): readonly Action[] => decide(viewOf(parts), NOW).map(({ action }) => action);
+const actions = (parts: ViewParts): readonly AgentAction[] => decide(buildView(parts), NOW_MS).map(({ action }) => action);
 const kinds = (parts: ViewParts): readonly string[] =>
   actions(parts).map(action => (action.kind === 'alarm' ? `alarm ${action.code}` : action.kind));
 
@@ -22,17 +22,17 @@ const stopped = (crashed: boolean, timeline = 4): ServerReport => ({
   crashed,
 });
 const ELECTION = { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } } as const;
-const recruit = (id: string, change: Parameters<typeof replica>[0] = {}): MemberReport => report(id, replica(change), { promisedTerm: 8 });
+const vote = (id: string, change: Parameters<typeof replica>[0] = {}): MemberReport => report(id, replica(change), { promisedTerm: 8 });
 
 describe('a healthy cluster', () => {
   it('needs no action from any member', () => {
-    for (const self of ['n1', 'n2', 'n3']) expect(kinds({ self, reports: healthy() })).toEqual([]);
+    for (const self of ['n1', 'n2', 'n3']) expect(kinds({ self, reports: healthyReports() })).toEqual([]);
   });
 
   it('demotes no primary and declares no member dead when the store is lost', () => {
     for (const self of ['n1', 'n2']) {
       const silentMs = { n1: self === 'n1' ? 0 : 20_000, n2: self === 'n2' ? 0 : 20_000, n3: 20_000 };
-      expect(kinds({ self, reports: healthy(), silentMs, storeHeardAtMs: NOW - 20_000, local: { leaseSentAtMs: NOW - 20_000 } })).toEqual(
+      expect(kinds({ self, reports: healthyReports(), silentMs, storeSyncedAtMs: NOW_MS - 20_000, local: { leaseSentAtMs: NOW_MS - 20_000 } })).toEqual(
         [],
       );
     }
@@ -40,14 +40,14 @@ describe('a healthy cluster', () => {
 
   it('keeps a slot for each other member, and drops the slots of removed members', () => {
     const local = { slots: ['understudy_n2', 'understudy_n9'] };
-    expect(actions({ self: 'n1', reports: healthy(), local })).toEqual([
+    expect(actions({ self: 'n1', reports: healthyReports(), local })).toEqual([
       { kind: 'slots', ensure: ['understudy_n2', 'understudy_n3'], drop: ['understudy_n9'] },
     ]);
   });
 
   it('keeps a slot for the archive while one is configured', () => {
     const asked = (to: string | null, slots: readonly string[]) =>
-      actions({ self: 'n2', reports: healthy(), local: { slots }, state: { archive: { id: 'a', to } } });
+      actions({ self: 'n2', reports: healthyReports(), local: { slots }, state: { archive: { id: 'a', to } } });
     const members = ['understudy_n1', 'understudy_n3'];
     expect(asked('/archive', members)).toEqual([{ kind: 'slots', ensure: ['understudy__archive', ...members], drop: [] }]);
     expect(asked('/archive', ['understudy__archive', ...members])).toEqual([]);
@@ -58,7 +58,7 @@ describe('a healthy cluster', () => {
 describe('a logical failover slot left on a former primary', () => {
   const local = { slots: ['understudy_n1', 'understudy_n3'], leftoverSlots: ['feed'] };
   const drops = (failoverSlots: readonly string[], server = streaming('n2')) =>
-    actions({ self: 'n2', reports: healthy({ n1: primary({ failoverSlots }), n2: server }), local }).flatMap(action =>
+    actions({ self: 'n2', reports: healthyReports({ n1: primary({ failoverSlots }), n2: server }), local }).flatMap(action =>
       action.kind === 'slots' ? action.drop : [],
     );
 
@@ -74,7 +74,7 @@ describe('a logical failover slot left on a former primary', () => {
 
 describe('failure detection', () => {
   it('raises the term immediately on the agent of a primary that has exited', () => {
-    const next = nextState({ self: 'n1', reports: healthy({ n1: stopped(true) }) });
+    const next = nextState({ self: 'n1', reports: healthyReports({ n1: stopped(true) }) });
     expect(next.proposal).toMatchObject({ term: 8, by: 'n1', trigger: 'primary-exited' });
   });
 
@@ -84,27 +84,27 @@ describe('failure detection', () => {
     ['has a disk that takes no fsync', { kind: 'failing', forMs: 1500, was: 'primary', fault: 'fsync' }, ['change-store']],
     ['has lost its data', { kind: 'absent' }, ['change-store']],
   ] as const)('reacts correctly when the primary %s', (_name, server, expected) => {
-    expect(kinds({ self: 'n1', reports: healthy({ n1: server }) })).toEqual(expected);
+    expect(kinds({ self: 'n1', reports: healthyReports({ n1: server }) })).toEqual(expected);
   });
 
   it('raises the term on a replica when the primary is unresponsive and no replica streams from it', () => {
-    const reports = healthy({ n2: replica({ followsAs: 'n2_t7' }), n3: replica({ followsAs: 'n3_t7' }) });
+    const reports = healthyReports({ n2: replica({ followsAs: 'n2_t7' }), n3: replica({ followsAs: 'n3_t7' }) });
     expect(nextState({ self: 'n2', reports, silentMs: { n1: 2000 } }).proposal).toMatchObject({ term: 8, trigger: 'primary-lost' });
   });
 
   it('is vetoed by a replica that still streams', () => {
-    const reports = healthy({ n2: replica({ followsAs: 'n2_t7' }) });
+    const reports = healthyReports({ n2: replica({ followsAs: 'n2_t7' }) });
     expect(kinds({ self: 'n2', reports, silentMs: { n1: 2000 } })).toEqual([]);
   });
 
   it('is not vetoed by streams that have carried no recent message', () => {
     const dead = streaming('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 1500 } });
     const own = streaming('n2', { receiver: { applicationName: 'n2_t7', streaming: true, lastMessageAgeMs: 1500 } });
-    expect(kinds({ self: 'n2', reports: healthy({ n2: own, n3: dead }), silentMs: { n1: 2000 } })).toEqual(['change-store']);
+    expect(kinds({ self: 'n2', reports: healthyReports({ n2: own, n3: dead }), silentMs: { n1: 2000 } })).toEqual(['change-store']);
   });
 
   it('does not fence a live primary for an election that could not succeed', () => {
-    const reports = healthy({ n1: { kind: 'unresponsive', forMs: 2000, was: 'primary' } });
+    const reports = healthyReports({ n1: { kind: 'unresponsive', forMs: 2000, was: 'primary' } });
     expect(kinds({ self: 'n1', reports, silentMs: { n2: 5000 } })).toEqual([]);
   });
 
@@ -112,14 +112,14 @@ describe('failure detection', () => {
     const after = (forMs: number): readonly string[] =>
       kinds({
         self: 'n1',
-        reports: healthy({ n1: { kind: 'unresponsive', forMs, was: 'primary' } }),
+        reports: healthyReports({ n1: { kind: 'unresponsive', forMs, was: 'primary' } }),
         silentMs: { n2: 60_000, n3: 60_000 },
       });
     expect([after(14_900), after(15_000)]).toEqual([[], ['fence']]);
   });
 
   it('does not replace a responding primary soon after another failover', () => {
-    const reports = healthy({ n1: { kind: 'failing', forMs: 2000, was: 'primary', fault: 'fsync' } });
+    const reports = healthyReports({ n1: { kind: 'failing', forMs: 2000, was: 'primary', fault: 'fsync' } });
     const record = {
       term: 7,
       primary: 'n1',
@@ -139,7 +139,7 @@ describe('failure detection', () => {
         self: 'n1',
         reports,
         state: { history: [record] },
-        local: { seen: { proposalAtMs: 1, ruleAtMs: 1, intentAtMs: 1, leadingAtMs: NOW } },
+        local: { seen: { proposalAtMs: 1, ruleAtMs: 1, intentAtMs: 1, leadingAtMs: NOW_MS } },
       }),
     ).toEqual(['change-store']);
   });
@@ -147,23 +147,23 @@ describe('failure detection', () => {
 
 describe('a full disk', () => {
   const withFull = (...full: readonly string[]) =>
-    healthy().map(each => (full.includes(each.id) ? { ...each, diskFullForMs: 1500 } : each));
+    healthyReports().map(each => (full.includes(each.id) ? { ...each, diskFullForMs: 1500 } : each));
 
   it('on the primary causes a failover to a member with free space', () => {
     expect(nextState({ self: 'n1', reports: withFull('n1', 'n3') }).proposal).toMatchObject({ term: 8, trigger: 'primary-failing' });
-    const reports = healthy().map(each => ({ ...each, ...(each.id === 'n1' ? { diskFullForMs: 1400 } : {}) }));
+    const reports = healthyReports().map(each => ({ ...each, ...(each.id === 'n1' ? { diskFullForMs: 1400 } : {}) }));
     expect(kinds({ self: 'n1', reports })).toEqual([]);
   });
 
   it('that members share causes no failover while space is returning to all of them', () => {
-    const at = (ms: number) => kinds({ self: 'n1', reports: withFull('n1'), local: { fullAtMs: { n2: NOW - ms, n3: NOW - ms } } });
+    const at = (ms: number) => kinds({ self: 'n1', reports: withFull('n1'), local: { diskFullAtMs: { n2: NOW_MS - ms, n3: NOW_MS - ms } } });
     expect([at(2900), at(3000)]).toEqual([['alarm primary-disk-full'], ['change-store']]);
   });
 
   it('on all members leaves the primary running', () => {
     const reports = withFull('n1', 'n2', 'n3');
     expect(kinds({ self: 'n1', reports })).toEqual(['alarm primary-disk-full']);
-    expect(kinds({ self: 'n1', reports, local: { streamedAtMs: { n2: NOW, n3: NOW - 5001 } } })).toEqual([
+    expect(kinds({ self: 'n1', reports, local: { streamedAtMs: { n2: NOW_MS, n3: NOW_MS - 5001 } } })).toEqual([
       'set-synchronous-names',
       'alarm primary-disk-full',
     ]);
@@ -172,7 +172,7 @@ describe('a full disk', () => {
 
   it('that prevents the primary from starting does not suggest accepting data loss', () => {
     const reports = withFull('n1', 'n2', 'n3').map(each => (each.id === 'n1' ? { ...each, server: stopped(true) } : each));
-    const repair = { attempts: 9, lastAtMs: 0, fault: 'surroundings' } as const;
+    const repair = { attempts: 9, lastAtMs: 0, fault: 'environment' } as const;
     expect(kinds({ self: 'n1', reports, local: { repair } })).toEqual(['start-primary', 'alarm primary-disk-full']);
   });
 
@@ -187,11 +187,11 @@ describe('a full disk', () => {
 describe('an election', () => {
   it('makes the primary promise and fence itself, even while busy', () => {
     for (const busy of [false, true])
-      expect(kinds({ self: 'n1', reports: healthy(), state: ELECTION, local: { busy } }).slice(0, 2)).toEqual(['promise', 'fence']);
+      expect(kinds({ self: 'n1', reports: healthyReports(), state: ELECTION, local: { busy } }).slice(0, 2)).toEqual(['promise', 'fence']);
   });
 
   it('makes a replica promise, isolate itself, and then wait', () => {
-    const local = { seen: { proposalAtMs: NOW - 10, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } };
+    const local = { seen: { proposalAtMs: NOW_MS - 10, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } };
     const at = (server: ServerReport, promisedTerm: number): readonly string[] =>
       kinds({
         self: 'n3',
@@ -210,8 +210,8 @@ describe('an election', () => {
   const silentMs = { n1: 5000 };
 
   it('chooses the voter with the most advanced WAL, and allocates an unused timeline', () => {
-    const ahead = recruit('n3', { timeline: 6, walEnd: { timeline: 6, lsn: 900n, history: [] } });
-    const next = nextState({ self: 'n2', reports: [report('n1', primary()), recruit('n2'), ahead], state: ELECTION, silentMs });
+    const ahead = vote('n3', { timeline: 6, walEnd: { timeline: 6, lsn: 900n, history: [] } });
+    const next = nextState({ self: 'n2', reports: [report('n1', primary()), vote('n2'), ahead], state: ELECTION, silentMs });
     expect(next.rule).toMatchObject({
       term: 8,
       primary: 'n3',
@@ -223,9 +223,9 @@ describe('an election', () => {
   });
 
   it('breaks ties by priority, then by name', () => {
-    const reports = [report('n1', primary()), recruit('n2'), recruit('n3')];
+    const reports = [report('n1', primary()), vote('n2'), vote('n3')];
     expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({ primary: 'n2', cohort: ['n3'], acks: 1 });
-    const members = { n1: spec('n1'), n2: spec('n2'), n3: spec('n3', { priority: 200 }) };
+    const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3', { priority: 200 }) };
     expect(nextState({ self: 'n2', reports, state: { ...ELECTION, members }, silentMs }).rule).toMatchObject({
       primary: 'n3',
       cohort: ['n2'],
@@ -234,14 +234,14 @@ describe('an election', () => {
 
   it.each([
     ['promised another term', report('n3', replica(), { promisedTerm: 7 }), 'waits'],
-    ['still follows', recruit('n3', { followsAs: 'n3_t7' }), 'waits'],
-    ['still has a walreceiver', recruit('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 0 } }), 'waits'],
-    ['still replays what it has', recruit('n3', { walEnd: null }), 'waits'],
+    ['still follows', vote('n3', { followsAs: 'n3_t7' }), 'waits'],
+    ['still has a walreceiver', vote('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 0 } }), 'waits'],
+    ['still replays what it has', vote('n3', { walEnd: null }), 'waits'],
     ['is being promoted', report('n3', replica(), { promisedTerm: 8, operation: { kind: 'promoting' } }), 'waits'],
     ['has half a clone', report('n3', { kind: 'absent' }, { promisedTerm: 8 }), 'needs-members'],
     ['belongs to another cluster', report('n3', replica(), { promisedTerm: 8, systemId: '43' }), 'needs-members'],
   ])('does not count a member that %s', (_name, third, alarm) => {
-    const reports = [report('n1', primary()), recruit('n2'), third];
+    const reports = [report('n1', primary()), vote('n2'), third];
     expect(kinds({ self: 'n2', reports, state: ELECTION, silentMs })).toEqual([`alarm election-${alarm}`]);
     // Accepting data loss is suggested only once a member is lost, not while it may merely be slow.
     expect(kinds({ self: 'n2', reports, state: ELECTION, silentMs: { n1: 15_000 } })).toEqual(['alarm election-needs-members']);
@@ -249,16 +249,16 @@ describe('an election', () => {
 
   it('needs a quorum under the earlier rules while the current one is not established', () => {
     const rule = {
-      ...RULE,
+      ...DEFAULT_RULE,
       term: 7,
       primary: 'n3',
       cohort: ['n2'],
       established: false,
       before: [{ term: 6, primary: 'n1', cohort: ['n2', 'n3'], acks: 1 }],
     };
-    const alone = [report('n1', primary()), recruit('n2'), report('n3', { kind: 'absent' }, { promisedTerm: 7 })];
+    const alone = [report('n1', primary()), vote('n2'), report('n3', { kind: 'absent' }, { promisedTerm: 7 })];
     expect(kinds({ self: 'n2', reports: alone, state: { ...ELECTION, rule }, silentMs })).toEqual(['alarm election-needs-members']);
-    const winner = [report('n1', primary()), report('n2', { kind: 'absent' }, { promisedTerm: 7 }), recruit('n3')];
+    const winner = [report('n1', primary()), report('n2', { kind: 'absent' }, { promisedTerm: 7 }), vote('n3')];
     expect(nextState({ self: 'n3', reports: winner, state: { ...ELECTION, rule }, silentMs }).rule).toMatchObject({
       primary: 'n3',
       term: 8,
@@ -266,23 +266,23 @@ describe('an election', () => {
   });
 
   it('skips nofailover members, and raises an alarm if only they have the newest WAL', () => {
-    const members = { n1: spec('n1'), n2: spec('n2'), n3: spec('n3', { nofailover: true }) };
-    const tie = [report('n1', primary()), recruit('n2'), recruit('n3')];
+    const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3', { nofailover: true }) };
+    const tie = [report('n1', primary()), vote('n2'), vote('n3')];
     expect(nextState({ self: 'n2', reports: tie, state: { ...ELECTION, members }, silentMs }).rule?.primary).toBe('n2');
-    const ahead = [report('n1', primary()), recruit('n2'), recruit('n3', { walEnd: { timeline: 4, lsn: 1001n, history: [] } })];
+    const ahead = [report('n1', primary()), vote('n2'), vote('n3', { walEnd: { timeline: 4, lsn: 1001n, history: [] } })];
     expect(kinds({ self: 'n2', reports: ahead, state: { ...ELECTION, members }, silentMs })).toEqual(['alarm only-nofailover-holds-data']);
   });
 
   it('counts a cleanly stopped server as a vote, but does not elect it', () => {
-    const reports = [report('n1', stopped(false), { promisedTerm: 8 }), recruit('n2'), report('n3', streaming('n3'))];
-    expect(nextState({ self: 'n2', reports, state: { ...ELECTION, rule: { ...RULE, cohort: [], acks: 0 } } }).rule).toMatchObject({
+    const reports = [report('n1', stopped(false), { promisedTerm: 8 }), vote('n2'), report('n3', streaming('n3'))];
+    expect(nextState({ self: 'n2', reports, state: { ...ELECTION, rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } } }).rule).toMatchObject({
       primary: 'n2',
     });
   });
 
   it('waits for the primary or for the operator when acks is 0', () => {
-    const rule = { ...RULE, cohort: [], acks: 0 };
-    const reports = [report('n1', primary()), recruit('n2'), recruit('n3')];
+    const rule = { ...DEFAULT_RULE, cohort: [], acks: 0 };
+    const reports = [report('n1', primary()), vote('n2'), vote('n3')];
     expect(kinds({ self: 'n2', reports, state: { ...ELECTION, rule }, silentMs })).toEqual(['alarm election-waits']);
     const gone = { n1: 15_000 };
     expect(kinds({ self: 'n2', reports, state: { ...ELECTION, rule }, silentMs: gone })).toEqual(['alarm needs-accept-data-loss']);
@@ -296,11 +296,11 @@ describe('an election', () => {
 
 describe('asynchronous durability', () => {
   const durability = { mode: 'async', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 100 } as const;
-  const rule = { ...RULE, cohort: [], acks: 0 };
+  const rule = { ...DEFAULT_RULE, cohort: [], acks: 0 };
   const at = (lsn: bigint): readonly MemberReport[] => [
     report('n1', primary()),
-    recruit('n2', { walEnd: { timeline: 4, lsn, history: [] } }),
-    recruit('n3', { walEnd: { timeline: 4, lsn, history: [] } }),
+    vote('n2', { walEnd: { timeline: 4, lsn, history: [] } }),
+    vote('n3', { walEnd: { timeline: 4, lsn, history: [] } }),
   ];
   const state = { ...ELECTION, durability, rule };
   const local = { primaryFlush: { term: 7, lsn: 1000n } };
@@ -316,11 +316,11 @@ describe('asynchronous durability', () => {
   });
 
   it('fences a primary whose last renewal was sent more than a lease ago', () => {
-    const reports = healthy({ n1: primary({ synchronousNames: '' }) });
+    const reports = healthyReports({ n1: primary({ synchronousNames: '' }) });
     const own = { durability, rule };
-    expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW - 999 } })).toEqual([]);
-    expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW - 1001 } })).toEqual(['fence']);
-    expect(kinds({ self: 'n1', reports, state: { ...own, members: { n1: spec('n1') } }, local: { leaseSentAtMs: 0 } })).toEqual([]);
+    expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW_MS - 999 } })).toEqual([]);
+    expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW_MS - 1001 } })).toEqual(['fence']);
+    expect(kinds({ self: 'n1', reports, state: { ...own, members: { n1: memberSpec('n1') } }, local: { leaseSentAtMs: 0 } })).toEqual([]);
   });
 
   it('corrects the recorded loss when the old primary returns with more WAL', () => {
@@ -352,7 +352,7 @@ describe('asynchronous durability', () => {
 
 describe('the winner', () => {
   const rule = {
-    ...RULE,
+    ...DEFAULT_RULE,
     term: 7,
     primary: 'n2',
     cohort: ['n3'],
@@ -361,57 +361,57 @@ describe('the winner', () => {
     before: [{ term: 6, primary: 'n1', cohort: ['n2', 'n3'], acks: 1 }],
   };
   const self = 'n2';
-  const with2 = (server: ServerReport): readonly MemberReport[] => [
+  const withWinner = (server: ServerReport): readonly MemberReport[] => [
     report('n1', stopped(true)),
     report('n2', server),
     report('n3', replica()),
   ];
 
   it('is promoted with its synchronous names, onto the allocated timeline', () => {
-    expect(actions({ self, reports: with2(replica()), state: { rule } })).toEqual([
+    expect(actions({ self, reports: withWinner(replica()), state: { rule } })).toEqual([
       { kind: 'promote', term: 7, timeline: 5, synchronousNames: 'ANY 1 (n3_t7)' },
     ]);
   });
 
   it('raises the term instead of promoting onto a timeline that was already used', () => {
     const again = replica({ timeline: 5, walEnd: { timeline: 5, lsn: 1100n, history: [] } });
-    expect(nextState({ self, reports: with2(again), state: { rule } }).proposal?.term).toBe(8);
+    expect(nextState({ self, reports: withWinner(again), state: { rule } }).proposal?.term).toBe(8);
   });
 
   const opened = {
     open: { term: 7, barrierLsn: 1100n, confirmed: false, atWallMs: 5 },
-    seen: { proposalAtMs: NOW - 20, ruleAtMs: NOW - 10, intentAtMs: 0, leadingAtMs: NOW },
+    seen: { proposalAtMs: NOW_MS - 20, ruleAtMs: NOW_MS - 10, intentAtMs: 0, leadingAtMs: NOW_MS },
   };
-  const leads = (flushLsn: bigint): ServerReport =>
+  const primaryFlushedTo = (flushLsn: bigint): ServerReport =>
     primary({ timeline: 5, flushLsn: 1100n, synchronousNames: 'ANY 1 (n3_t7)', senders: [{ ...primary().senders[1]!, flushLsn }] });
 
   it('records its barrier, is established when the cohort has flushed it, and is confirmed after that', () => {
-    expect(kinds({ self, reports: with2(leads(0n)), state: { rule }, local: { open: null } })).toEqual(['begin-confirm']);
-    expect(kinds({ self, reports: with2(leads(1099n)), state: { rule }, local: opened })).toEqual([]);
-    expect(nextState({ self, reports: with2(leads(1100n)), state: { rule }, local: opened }).rule).toMatchObject({
+    expect(kinds({ self, reports: withWinner(primaryFlushedTo(0n)), state: { rule }, local: { open: null } })).toEqual(['begin-confirm']);
+    expect(kinds({ self, reports: withWinner(primaryFlushedTo(1099n)), state: { rule }, local: opened })).toEqual([]);
+    expect(nextState({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule }, local: opened }).rule).toMatchObject({
       established: true,
       before: [],
     });
     expect(
-      kinds({ self, reports: with2(leads(1100n)), state: { rule: { ...rule, established: true, before: [] } }, local: opened })[0],
+      kinds({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule: { ...rule, established: true, before: [] } }, local: opened })[0],
     ).toBe('confirm');
   });
 });
 
 describe('a primary that stopped', () => {
   it('restarts in the same term when no replica can take over', () => {
-    const reports = healthy({ n1: stopped(true) });
+    const reports = healthyReports({ n1: stopped(true) });
     expect(actions({ self: 'n1', reports, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
       { kind: 'start-primary', term: 7, synchronousNames: 'ANY 1 (n2_t7, n3_t7)' },
     ]);
   });
 
   it('restarts in the same term after a clean shutdown', () => {
-    expect(kinds({ self: 'n1', reports: healthy({ n1: stopped(false) }) })).toEqual(['start-primary']);
+    expect(kinds({ self: 'n1', reports: healthyReports({ n1: stopped(false) }) })).toEqual(['start-primary']);
   });
 
   it('never starts as a primary once a newer term is proposed', () => {
-    expect(kinds({ self: 'n1', reports: healthy({ n1: stopped(true) }), state: ELECTION, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
+    expect(kinds({ self: 'n1', reports: healthyReports({ n1: stopped(true) }), state: ELECTION, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
       'promise',
       'alarm election-waits',
       'start-isolated',
@@ -419,19 +419,19 @@ describe('a primary that stopped', () => {
   });
 
   it('is restarted if it was elected but accepts no connections', () => {
-    expect(kinds({ self: 'n1', reports: healthy({ n1: { kind: 'starting', sinceMs: 9, closed: { followsAs: 'n1_t6' } } }) })).toEqual([
+    expect(kinds({ self: 'n1', reports: healthyReports({ n1: { kind: 'starting', sinceMs: 9, closed: { followsAs: 'n1_t6' } } }) })).toEqual([
       'fence',
     ]);
   });
 
   it('is fenced when another member is the primary', () => {
-    expect(kinds({ self: 'n1', reports: healthy(), state: { rule: { ...RULE, primary: 'n2', timeline: 5 } } })).toEqual(['fence']);
+    expect(kinds({ self: 'n1', reports: healthyReports(), state: { rule: { ...DEFAULT_RULE, primary: 'n2', timeline: 5 } } })).toEqual(['fence']);
   });
 });
 
 describe('a replica', () => {
   const self = 'n3';
-  const own = (server: ServerReport): readonly MemberReport[] => healthy({ n3: server });
+  const own = (server: ServerReport): readonly MemberReport[] => healthyReports({ n3: server });
 
   it("follows the primary when its WAL is part of the primary's history", () => {
     const behind = replica({ timeline: 2, walEnd: { timeline: 2, lsn: 500n, history: [] } });
@@ -441,15 +441,15 @@ describe('a replica', () => {
   });
 
   it('connects to the elected member before the promotion', () => {
-    const state = { rule: { ...RULE, timeline: 5, established: false } };
+    const state = { rule: { ...DEFAULT_RULE, timeline: 5, established: false } };
     const asked = (elected: ServerReport, own: ServerReport = replica(), rule = state.rule): readonly string[] =>
-      kinds({ self, state: { rule }, reports: healthy({ n1: elected, n3: own }) });
+      kinds({ self, state: { rule }, reports: healthyReports({ n1: elected, n3: own }) });
     expect(asked(replica())).toEqual(['follow']);
     expect(asked(replica({ receiveLsn: null }))).toEqual(['follow']);
     // The elected member has an incomplete record. Flushing that fragment must not count as acknowledging the WAL that replaces it.
     expect(asked(replica({ receiveLsn: 1040n }))).toEqual([]);
     expect(asked(replica({ followsAs: 'n1_t6' }))).toEqual([]);
-    expect(asked(replica(), replica({ walEnd: { timeline: 4, lsn: 1001n, history: HISTORY } }))).toEqual([]);
+    expect(asked(replica(), replica({ walEnd: { timeline: 4, lsn: 1001n, history: DEFAULT_HISTORY } }))).toEqual([]);
     expect(asked(replica(), replica({ walEnd: null }))).toEqual([]);
     expect(asked(replica(), replica({ followsAs: 'n3_t7' }))).toEqual([]);
     expect(asked(replica(), replica(), { ...state.rule, cohort: ['n2'] })).toEqual([]);
@@ -464,18 +464,18 @@ describe('a replica', () => {
   it('is neither rewound nor cloned unless the primary is seen to be active', () => {
     const diverged = replica({ timeline: 2, walEnd: { timeline: 2, lsn: 501n, history: [] } });
     for (const server of [{ kind: 'absent' }, diverged] as const) {
-      expect(kinds({ self, reports: own(server), silentMs: { n1: 1100 }, storeHeardAtMs: NOW - 1100 })).toEqual([]);
-      expect(kinds({ self, reports: healthy({ n1: primary({ timeline: 3 }), n3: server }) })).toEqual([]);
+      expect(kinds({ self, reports: own(server), silentMs: { n1: 1100 }, storeSyncedAtMs: NOW_MS - 1100 })).toEqual([]);
+      expect(kinds({ self, reports: healthyReports({ n1: primary({ timeline: 3 }), n3: server }) })).toEqual([]);
     }
   });
 
   it('is cloned when it has no data, with backoff after failures and finally an alarm', () => {
     expect(kinds({ self, reports: own({ kind: 'absent' }) })).toEqual(['clone']);
     expect(
-      kinds({ self, reports: own({ kind: 'absent' }), local: { repair: { attempts: 2, lastAtMs: NOW - 900, fault: 'unknown' } } }),
+      kinds({ self, reports: own({ kind: 'absent' }), local: { repair: { attempts: 2, lastAtMs: NOW_MS - 900, fault: 'unknown' } } }),
     ).toEqual([]);
     expect(
-      kinds({ self, reports: own({ kind: 'absent' }), local: { repair: { attempts: 5, lastAtMs: NOW - 9000, fault: 'unknown' } } }),
+      kinds({ self, reports: own({ kind: 'absent' }), local: { repair: { attempts: 5, lastAtMs: NOW_MS - 9000, fault: 'unknown' } } }),
     ).toEqual(['clone', 'alarm repair-failed']);
   });
 
@@ -484,7 +484,7 @@ describe('a replica', () => {
     expect(kinds({ self, reports: silent(4999) })).toEqual([]);
     expect(kinds({ self, reports: silent(5000) })).toEqual(['fence']);
     const promised = (forMs: number): readonly MemberReport[] => [
-      ...healthy().slice(0, 2),
+      ...healthyReports().slice(0, 2),
       report('n3', { kind: 'unresponsive', forMs, was: 'replica' }, { promisedTerm: 8 }),
     ];
     const local = { promisedTerm: 8 };
@@ -493,9 +493,9 @@ describe('a replica', () => {
   });
 
   it('that fails to start is eventually cloned, unless the cause is in its environment', () => {
-    const tried = (fault: 'unknown' | 'surroundings') => ({ repair: { attempts: 3, lastAtMs: NOW - 9000, fault } });
+    const tried = (fault: 'unknown' | 'environment') => ({ repair: { attempts: 3, lastAtMs: NOW_MS - 9000, fault } });
     expect(kinds({ self, reports: own(stopped(true)), local: tried('unknown') })).toEqual(['clone']);
-    expect(kinds({ self, reports: own(stopped(true)), local: tried('surroundings') })).toEqual(['start-isolated']);
+    expect(kinds({ self, reports: own(stopped(true)), local: tried('environment') })).toEqual(['start-isolated']);
   });
 
   it('stops streaming under the name of another term', () => {
@@ -508,7 +508,7 @@ describe('a replica', () => {
   });
 
   it('with the data of another cluster is left alone', () => {
-    const reports = [...healthy().slice(0, 2), report('n3', replica(), { systemId: '43', promisedTerm: 1 })];
+    const reports = [...healthyReports().slice(0, 2), report('n3', replica(), { systemId: '43', promisedTerm: 1 })];
     expect(kinds({ self, reports, state: ELECTION })).toEqual(['alarm foreign-data']);
   });
 });
@@ -519,67 +519,67 @@ describe('operator requests', () => {
   it('a pause stops all actions, and intents are refused', () => {
     for (const n1 of [stopped(true), { kind: 'unresponsive', forMs: 9999, was: 'primary' } as const])
       for (const self of ['n1', 'n2', 'n3'])
-        expect(kinds({ self, reports: healthy({ n1 }), state: { ...ELECTION, paused: { atMs: 0 } } })).toEqual([]);
-    expect(nextState({ self: 'n2', reports: healthy(), state: { paused: { atMs: 0 }, intent: switchover('n2') } }).intent).toBeNull();
+        expect(kinds({ self, reports: healthyReports({ n1 }), state: { ...ELECTION, paused: { atMs: 0 } } })).toEqual([]);
+    expect(nextState({ self: 'n2', reports: healthyReports(), state: { paused: { atMs: 0 }, intent: switchover('n2') } }).intent).toBeNull();
   });
 
   it('a pause still fences an old primary that has no synchronous standbys', () => {
-    const state = { paused: { atMs: 0 }, rule: { ...RULE, primary: 'n2', timeline: 5 } };
-    expect(kinds({ self: 'n1', reports: healthy({ n1: primary({ synchronousNames: '' }) }), state })).toEqual(['fence']);
-    expect(kinds({ self: 'n1', reports: healthy(), state })).toEqual([]);
+    const state = { paused: { atMs: 0 }, rule: { ...DEFAULT_RULE, primary: 'n2', timeline: 5 } };
+    expect(kinds({ self: 'n1', reports: healthyReports({ n1: primary({ synchronousNames: '' }) }), state })).toEqual(['fence']);
+    expect(kinds({ self: 'n1', reports: healthyReports(), state })).toEqual([]);
   });
 
   const restart = (member: string, startedAtMs = 5) => ({ kind: 'restart', id: 'r', member, startedAtMs, fromTerm: 7, atMs: 0 }) as const;
-  const living = (startedAtMs: number) => healthy().map(each => ({ ...each, startedAtMs }));
+  const startedAt = (startedAtMs: number) => healthyReports().map(each => ({ ...each, startedAtMs }));
 
   it('a replica restart waits for the routers, shuts down, and completes when the new server streams', () => {
     const state = { intent: restart('n2') };
     expect(
       kinds({
         self: 'n2',
-        reports: living(5),
+        reports: startedAt(5),
         state,
-        local: { seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW, leadingAtMs: NOW } },
+        local: { seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, leadingAtMs: NOW_MS } },
       }),
     ).toEqual([]);
-    expect(kinds({ self: 'n2', reports: living(5), state })).toEqual(['shutdown']);
-    expect(kinds({ self: 'n3', reports: living(5), state })).toEqual([]);
+    expect(kinds({ self: 'n2', reports: startedAt(5), state })).toEqual(['shutdown']);
+    expect(kinds({ self: 'n3', reports: startedAt(5), state })).toEqual([]);
     expect(
-      kinds({ self: 'n2', reports: living(5).map(each => (each.id === 'n2' ? { ...each, server: stopped(false) } : each)), state }),
+      kinds({ self: 'n2', reports: startedAt(5).map(each => (each.id === 'n2' ? { ...each, server: stopped(false) } : each)), state }),
     ).toEqual(['start-isolated']);
-    const again = living(6).map(each => (each.id === 'n2' ? { ...each, server: replica() } : each));
+    const again = startedAt(6).map(each => (each.id === 'n2' ? { ...each, server: replica() } : each));
     expect(kinds({ self: 'n2', reports: again, state })).toEqual(['follow']);
-    expect(nextState({ self: 'n2', reports: living(6), state }).intent).toBeNull();
+    expect(nextState({ self: 'n2', reports: startedAt(6), state }).intent).toBeNull();
   });
 
   it('G2: a replica restart is refused if commits could not be acknowledged without it', () => {
-    const silent = living(5).map(each => (each.id === 'n3' ? { ...each, server: streaming('n3', { receiver: null }) } : each));
+    const silent = startedAt(5).map(each => (each.id === 'n3' ? { ...each, server: streaming('n3', { receiver: null }) } : each));
     const parts = { self: 'n2', reports: silent, state: { intent: restart('n2') } };
     expect(nextState(parts).intent).toBeNull();
-    expect(kinds({ ...parts, reports: living(5), silentMs: { n3: 5000 } })).toEqual(['change-store']);
+    expect(kinds({ ...parts, reports: startedAt(5), silentMs: { n3: 5000 } })).toEqual(['change-store']);
   });
 
   it('an intent from a newer release is left alone', () => {
     const later = { kind: 'rebalance', id: 'x', fromTerm: 7, atMs: 0 } as unknown as NonNullable<ClusterState['intent']>;
-    for (const self of ['n1', 'n2', 'n3']) expect(kinds({ self, reports: healthy(), state: { intent: later } })).toEqual([]);
+    for (const self of ['n1', 'n2', 'n3']) expect(kinds({ self, reports: healthyReports(), state: { intent: later } })).toEqual([]);
   });
 
   it('a primary restart drains, shuts down, starts in the same term, and then completes', () => {
     const state = { intent: restart('n1') };
-    const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW, leadingAtMs: NOW };
-    expect(kinds({ self: 'n1', reports: living(5), state, local: { seen } })).toEqual([]);
-    expect(kinds({ self: 'n1', reports: living(5), state, local: { seen, routersDrained: true } })).toEqual(['shutdown']);
-    const down = living(5).map(each => (each.id === 'n1' ? { ...each, server: stopped(false) } : each));
+    const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, leadingAtMs: NOW_MS };
+    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { seen } })).toEqual([]);
+    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { seen, routersDrained: true } })).toEqual(['shutdown']);
+    const down = startedAt(5).map(each => (each.id === 'n1' ? { ...each, server: stopped(false) } : each));
     expect(kinds({ self: 'n1', reports: down, state })).toEqual(['start-primary']);
-    expect(kinds({ self: 'n1', reports: living(6), state, local: { open: null } })).toEqual(['begin-confirm']);
-    expect(nextState({ self: 'n1', reports: living(6), state }).intent).toBeNull();
-    expect(nextState({ self: 'n1', reports: living(5), state: { intent: restart('n9') } }).intent).toBeNull();
+    expect(kinds({ self: 'n1', reports: startedAt(6), state, local: { open: null } })).toEqual(['begin-confirm']);
+    expect(nextState({ self: 'n1', reports: startedAt(6), state }).intent).toBeNull();
+    expect(nextState({ self: 'n1', reports: startedAt(5), state: { intent: restart('n9') } }).intent).toBeNull();
   });
 
   it('a switchover shuts the primary down after draining or after the timeout', () => {
     const at = (local: ViewParts['local']): readonly string[] =>
-      kinds({ self: 'n1', reports: healthy(), state: { intent: switchover('n2') }, ...(local ? { local } : {}) });
-    expect(at({ seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW - 100, leadingAtMs: NOW } })).toEqual([]);
+      kinds({ self: 'n1', reports: healthyReports(), state: { intent: switchover('n2') }, ...(local ? { local } : {}) });
+    expect(at({ seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS - 100, leadingAtMs: NOW_MS } })).toEqual([]);
     expect(at({ routersDrained: true })).toEqual(['shutdown']);
     expect(at({})).toEqual(['shutdown']);
   });
@@ -588,87 +588,87 @@ describe('operator requests', () => {
     const state = { intent: switchover('n3'), proposal: { ...ELECTION.proposal, trigger: 'switchover' } } as const;
     const after = (ms: number, n3: MemberReport): ViewParts => ({
       self: 'n2',
-      reports: [report('n1', stopped(false), { promisedTerm: 8 }), recruit('n2'), n3],
+      reports: [report('n1', stopped(false), { promisedTerm: 8 }), vote('n2'), n3],
       state,
-      local: { seen: { proposalAtMs: NOW - ms, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } },
+      local: { seen: { proposalAtMs: NOW_MS - ms, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } },
     });
     const late = report('n3', streaming('n3'));
     expect(kinds(after(1000, late))).toEqual([]);
-    expect(nextState(after(1000, recruit('n3'))).rule?.primary).toBe('n3');
+    expect(nextState(after(1000, vote('n3'))).rule?.primary).toBe('n3');
     expect(nextState(after(3000, late)).rule?.primary).toBe('n2');
     expect(nextState({ ...after(1000, late), silentMs: { n3: 2000 } }).rule?.primary).toBe('n2');
   });
 
   it('a switchover raises the term once the primary has shut down', () => {
-    const next = nextState({ self: 'n1', reports: healthy({ n1: stopped(false) }), state: { intent: switchover('n3') } });
+    const next = nextState({ self: 'n1', reports: healthyReports({ n1: stopped(false) }), state: { intent: switchover('n3') } });
     expect(next.proposal?.trigger).toBe('switchover');
   });
 
   it.each([
     ['does not exist', 'n9', {}],
     ['is the primary', 'n1', {}],
-    ['must not lead', 'n2', { state: { members: { n1: spec('n1'), n2: spec('n2', { nofailover: true }), n3: spec('n3') } } }],
+    ['must not lead', 'n2', { state: { members: { n1: memberSpec('n1'), n2: memberSpec('n2', { nofailover: true }), n3: memberSpec('n3') } } }],
     ['does not answer', 'n2', { silentMs: { n2: 5000 } }],
   ] as const)('a switchover is refused to a member that %s', (_name, to, parts) => {
     const state = { ...('state' in parts ? parts.state : {}), intent: switchover(to) };
-    const next = nextState({ self: 'n1', reports: healthy(), ...parts, state });
+    const next = nextState({ self: 'n1', reports: healthyReports(), ...parts, state });
     expect([next.intent, next.proposal?.term]).toEqual([null, 7]);
   });
 
   it('a failover starts immediately if it can succeed, and is refused otherwise', () => {
     const intent = { kind: 'failover', id: 'f', to: null, acceptDataLoss: false, fromTerm: 7, atMs: 0 } as const;
-    expect(nextState({ self: 'n1', reports: healthy(), state: { intent } }).proposal).toMatchObject({ term: 8, trigger: 'operator' });
-    const refused = nextState({ self: 'n1', reports: healthy(), state: { intent }, silentMs: { n2: 9000, n3: 9000 } });
+    expect(nextState({ self: 'n1', reports: healthyReports(), state: { intent } }).proposal).toMatchObject({ term: 8, trigger: 'operator' });
+    const refused = nextState({ self: 'n1', reports: healthyReports(), state: { intent }, silentMs: { n2: 9000, n3: 9000 } });
     expect([refused.intent, refused.proposal?.term]).toEqual([null, 7]);
   });
 
   it('a leaving member is removed from the cohort first, then from the cluster', () => {
-    const members = { n1: spec('n1'), n2: spec('n2'), n3: spec('n3', { lifecycle: 'leaving' }) };
-    expect(actions({ self: 'n1', reports: healthy(), state: { members } })).toEqual([
+    const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3', { lifecycle: 'leaving' }) };
+    expect(actions({ self: 'n1', reports: healthyReports(), state: { members } })).toEqual([
       { kind: 'set-synchronous-names', synchronousNames: 'ANY 1 (n2_t7)' },
     ]);
-    expect(kinds({ self: 'n3', reports: healthy(), state: { members } })).toEqual([]);
-    const rule = { ...RULE, cohort: ['n2'] };
-    expect(kinds({ self: 'n3', reports: healthy(), state: { members, rule } })).toEqual(['leave']);
-    const left = healthy({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }), n3: stopped(false) });
+    expect(kinds({ self: 'n3', reports: healthyReports(), state: { members } })).toEqual([]);
+    const rule = { ...DEFAULT_RULE, cohort: ['n2'] };
+    expect(kinds({ self: 'n3', reports: healthyReports(), state: { members, rule } })).toEqual(['leave']);
+    const left = healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }), n3: stopped(false) });
     expect(Object.keys(nextState({ self: 'n1', reports: left, state: { members, rule } }).members)).toEqual(['n1', 'n2']);
   });
 });
 
 describe('the cohort', () => {
   it('loses an absent replica in PostgreSQL first, and in the store after a barrier', () => {
-    const local = { streamedAtMs: { n2: NOW, n3: NOW - 5001 } };
-    expect(actions({ self: 'n1', reports: healthy(), local })).toEqual([
+    const local = { streamedAtMs: { n2: NOW_MS, n3: NOW_MS - 5001 } };
+    expect(actions({ self: 'n1', reports: healthyReports(), local })).toEqual([
       { kind: 'set-synchronous-names', synchronousNames: 'ANY 1 (n2_t7)' },
     ]);
     const set = (lsn: bigint) => ({
       local: { ...local, namesInForceSince: { names: 'ANY 1 (n2_t7)', lsn } },
-      reports: healthy({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }) }),
+      reports: healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }) }),
     });
     expect(kinds({ self: 'n1', ...set(1001n) })).toEqual([]);
     expect(nextState({ self: 'n1', ...set(1000n) }).rule?.cohort).toEqual(['n2']);
   });
 
   it('gains a caught-up replica in the store first', () => {
-    const reports = healthy({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }) });
-    expect(nextState({ self: 'n1', reports, state: { rule: { ...RULE, cohort: ['n2'] } } }).rule?.cohort).toEqual(['n2', 'n3']);
+    const reports = healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }) });
+    expect(nextState({ self: 'n1', reports, state: { rule: { ...DEFAULT_RULE, cohort: ['n2'] } } }).rule?.cohort).toEqual(['n2', 'n3']);
   });
 
   it('becomes empty or blocks writes when no replica is left, according to whenAlone', () => {
     const local = { streamedAtMs: {} };
-    expect(nextState({ self: 'n1', reports: healthy({ n1: primary({ senders: [] }) }), local }).rule).toMatchObject({
+    expect(nextState({ self: 'n1', reports: healthyReports({ n1: primary({ senders: [] }) }), local }).rule).toMatchObject({
       cohort: [],
       acks: 0,
     });
     const durability = { mode: 'quorum', acks: 1, whenAlone: 'block', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
-    expect(kinds({ self: 'n1', reports: healthy({ n1: primary({ senders: [] }) }), local, state: { durability } })).toEqual([
+    expect(kinds({ self: 'n1', reports: healthyReports({ n1: primary({ senders: [] }) }), local, state: { durability } })).toEqual([
       'alarm writes-blocked',
     ]);
   });
 
   it('is not changed until every walsender has loaded the current names', () => {
-    const reports = healthy({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)', synchronousNamesInForce: false }) });
-    expect(kinds({ self: 'n1', reports, state: { rule: { ...RULE, cohort: ['n2'] } } })).toEqual([]);
+    const reports = healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)', synchronousNamesInForce: false }) });
+    expect(kinds({ self: 'n1', reports, state: { rule: { ...DEFAULT_RULE, cohort: ['n2'] } } })).toEqual([]);
   });
 });
 
@@ -690,7 +690,7 @@ describe('bootstrap', () => {
   });
 
   it('does nothing on a stale view of the store', () => {
-    expect(kinds({ self: 'n1', reports, state: claimed, storeHeardAtMs: NOW - 1001 })).toEqual([]);
+    expect(kinds({ self: 'n1', reports, state: claimed, storeSyncedAtMs: NOW_MS - 1001 })).toEqual([]);
   });
 
   it('raises an alarm when two members already have data', () => {

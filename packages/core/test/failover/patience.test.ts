@@ -1,56 +1,56 @@
 import { describe, expect, it } from 'vitest';
 import type { ServerReport } from '../../src/cluster/index.ts';
 import { decide } from '../../src/failover/index.ts';
-import { NOW, primary, RULE, replica, report, stateOf, streaming, viewOf, type ViewParts } from './view-builder.ts';
+import { NOW_MS, primary, DEFAULT_RULE, replica, report, buildState, streaming, buildView, type ViewParts } from './view-builder.ts';
 
 const CRASHED: ServerReport = { kind: 'stopped', cleanShutdown: false, crashed: true, timeline: 4, checkpointLsn: 900n };
-const ELECTION = stateOf({ proposal: { term: 8, by: 'n1', trigger: 'primary-exited', atMs: 0, noticedMs: 0 } });
+const ELECTION = buildState({ proposal: { term: 8, by: 'n1', trigger: 'primary-exited', atMs: 0, noticedMs: 0 } });
 
-function kinds(parts: ViewParts, nowMs = NOW): readonly string[] {
-  return decide(viewOf(parts), nowMs).map(({ action }) => action.kind);
+function kinds(parts: ViewParts, nowMs = NOW_MS): readonly string[] {
+  return decide(buildView(parts), nowMs).map(({ action }) => action.kind);
 }
 
 /** Local state of an agent that first saw the proposal and the rule `agoMs` ago. */
 function seen(agoMs: number): ViewParts['local'] {
-  return { promisedTerm: 8, seen: { proposalAtMs: NOW - agoMs, ruleAtMs: NOW - agoMs, intentAtMs: 0, leadingAtMs: 0 } };
+  return { promisedTerm: 8, seen: { proposalAtMs: NOW_MS - agoMs, ruleAtMs: NOW_MS - agoMs, intentAtMs: 0, leadingAtMs: 0 } };
 }
 
 describe('a crashed primary', () => {
   const crashed = report('n1', CRASHED, { promisedTerm: 8 });
-  const answering = [report('n2', streaming('n2')), report('n3', streaming('n3'))];
+  const liveReplicas = [report('n2', streaming('n2')), report('n3', streaming('n3'))];
 
   it('does not start during an election that can succeed without it', () => {
-    expect(kinds({ self: 'n1', reports: [crashed, ...answering], state: ELECTION, local: seen(100) })).toEqual([]);
+    expect(kinds({ self: 'n1', reports: [crashed, ...liveReplicas], state: ELECTION, local: seen(100) })).toEqual([]);
   });
 
   it('starts after a delay if that election has not finished', () => {
-    expect(kinds({ self: 'n1', reports: [crashed, ...answering], state: ELECTION, local: seen(1600) })).toEqual(['start-isolated']);
+    expect(kinds({ self: 'n1', reports: [crashed, ...liveReplicas], state: ELECTION, local: seen(1600) })).toEqual(['start-isolated']);
   });
 
   it('starts immediately if the others have no quorum without it', () => {
-    const reports = [crashed, answering[0]!];
+    const reports = [crashed, liveReplicas[0]!];
     expect(kinds({ self: 'n1', reports, state: ELECTION, local: seen(100) })).toEqual(['start-isolated']);
   });
 
-  const opening = stateOf({
+  const unestablished = buildState({
     proposal: ELECTION.proposal,
-    rule: { ...RULE, term: 8, primary: 'n2', cohort: ['n3'], timeline: 5, established: false, before: [RULE] },
+    rule: { ...DEFAULT_RULE, term: 8, primary: 'n2', cohort: ['n3'], timeline: 5, established: false, before: [DEFAULT_RULE] },
   });
   const elected = report('n2', replica(), { promisedTerm: 8 });
 
   it('delays its start while the new term is being established, unless it is in the cohort', () => {
-    const parts: ViewParts = { self: 'n1', reports: [crashed, elected], state: opening, local: seen(100) };
+    const parts: ViewParts = { self: 'n1', reports: [crashed, elected], state: unestablished, local: seen(100) };
     expect(kinds(parts)).toEqual([]);
     expect(kinds({ ...parts, local: seen(1600) })).toEqual(['start-isolated']);
-    const waitedFor = { ...opening, rule: { ...opening.rule!, cohort: ['n1', 'n3'] } };
+    const waitedFor = { ...unestablished, rule: { ...unestablished.rule!, cohort: ['n1', 'n3'] } };
     expect(kinds({ ...parts, state: waitedFor })).toEqual(['start-isolated']);
   });
 });
 
 describe('a term that cannot be established', () => {
-  const before = (terms: number) => Array.from({ length: terms }, (_, i) => ({ ...RULE, term: 7 + i }));
+  const before = (terms: number) => Array.from({ length: terms }, (_, i) => ({ ...DEFAULT_RULE, term: 7 + i }));
   const rule = (terms: number) => ({
-    ...RULE,
+    ...DEFAULT_RULE,
     term: 8,
     primary: 'n2',
     cohort: ['n3'],
@@ -65,7 +65,7 @@ describe('a term that cannot be established', () => {
     kinds({
       self: 'n2',
       reports: [report('n1', n1, { promisedTerm: 8 }), leads, report('n3', replica(), { promisedTerm: 8 })],
-      state: stateOf({ rule: rule(terms) }),
+      state: buildState({ rule: rule(terms) }),
       local: { ...seen(ms), open: { term: 8, barrierLsn: 1100n, confirmed: false, atWallMs: 0 } },
     });
 
@@ -88,8 +88,8 @@ describe('a term that cannot be established', () => {
     const behind = [report('n1', replica(), { promisedTerm: 9 }), report('n3', replica(), { promisedTerm: 9 })];
     const electing = (n2: ServerReport, ms: number): string | undefined => {
       const reports = [...behind, report('n2', n2, { promisedTerm: 9 })];
-      const state = stateOf({ proposal, rule: rule(1) });
-      const [decision] = decide(viewOf({ self: 'n1', reports, state, local: { ...seen(ms), promisedTerm: 9 } }), NOW);
+      const state = buildState({ proposal, rule: rule(1) });
+      const [decision] = decide(buildView({ self: 'n1', reports, state, local: { ...seen(ms), promisedTerm: 9 } }), NOW_MS);
       return decision?.action.kind === 'change-store' ? decision.action.next.rule?.primary : undefined;
     };
     const answered = replica({ timeline: 5, walEnd: { timeline: 5, lsn: 1200n, history: [{ timeline: 4, endLsn: 1000n }] } });
@@ -102,39 +102,39 @@ describe('a term that cannot be established', () => {
 describe('replicas with a setting lower than on the primary', () => {
   const lacking = (id: string): ServerReport =>
     streaming(id, { replayPaused: true, lacks: ['max_connections is 200, the primary has 300'] });
-  const of = (self: string, others: readonly string[], state: Parameters<typeof stateOf>[0] = {}): readonly string[] =>
+  const kindsFor = (self: string, others: readonly string[], state: Parameters<typeof buildState>[0] = {}): readonly string[] =>
     kinds({
       self,
       reports: [report('n1', primary()), ...['n2', 'n3'].map(id => report(id, others.includes(id) ? lacking(id) : streaming(id)))],
-      state: stateOf(state),
+      state: buildState(state),
     });
 
   it('restart one at a time, or all at once during an election', () => {
-    expect([of('n2', ['n2', 'n3']), of('n3', ['n2', 'n3']), of('n3', ['n3']), of('n2', [])]).toEqual([['shutdown'], [], ['shutdown'], []]);
+    expect([kindsFor('n2', ['n2', 'n3']), kindsFor('n3', ['n2', 'n3']), kindsFor('n3', ['n3']), kindsFor('n2', [])]).toEqual([['shutdown'], [], ['shutdown'], []]);
     const proposal = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
-    expect(of('n3', ['n2', 'n3'], { proposal })).toContain('shutdown');
+    expect(kindsFor('n3', ['n2', 'n3'], { proposal })).toContain('shutdown');
   });
 });
 
 describe('cloning a replica again', () => {
-  const of = (
-    local: Parameters<typeof viewOf>[0]['local'],
+  const kindsFor = (
+    local: Parameters<typeof buildView>[0]['local'],
     n3 = report('n3', streaming('n3')),
     n2: ServerReport = streaming('n2'),
   ): readonly string[] => kinds({ self: 'n2', reports: [report('n1', primary()), report('n2', n2), n3], local });
-  const copied = report('n3', replica(), { operation: { kind: 'cloning', bytesDone: 1, bytesTotal: null } });
+  const cloning = report('n3', replica(), { operation: { kind: 'cloning', bytesDone: 1, bytesTotal: null } });
 
   it('ignores the time before the replica requested WAL', () => {
     const asked = (sinceMs: number): readonly string[] =>
-      of({ streamedAtMs: { n2: NOW - 60_000 }, cascade: { upstreamAtMs: NOW, sinceMs } }, undefined, replica({ followsAs: 'n2_t7' }));
-    expect([asked(NOW - 100), asked(NOW - 60_000)]).toEqual([[], ['clone']]);
-    const cascade = { upstreamAtMs: NOW, sinceMs: NOW - 60_000 };
-    const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW, leadingSinceMs: NOW - 100 };
-    expect(of({ streamedAtMs: {}, cascade, seen }, undefined, replica({ followsAs: 'n2_t7' }))).toEqual([]);
+      kindsFor({ streamedAtMs: { n2: NOW_MS - 60_000 }, cascade: { upstreamAtMs: NOW_MS, sinceMs } }, undefined, replica({ followsAs: 'n2_t7' }));
+    expect([asked(NOW_MS - 100), asked(NOW_MS - 60_000)]).toEqual([[], ['clone']]);
+    const cascade = { upstreamAtMs: NOW_MS, sinceMs: NOW_MS - 60_000 };
+    const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS, leadingSinceMs: NOW_MS - 100 };
+    expect(kindsFor({ streamedAtMs: {}, cascade, seen }, undefined, replica({ followsAs: 'n2_t7' }))).toEqual([]);
   });
 
   it('replaces corrupt data, unless another member is being cloned', () => {
-    expect([of({ isDamaged: true }), of({ isDamaged: true }, copied), of({ isDamaged: false })]).toEqual([['clone'], [], []]);
-    expect(of({ isDamaged: true }, undefined, { kind: 'starting', sinceMs: 9000 })).toEqual(['clone']);
+    expect([kindsFor({ isDamaged: true }), kindsFor({ isDamaged: true }, cloning), kindsFor({ isDamaged: false })]).toEqual([['clone'], [], []]);
+    expect(kindsFor({ isDamaged: true }, undefined, { kind: 'starting', sinceMs: 9000 })).toEqual(['clone']);
   });
 });

@@ -2,16 +2,16 @@ import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import type { MemberReport } from '../../src/cluster/index.ts';
 import {
-  afterStep,
-  foreseenSteps,
-  majorDifference,
+  applyRestartStep,
+  planRestartSteps,
+  findMajorVersionMismatch,
   nextRestartStep,
   type RestartCandidate,
   type RestartScope,
   type RestartView,
-  restartViewOf,
+  buildRestartView,
 } from '../../src/failover/index.ts';
-import { healthy, report, spec, stateOf, streaming } from './view-builder.ts';
+import { healthyReports, report, memberSpec, buildState, streaming } from './view-builder.ts';
 
 const limits = (running: number, configured = running) => ({
   running: { max_connections: running },
@@ -20,42 +20,42 @@ const limits = (running: number, configured = running) => ({
 
 function candidate(id: string, change: Partial<RestartCandidate> = {}): RestartCandidate {
   const inCohort = id !== 'n1';
-  return { id, isDue: true, isWell: true, detail: null, inCohort, mayLead: true, limits: limits(200), knowsLimits: true, ...change };
+  return { id, isDue: true, isHealthy: true, detail: null, inCohort, isElectable: true, limits: limits(200), hasReplayedPrimaryLimits: true, ...change };
 }
 
 function view(change: Partial<RestartView> = {}, members = ['n1', 'n2', 'n3'].map(id => candidate(id))): RestartView {
-  return { primary: 'n1', acks: 1, protects: true, members, ...change };
+  return { primary: 'n1', acks: 1, usesQuorum: true, members, ...change };
 }
 
-const words = (of: RestartView): readonly string[] =>
-  foreseenSteps(of).map(step => {
+const describePlan = (of: RestartView): readonly string[] =>
+  planRestartSteps(of).map(step => {
     if (step.kind === 'restart') return `restart ${step.member}`;
     return step.kind === 'switchover' ? `switchover ${step.from} to ${step.to}` : step.kind;
   });
 
 describe('nextRestartStep', () => {
   it('restarts the replicas one at a time, then switches over', () => {
-    expect(words(view())).toEqual(['restart n2', 'restart n3', 'switchover n1 to n2', 'done']);
+    expect(describePlan(view())).toEqual(['restart n2', 'restart n3', 'switchover n1 to n2', 'done']);
   });
 
   it('skips members that need no restart', () => {
     const some = [candidate('n1', { isDue: false }), candidate('n2', { isDue: false }), candidate('n3')];
-    expect(words(view({}, some))).toEqual(['restart n3', 'done']);
-    expect(words(view({}, [candidate('n1', { isDue: false })]))).toEqual(['done']);
+    expect(describePlan(view({}, some))).toEqual(['restart n3', 'done']);
+    expect(describePlan(view({}, [candidate('n1', { isDue: false })]))).toEqual(['done']);
   });
 
   it('waits for every member to be healthy, and for a writable primary', () => {
-    const back = candidate('n2', { isDue: false, isWell: false, detail: 'not streaming yet' });
+    const back = candidate('n2', { isDue: false, isHealthy: false, detail: 'not streaming yet' });
     expect(nextRestartStep(view({}, [candidate('n1'), back, candidate('n3')]))).toEqual({ kind: 'wait', why: 'n2 is not streaming yet' });
     expect(nextRestartStep(view({ primary: null }))).toMatchObject({ kind: 'wait' });
   });
 
   it('G2: refuses if commits could not be acknowledged while a member is down', () => {
-    expect(words(view({}, [candidate('n1'), candidate('n2')]))).toEqual(['refused']);
-    expect(words(view({ acks: 2 }))).toEqual(['refused']);
-    expect(words(view({ acks: 0 }))).toEqual(['refused']);
+    expect(describePlan(view({}, [candidate('n1'), candidate('n2')]))).toEqual(['refused']);
+    expect(describePlan(view({ acks: 2 }))).toEqual(['refused']);
+    expect(describePlan(view({ acks: 0 }))).toEqual(['refused']);
     // With async durability there is no commit quorum to keep.
-    expect(words(view({ acks: 0, protects: false }, [candidate('n1'), candidate('n2', { inCohort: false })]))).toEqual([
+    expect(describePlan(view({ acks: 0, usesQuorum: false }, [candidate('n1'), candidate('n2', { inCohort: false })]))).toEqual([
       'restart n2',
       'switchover n1 to n2',
       'done',
@@ -63,10 +63,10 @@ describe('nextRestartStep', () => {
   });
 
   it('restarts the primary in place if no replica can take over', () => {
-    const barred = ['n2', 'n3'].map(id => candidate(id, { isDue: false, mayLead: false }));
-    expect(words(view({}, [candidate('n1'), ...barred]))).toEqual(['restart n1', 'done']);
+    const unelectable = ['n2', 'n3'].map(id => candidate(id, { isDue: false, isElectable: false }));
+    expect(describePlan(view({}, [candidate('n1'), ...unelectable]))).toEqual(['restart n1', 'done']);
     const only = candidate('n2', { isDue: false });
-    expect(words(view({}, [candidate('n1'), only]))).toEqual(['restart n1', 'done']);
+    expect(describePlan(view({}, [candidate('n1'), only]))).toEqual(['restart n1', 'done']);
   });
 
   it('raises limits on the replicas first, and lowers them on the primary first', () => {
@@ -75,14 +75,14 @@ describe('nextRestartStep', () => {
         {},
         ['n1', 'n2', 'n3'].map(id => candidate(id, { limits: limits(200, configured) })),
       );
-    expect(words(to(300))).toEqual(['restart n2', 'restart n3', 'switchover n1 to n2', 'done']);
-    expect(words(to(100))).toEqual(['restart n1', 'restart n2', 'restart n3', 'done']);
+    expect(describePlan(to(300))).toEqual(['restart n2', 'restart n3', 'switchover n1 to n2', 'done']);
+    expect(describePlan(to(100))).toEqual(['restart n1', 'restart n2', 'restart n3', 'done']);
   });
 
   it("lowers limits on a replica only after it has replayed its primary's start", () => {
     const members = [
       candidate('n1', { isDue: false, limits: limits(100) }),
-      candidate('n2', { limits: limits(200, 100), knowsLimits: false }),
+      candidate('n2', { limits: limits(200, 100), hasReplayedPrimaryLimits: false }),
       candidate('n3'),
     ];
     expect(nextRestartStep(view({}, members))).toEqual({ kind: 'restart', member: 'n3' });
@@ -92,16 +92,16 @@ describe('nextRestartStep', () => {
 
   it('does not wait for a delayed replica to replay if limits stay or rise', () => {
     for (const kept of [limits(200), limits(200, 300)]) {
-      const delayed = candidate('n4', { inCohort: false, mayLead: false, knowsLimits: false, limits: kept });
+      const delayed = candidate('n4', { inCohort: false, isElectable: false, hasReplayedPrimaryLimits: false, limits: kept });
       expect(nextRestartStep(view({}, [candidate('n1'), delayed]))).toEqual({ kind: 'restart', member: 'n4' });
     }
-    const unknown = candidate('n4', { inCohort: false, mayLead: false, knowsLimits: false, limits: null });
+    const unknown = candidate('n4', { inCohort: false, isElectable: false, hasReplayedPrimaryLimits: false, limits: null });
     expect(nextRestartStep(view({}, [candidate('n1'), unknown]))).toMatchObject({ kind: 'wait' });
   });
 
   it("restarts a replica whose configured limit is below the primary's", () => {
     const behind = candidate('n2', { limits: limits(200, 100) });
-    expect(words(view({}, [candidate('n1'), behind, candidate('n3')]))).toEqual(words(view({})));
+    expect(describePlan(view({}, [candidate('n1'), behind, candidate('n3')]))).toEqual(describePlan(view({})));
   });
 
   it('refuses a change that would leave a replica unable to start', () => {
@@ -144,7 +144,7 @@ describe('nextRestartStep', () => {
           const away = step.kind === 'restart' ? id : step.to;
           const isReplica = (m: RestartCandidate): boolean => m.inCohort && m.id !== away;
           if (away !== now.primary) expect(now.members.filter(isReplica).length).toBeGreaterThanOrEqual(acks);
-          now = afterStep(now, step);
+          now = applyRestartStep(now, step);
           const runningOf = (of: string | null) => now.members.find(m => m.id === of)!.limits!.running['max_connections']!;
           for (const { id: replica } of now.members) expect(runningOf(replica)).toBeGreaterThanOrEqual(runningOf(leader));
         }
@@ -155,46 +155,46 @@ describe('nextRestartStep', () => {
 });
 
 describe('buildRestartView', () => {
-  const heard = (change: Parameters<typeof report>[2] = {}) =>
+  const liveReports = (change: Parameters<typeof report>[2] = {}) =>
     new Map<string, MemberReport>(
-      healthy().map(each => [each.id, { pendingRestart: [], startedAtMs: 5, installedVersion: 180000, ...each, ...change }]),
+      healthyReports().map(each => [each.id, { pendingRestart: [], startedAtMs: 5, installedVersion: 180000, ...each, ...change }]),
     );
-  const due = (scope: RestartScope, reports = heard(), state = stateOf()): readonly string[] =>
-    restartViewOf(state, reports, scope).members.flatMap(({ id, isDue }) => (isDue ? [id] : []));
+  const due = (scope: RestartScope, reports = liveReports(), state = buildState()): readonly string[] =>
+    buildRestartView(state, reports, scope).members.flatMap(({ id, isDue }) => (isDue ? [id] : []));
 
   it('selects members by pending settings, by minor version, or by postmaster start time', () => {
     expect(due({ kind: 'pending' })).toEqual([]);
-    expect(due({ kind: 'pending' }, heard({ pendingRestart: ['shared_buffers'] }))).toEqual(['n1', 'n2', 'n3']);
-    expect(due({ kind: 'upgrade' }, heard({ installedVersion: 180001 }))).toEqual(['n1', 'n2', 'n3']);
-    expect(due({ kind: 'lives', startedAtMs: { n1: 5, n2: 4 } })).toEqual(['n1']);
+    expect(due({ kind: 'pending' }, liveReports({ pendingRestart: ['shared_buffers'] }))).toEqual(['n1', 'n2', 'n3']);
+    expect(due({ kind: 'upgrade' }, liveReports({ installedVersion: 180001 }))).toEqual(['n1', 'n2', 'n3']);
+    expect(due({ kind: 'postmasters', startedAtMs: { n1: 5, n2: 4 } })).toEqual(['n1']);
   });
 
   it('orders members by priority, and omits leaving members', () => {
-    const members = { n1: spec('n1'), n2: spec('n2', { lifecycle: 'leaving' }), n3: spec('n3', { priority: 200 }) };
-    expect(restartViewOf(stateOf({ members }), heard(), { kind: 'pending' }).members.map(({ id }) => id)).toEqual(['n3', 'n1']);
+    const members = { n1: memberSpec('n1'), n2: memberSpec('n2', { lifecycle: 'leaving' }), n3: memberSpec('n3', { priority: 200 }) };
+    expect(buildRestartView(buildState({ members }), liveReports(), { kind: 'pending' }).members.map(({ id }) => id)).toEqual(['n3', 'n1']);
   });
 
   it.each([
-    ['is not heard of', new Map([...heard()].filter(([id]) => id !== 'n2')), {}],
-    ['does not stream', heard().set('n2', { ...heard().get('n2')!, server: streaming('n2', { receiver: null }) }), {}],
-    ['follows in an older term', heard().set('n2', { ...heard().get('n2')!, server: streaming('n2', { followsAs: 'n2_t6' }) }), {}],
-    ['is not in the cohort', heard(), { rule: { ...stateOf().rule!, cohort: ['n3'] } }],
-    ['has not told what waits', heard().set('n2', report('n2', streaming('n2'))), {}],
-    ['copies', heard().set('n2', { ...heard().get('n2')!, operation: { kind: 'rewinding' } }), {}],
+    ['is not heard of', new Map([...liveReports()].filter(([id]) => id !== 'n2')), {}],
+    ['does not stream', liveReports().set('n2', { ...liveReports().get('n2')!, server: streaming('n2', { receiver: null }) }), {}],
+    ['follows in an older term', liveReports().set('n2', { ...liveReports().get('n2')!, server: streaming('n2', { followsAs: 'n2_t6' }) }), {}],
+    ['is not in the cohort', liveReports(), { rule: { ...buildState().rule!, cohort: ['n3'] } }],
+    ['has not told what waits', liveReports().set('n2', report('n2', streaming('n2'))), {}],
+    ['copies', liveReports().set('n2', { ...liveReports().get('n2')!, operation: { kind: 'rewinding' } }), {}],
   ] as const)('marks a member as unhealthy if it %s', (_what, reports, change) => {
-    const { members } = restartViewOf(stateOf(change), reports, { kind: 'pending' });
-    expect(members.filter(({ isWell }) => !isWell).map(({ id }) => id)).toEqual(['n2']);
+    const { members } = buildRestartView(buildState(change), reports, { kind: 'pending' });
+    expect(members.filter(({ isHealthy }) => !isHealthy).map(({ id }) => id)).toEqual(['n2']);
   });
 
   it("treats cascading replicas, delayed replicas and replicas in the primary's zone as healthy", () => {
     const members = {
-      n1: spec('n1', { zone: 'east' }),
-      n2: spec('n2', { zone: 'east' }),
-      n3: spec('n3', { zone: 'west' }),
-      n4: spec('n4', { follows: 'n2' }),
-      n5: spec('n5', { applyDelayMs: 1000 }),
+      n1: memberSpec('n1', { zone: 'east' }),
+      n2: memberSpec('n2', { zone: 'east' }),
+      n3: memberSpec('n3', { zone: 'west' }),
+      n4: memberSpec('n4', { follows: 'n2' }),
+      n5: memberSpec('n5', { applyDelayMs: 1000 }),
     };
-    const state = stateOf({ members });
+    const state = buildState({ members });
     const across = {
       ...state,
       rule: { ...state.rule!, cohort: ['n3'] },
@@ -203,21 +203,21 @@ describe('buildRestartView', () => {
     const applicationName = 'n4_t7_from_n2';
     const cascading = streaming('n4', { followsAs: applicationName, receiver: { applicationName, streaming: true, lastMessageAgeMs: 1 } });
     const delayed = streaming('n5', { receiver: null, walEnd: null });
-    const reports = heard()
+    const reports = liveReports()
       .set('n4', report('n4', cascading, { pendingRestart: [] }))
       .set('n5', report('n5', delayed, { pendingRestart: [] }));
     expect(
-      restartViewOf(across, reports, { kind: 'pending' }).members.flatMap(({ id, detail }) => (detail ? [`${id} ${detail}`] : [])),
+      buildRestartView(across, reports, { kind: 'pending' }).members.flatMap(({ id, detail }) => (detail ? [`${id} ${detail}`] : [])),
     ).toEqual([]);
   });
 
   it('treats a cohort member that streams from another replica as healthy', () => {
-    const cascading = heard().set('n2', { ...heard().get('n2')!, server: streaming('n2', { followsAs: 'n2_t7_from_n3' }) });
-    expect(restartViewOf(stateOf(), cascading, { kind: 'pending' }).members.filter(({ isWell }) => !isWell)).toEqual([]);
+    const cascading = liveReports().set('n2', { ...liveReports().get('n2')!, server: streaming('n2', { followsAs: 'n2_t7_from_n3' }) });
+    expect(buildRestartView(buildState(), cascading, { kind: 'pending' }).members.filter(({ isHealthy }) => !isHealthy)).toEqual([]);
   });
 
   it('distinguishes a major from a minor version difference', () => {
-    expect(majorDifference(heard({ installedVersion: 180004 }))).toBeNull();
-    expect(majorDifference(heard({ installedVersion: 190000 }))).toEqual({ id: 'n1', running: 18, installed: 19 });
+    expect(findMajorVersionMismatch(liveReports({ installedVersion: 180004 }))).toBeNull();
+    expect(findMajorVersionMismatch(liveReports({ installedVersion: 190000 }))).toEqual({ id: 'n1', running: 18, installed: 19 });
   });
 });

@@ -7,20 +7,20 @@ import type {
   MemberSpec,
   PrimaryServer,
   ReplicaServer,
-  Rule,
+  ReplicationRule,
   ServerReport,
 } from '../../src/cluster/index.ts';
-import { DEFAULT_FAILOVER, streamName } from '../../src/cluster/index.ts';
-import type { LocalFacts, View } from '../../src/failover/index.ts';
-import { synchronousNames } from '../../src/failover/index.ts';
+import { DEFAULT_FAILOVER_CONFIG, formatStreamName } from '../../src/cluster/index.ts';
+import type { LocalAgentState, AgentView } from '../../src/failover/index.ts';
+import { formatSynchronousNames } from '../../src/failover/index.ts';
 
-export const NOW = 100_000;
+export const NOW_MS = 100_000;
 
-export const RULE: Rule = { term: 7, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 4, established: true, before: [] };
+export const DEFAULT_RULE: ReplicationRule = { term: 7, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 4, established: true, before: [] };
 
-export const HISTORY = [{ timeline: 2, endLsn: 500n }];
+export const DEFAULT_HISTORY = [{ timeline: 2, endLsn: 500n }];
 
-export function spec(id: MemberId, change: Partial<MemberSpec> = {}): MemberSpec {
+export function memberSpec(id: MemberId, change: Partial<MemberSpec> = {}): MemberSpec {
   return {
     id,
     host: `${id}.test`,
@@ -37,14 +37,14 @@ export function spec(id: MemberId, change: Partial<MemberSpec> = {}): MemberSpec
   };
 }
 
-export function stateOf(change: Partial<ClusterState> = {}): ClusterState {
+export function buildState(change: Partial<ClusterState> = {}): ClusterState {
   return {
     schema: 1,
     name: 'main',
     systemId: '42',
     proposal: { term: 7, by: 'n1', trigger: 'primary-lost', atMs: 0, noticedMs: 0 },
-    rule: RULE,
-    members: { n1: spec('n1'), n2: spec('n2'), n3: spec('n3') },
+    rule: DEFAULT_RULE,
+    members: { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3') },
     intent: null,
     paused: null,
     durability: { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 1000 },
@@ -57,11 +57,11 @@ export function primary(change: Partial<PrimaryServer> = {}): PrimaryServer {
   return {
     kind: 'primary',
     timeline: 4,
-    history: HISTORY,
+    history: DEFAULT_HISTORY,
     insertLsn: 1000n,
     flushLsn: 1000n,
     senders: ['n2', 'n3'].map(id => ({
-      applicationName: streamName(id, 7),
+      applicationName: formatStreamName(id, 7),
       state: 'streaming',
       sentLsn: 1000n,
       writeLsn: 1000n,
@@ -69,7 +69,7 @@ export function primary(change: Partial<PrimaryServer> = {}): PrimaryServer {
       replayLsn: 1000n,
       syncPriority: 1,
     })),
-    synchronousNames: synchronousNames(RULE, 7),
+    synchronousNames: formatSynchronousNames(DEFAULT_RULE, 7),
     synchronousNamesInForce: true,
     ...change,
   };
@@ -79,10 +79,10 @@ export function replica(change: Partial<ReplicaServer> = {}): ReplicaServer {
   return {
     kind: 'replica',
     timeline: 4,
-    history: HISTORY,
+    history: DEFAULT_HISTORY,
     receiveLsn: 1000n,
     replayLsn: 1000n,
-    walEnd: { timeline: 4, lsn: 1000n, history: HISTORY },
+    walEnd: { timeline: 4, lsn: 1000n, history: DEFAULT_HISTORY },
     receiver: null,
     replayPaused: false,
     followsAs: null,
@@ -91,7 +91,7 @@ export function replica(change: Partial<ReplicaServer> = {}): ReplicaServer {
 }
 
 export function streaming(id: MemberId, change: Partial<ReplicaServer> = {}): ReplicaServer {
-  const applicationName = streamName(id, 7);
+  const applicationName = formatStreamName(id, 7);
   return replica({ followsAs: applicationName, receiver: { applicationName, streaming: true, lastMessageAgeMs: 100 }, ...change });
 }
 
@@ -111,17 +111,17 @@ export function report(id: MemberId, server: ServerReport, change: Partial<Membe
   };
 }
 
-const LOCAL: LocalFacts = {
+const LOCAL: LocalAgentState = {
   promisedTerm: 7,
   busy: false,
   repair: { attempts: 0, lastAtMs: 0, fault: 'unknown' },
   startedAtMs: 0,
-  leaseSentAtMs: NOW,
+  leaseSentAtMs: NOW_MS,
   open: { term: 7, barrierLsn: 900n, confirmed: true, atWallMs: 0 },
   namesInForceSince: null,
-  seen: { proposalAtMs: 50_000, ruleAtMs: 50_000, intentAtMs: 50_000, leadingAtMs: NOW },
-  streamedAtMs: { n2: NOW, n3: NOW },
-  cascade: { upstreamAtMs: NOW, sinceMs: 50_000 },
+  seen: { proposalAtMs: 50_000, ruleAtMs: 50_000, intentAtMs: 50_000, leadingAtMs: NOW_MS },
+  streamedAtMs: { n2: NOW_MS, n3: NOW_MS },
+  cascade: { upstreamAtMs: NOW_MS, sinceMs: 50_000 },
   primaryFlush: null,
   routersDrained: false,
   slots: null,
@@ -133,28 +133,28 @@ export interface ViewParts {
   readonly self: MemberId;
   readonly reports: readonly MemberReport[];
   readonly state?: Partial<ClusterState>;
-  readonly local?: Partial<LocalFacts> | undefined;
+  readonly local?: Partial<LocalAgentState> | undefined;
   /** For each listed member, the time since its last report. */
   readonly silentMs?: Readonly<Record<MemberId, number>>;
-  readonly storeHeardAtMs?: number;
+  readonly storeSyncedAtMs?: number;
 }
 
-export function viewOf({ self, reports, state = {}, local = {}, silentMs = {}, storeHeardAtMs = NOW }: ViewParts): View {
-  const members = Object.fromEntries(reports.map(each => [each.id, { report: each, heardAtMs: NOW - (silentMs[each.id] ?? 0) }]));
+export function buildView({ self, reports, state = {}, local = {}, silentMs = {}, storeSyncedAtMs = NOW_MS }: ViewParts): AgentView {
+  const members = Object.fromEntries(reports.map(each => [each.id, { report: each, lastSeenAtMs: NOW_MS - (silentMs[each.id] ?? 0) }]));
   const promisedTerm = reports.find(each => each.id === self)?.promisedTerm ?? 7;
   return {
     self,
-    config: DEFAULT_FAILOVER,
-    state: stateOf(state),
+    config: DEFAULT_FAILOVER_CONFIG,
+    state: buildState(state),
     members,
     local: { ...LOCAL, promisedTerm, ...local },
-    storeHeardAtMs,
+    storeSyncedAtMs,
     wallMs: 1_700_000_000_000,
   };
 }
 
 /** Returns the reports of a healthy cluster of three, with `servers` overriding individual servers. */
-export function healthy(servers: Readonly<Record<MemberId, ServerReport>> = {}): readonly MemberReport[] {
+export function healthyReports(servers: Readonly<Record<MemberId, ServerReport>> = {}): readonly MemberReport[] {
   return [
     report('n1', servers['n1'] ?? primary(), { openTerm: 7 }),
     report('n2', servers['n2'] ?? streaming('n2')),

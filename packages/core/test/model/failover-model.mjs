@@ -73,21 +73,21 @@ const resign = (n, i) => {
 };
 
 // Voters form a quorum if they include the primary (which has every write that it acknowledged), or if too few cohort members remain to acknowledge.
-const suffices = (rule, recruits) =>
-  (recruits & bit(rule.primary)) !== 0 || (rule.acks > 0 && size(recruits & rule.cohort) >= size(rule.cohort) - rule.acks + 1);
-const chain = (rules, recruits) => {
+const isRevocationQuorum = (rule, voters) =>
+  (voters & bit(rule.primary)) !== 0 || (rule.acks > 0 && size(voters & rule.cohort) >= size(rule.cohort) - rule.acks + 1);
+const chain = (rules, voters) => {
   for (const r of rules) {
-    if (!suffices(r, recruits)) return false;
-    if (recruits & bit(r.primary)) return true;
+    if (!isRevocationQuorum(r, voters)) return false;
+    if (voters & bit(r.primary)) return true;
   }
   return true;
 };
-const mayElect = (rule, recruits) =>
+const hasElectionQuorum = (rule, voters) =>
   ELECTION_QUORUM
     ? rule.established || !JOINT
-      ? suffices(rule, recruits)
-      : chain([rule, ...[...rule.before].reverse()], recruits)
-    : size(recruits) >= 1;
+      ? isRevocationQuorum(rule, voters)
+      : chain([rule, ...[...rule.before].reverse()], voters)
+    : size(voters) >= 1;
 
 function* steps(s) {
   const { rule } = s,
@@ -170,10 +170,10 @@ function* steps(s) {
     ];
   if (s.proposal > rule.term) {
     const promised = MEMBERS.reduce((set, i) => (s.promised[i] === s.proposal ? set | bit(i) : set), 0);
-    for (let recruits = promised; recruits; recruits = (recruits - 1) & promised) {
-      if (!mayElect(rule, recruits)) continue;
-      const winner = MEMBERS.filter(i => recruits & bit(i)).reduce((best, i) => (better(s.wal[i], s.wal[best]) ? i : best));
-      for (const cohort of new Set([others(winner), recruits & ~bit(winner)]))
+    for (let voters = promised; voters; voters = (voters - 1) & promised) {
+      if (!hasElectionQuorum(rule, voters)) continue;
+      const winner = MEMBERS.filter(i => voters & bit(i)).reduce((best, i) => (better(s.wal[i], s.wal[best]) ? i : best));
+      for (const cohort of new Set([others(winner), voters & ~bit(winner)]))
         yield [
           `elect ${winner}, cohort ${cohort.toString(2)}`,
           change(s, n => {
@@ -305,9 +305,9 @@ search: while (frontier.length && from.size < LIMIT) {
   depth++;
 }
 if (found) {
-  const way = [];
-  for (let k = found.at; from.get(k); k = from.get(k)[1]) way.push(from.get(k)[0]);
-  console.log(`VIOLATION: ${found.what}\n  ${way.reverse().join('\n  ')}`);
+  const trace = [];
+  for (let k = found.at; from.get(k); k = from.get(k)[1]) trace.push(from.get(k)[0]);
+  console.log(`VIOLATION: ${found.what}\n  ${trace.reverse().join('\n  ')}`);
   process.exit(1);
 }
 console.log(`${frontier.length ? 'limit reached' : 'complete'}: no violation in ${from.size} states, depth ${depth}`);

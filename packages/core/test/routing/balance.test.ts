@@ -1,32 +1,32 @@
 import { describe, expect, it } from 'vitest';
 import {
-  choose,
+  chooseServer,
   DEFAULT_READ_POLICY,
-  EVENTUAL,
+  EVENTUAL_CONSISTENCY,
   ejectOutliers,
   expectedLatencyMs,
-  newReplica,
+  newReplicaState,
   newSessionCausality,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
-  recordFailure,
-  recordFinish,
-  recordStart,
+  recordReplicaFailure,
+  recordRequestFinish,
+  recordRequestStart,
 } from '../../src/routing/index.ts';
-import { replicaAt, report, seeded, server, viewOf } from './fixtures.ts';
+import { replicaAt, report, seededRandom, server, buildTestView } from './fixtures.ts';
 
 const { balance: BALANCE } = DEFAULT_READ_POLICY;
 
 /** A replica on which each of `workers` takes `serviceMs` per statement. A `dead` replica fails every statement. */
-interface Machine {
+interface SimulatedReplica {
   readonly state: ReplicaState;
   readonly workers: number;
   serviceMs: number;
   health: 'alive' | 'dead';
 }
 
-interface Outcome {
+interface SimulationResult {
   readonly finished: Map<string, number>;
   readonly failures: number;
   readonly latenciesMs: number[];
@@ -38,10 +38,10 @@ interface Load {
   readonly untilMs: number;
   readonly seed: number;
   readonly policy?: Partial<ReadPolicy>;
-  readonly each?: (nowMs: number) => void;
+  readonly onTick?: (nowMs: number) => void;
 }
 
-const machine = (id: string, serviceMs: number, part: Partial<RoutableServer> = {}, workers = 4): Machine => ({
+const machine = (id: string, serviceMs: number, part: Partial<RoutableServer> = {}, workers = 4): SimulatedReplica => ({
   state: replicaAt(id, 1n, 0, part),
   workers,
   serviceMs,
@@ -49,13 +49,13 @@ const machine = (id: string, serviceMs: number, part: Partial<RoutableServer> = 
 });
 
 /** Runs a discrete-event simulation of closed-loop clients against replicas with queues. */
-function simulate(machines: readonly Machine[], load: Load): Outcome {
-  const random = seeded(load.seed);
-  const view = viewOf(
+function simulate(machines: readonly SimulatedReplica[], load: Load): SimulationResult {
+  const random = seededRandom(load.seed);
+  const view = buildTestView(
     machines.map(one => one.state),
     { policy: { ...load.policy, readsOnPrimary: 'never' } },
   );
-  const outcome: Outcome = { finished: new Map(), failures: 0, latenciesMs: [] };
+  const outcome: SimulationResult = { finished: new Map(), failures: 0, latenciesMs: [] };
   const freeAtMs = new Map(machines.map(one => [one, Array.from({ length: one.workers }, () => 0)]));
   // Clients start spread over the first millisecond.
   let events = Array.from({ length: load.clients }, (_, i) => ({ atMs: i / load.clients, done: (): void => undefined }));
@@ -66,15 +66,15 @@ function simulate(machines: readonly Machine[], load: Load): Outcome {
     const now = next.atMs;
     next.done();
     if (now >= load.untilMs) continue;
-    load.each?.(now);
+    load.onTick?.(now);
     for (const one of machines) report(one.state, 1n, now);
-    const choice = choose(view, { demand: 'replica', wish: 'auto', level: EVENTUAL, waitedMs: 0 }, newSessionCausality(), now, random);
+    const choice = chooseServer(view, { demand: 'replica', preference: 'auto', level: EVENTUAL_CONSISTENCY, waitedMs: 0 }, newSessionCausality(), now, random);
     if (choice.kind !== 'replica') throw new Error(`no replica: ${choice.kind}`);
-    const chosen = machines.find(one => one.state === choice.replica) as Machine;
-    recordStart(chosen.state);
+    const chosen = machines.find(one => one.state === choice.replica) as SimulatedReplica;
+    recordRequestStart(chosen.state);
     if (chosen.health === 'dead') {
       failures++;
-      recordFailure(chosen.state, 'started', now, BALANCE);
+      recordReplicaFailure(chosen.state, 'started', now, BALANCE);
       events.push({ atMs: now + 0.1, done: () => undefined });
       continue;
     }
@@ -85,7 +85,7 @@ function simulate(machines: readonly Machine[], load: Load): Outcome {
     events.push({
       atMs: endMs,
       done: () => {
-        recordFinish(chosen.state, endMs - now, endMs);
+        recordRequestFinish(chosen.state, endMs - now, endMs);
         outcome.latenciesMs.push(endMs - now);
         outcome.finished.set(chosen.state.server.id, (outcome.finished.get(chosen.state.server.id) ?? 0) + 1);
       },
@@ -94,7 +94,7 @@ function simulate(machines: readonly Machine[], load: Load): Outcome {
   return { ...outcome, failures };
 }
 
-const share = (outcome: Outcome, id: string): number => {
+const share = (outcome: SimulationResult, id: string): number => {
   const total = [...outcome.finished.values()].reduce((a, b) => a + b, 0);
   return (outcome.finished.get(id) ?? 0) / total;
 };
@@ -126,7 +126,7 @@ describe('load balancing in simulation', () => {
       clients: 2,
       untilMs: 60_000,
       seed: 4,
-      each: now => {
+      onTick: now => {
         if (now > 10_000) slow.serviceMs = 1;
       },
     });
@@ -135,9 +135,9 @@ describe('load balancing in simulation', () => {
 
   it('does not penalize a replica for a slow first response', () => {
     const cold = machine('cold', 1);
-    recordFinish(cold.state, 40, 0);
+    recordRequestFinish(cold.state, 40, 0);
     const known = machine('known', 1);
-    recordFinish(known.state, 1, 0);
+    recordRequestFinish(known.state, 1, 0);
     // With a single client, load never makes `known` appear slow.
     const outcome = simulate([known, cold], { clients: 1, untilMs: 6000, seed: 10 });
     expect(outcome.finished.get('cold')).toBeGreaterThan(0);
@@ -147,9 +147,9 @@ describe('load balancing in simulation', () => {
 
   it('gives a replica with a slow first response its share of a short burst', () => {
     const cold = machine('cold', 1);
-    recordFinish(cold.state, 40, 0);
+    recordRequestFinish(cold.state, 40, 0);
     const known = machine('known', 1);
-    for (let i = 0; i < 10; i++) recordFinish(known.state, 1, 0);
+    for (let i = 0; i < 10; i++) recordRequestFinish(known.state, 1, 0);
     const outcome = simulate([known, cold], { clients: 1, untilMs: 60, seed: 11 });
     expect(share(outcome, 'cold')).toBeGreaterThan(0.3);
   });
@@ -179,22 +179,22 @@ describe('load balancing in simulation', () => {
   });
 
   it('prefers the local zone, and spills over to other zones under load', () => {
-    const zones = (): Machine[] => [machine('near', 1, { zone: 'a' }, 2), machine('far', 1, { zone: 'b' }, 2)];
-    const calm = simulate(zones(), { clients: 2, untilMs: 1000, seed: 7, policy: { zone: 'a' } });
-    expect(share(calm, 'far')).toBeLessThan(0.05);
+    const zones = (): SimulatedReplica[] => [machine('near', 1, { zone: 'a' }, 2), machine('far', 1, { zone: 'b' }, 2)];
+    const lightLoad = simulate(zones(), { clients: 2, untilMs: 1000, seed: 7, policy: { zone: 'a' } });
+    expect(share(lightLoad, 'far')).toBeLessThan(0.05);
     const busy = simulate(zones(), { clients: 64, untilMs: 1000, seed: 7, policy: { zone: 'a' } });
     expect(share(busy, 'far')).toBeGreaterThan(0.15);
   });
 
   it('ejects a dead replica after a few failures and readmits it when it recovers', () => {
-    const ill = machine('ill', 1);
-    ill.health = 'dead';
-    const outcome = simulate([machine('well', 1), ill], {
+    const failing = machine('ill', 1);
+    failing.health = 'dead';
+    const outcome = simulate([machine('well', 1), failing], {
       clients: 8,
       untilMs: 20_000,
       seed: 8,
-      each: now => {
-        ill.health = now < 5000 ? 'dead' : 'alive';
+      onTick: now => {
+        failing.health = now < 5000 ? 'dead' : 'alive';
       },
     });
     // Three failures at first, three after each of the ejections of 1 and 2 seconds, plus the reads in flight.
@@ -215,46 +215,46 @@ describe('load balancing in simulation', () => {
 
 describe('ejection', () => {
   it('backs off exponentially up to a limit, and a success resets the backoff', () => {
-    const replica = newReplica(server('n2'), 0, 'warm');
+    const replica = newReplicaState(server('n2'), 0, 'warm');
     const lengths: number[] = [];
     let now = 0;
     for (let round = 0; round < 7; round++) {
-      for (let i = 0; i < BALANCE.ejectAfterFailures; i++) recordFailure(replica, 'not-started', now, BALANCE);
+      for (let i = 0; i < BALANCE.ejectAfterFailures; i++) recordReplicaFailure(replica, 'not-started', now, BALANCE);
       lengths.push(replica.ejectedUntilMs - now);
       now = replica.ejectedUntilMs;
     }
     expect(lengths).toEqual([1000, 2000, 4000, 8000, 16_000, 30_000, 30_000]);
-    recordFinish(replica, 1, now);
-    for (let i = 0; i < BALANCE.ejectAfterFailures; i++) recordFailure(replica, 'not-started', now, BALANCE);
+    recordRequestFinish(replica, 1, now);
+    for (let i = 0; i < BALANCE.ejectAfterFailures; i++) recordReplicaFailure(replica, 'not-started', now, BALANCE);
     expect(replica.ejectedUntilMs - now).toBe(1000);
   });
 
   it('requires consecutive failures', () => {
-    const replica = newReplica(server('n2'), 0, 'warm');
+    const replica = newReplicaState(server('n2'), 0, 'warm');
     for (let i = 0; i < 10; i++) {
-      recordFailure(replica, 'not-started', i, BALANCE);
-      recordFailure(replica, 'not-started', i, BALANCE);
-      recordFinish(replica, 1, i);
+      recordReplicaFailure(replica, 'not-started', i, BALANCE);
+      recordReplicaFailure(replica, 'not-started', i, BALANCE);
+      recordRequestFinish(replica, 1, i);
     }
     expect(replica.ejectedUntilMs).toBe(Number.NEGATIVE_INFINITY);
   });
 
   it('ejects latency outliers, but never more than half of the replicas', () => {
-    const replicas = ['n2', 'n3', 'n4', 'n5'].map(id => newReplica(server(id), 0, 'warm'));
+    const replicas = ['n2', 'n3', 'n4', 'n5'].map(id => newReplicaState(server(id), 0, 'warm'));
     const latencies = [2, 3, 500, 900];
-    for (const [i, replica] of replicas.entries()) recordFinish(replica, latencies[i] as number, 0);
+    for (const [i, replica] of replicas.entries()) recordRequestFinish(replica, latencies[i] as number, 0);
     ejectOutliers(replicas, 0, BALANCE);
     expect(replicas.map(replica => replica.ejectedUntilMs > 0)).toEqual([false, false, true, true]);
-    const allSlow = ['n2', 'n3'].map(id => newReplica(server(id), 0, 'warm'));
-    for (const replica of allSlow) recordFinish(replica, 900, 0);
+    const allSlow = ['n2', 'n3'].map(id => newReplicaState(server(id), 0, 'warm'));
+    for (const replica of allSlow) recordRequestFinish(replica, 900, 0);
     ejectOutliers(allSlow, 0, BALANCE);
     expect(allSlow.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
   });
 
   it('does not treat small differences as outliers', () => {
-    const replicas = ['n2', 'n3'].map(id => newReplica(server(id), 0, 'warm'));
-    recordFinish(replicas[0] as ReplicaState, 0.2, 0);
-    recordFinish(replicas[1] as ReplicaState, 20, 0);
+    const replicas = ['n2', 'n3'].map(id => newReplicaState(server(id), 0, 'warm'));
+    recordRequestFinish(replicas[0] as ReplicaState, 0.2, 0);
+    recordRequestFinish(replicas[1] as ReplicaState, 20, 0);
     ejectOutliers(replicas, 0, BALANCE);
     expect(replicas.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
   });

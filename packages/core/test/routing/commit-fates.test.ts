@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { XidBoundaries } from '../../src/routing/index.ts';
-import { topologyOf } from './succession.ts';
+import { topologyWithTimelines } from './succession.ts';
 
 /** A record in a model WAL. A new primary continues from a prefix of the WAL and assigns transaction IDs as PostgreSQL does. */
 interface WalRecord {
@@ -21,21 +21,21 @@ type Step =
 /** Deliberate bugs that the property must detect. */
 type Fault = 'none' | 'no boundary' | 'boundary taken too late' | 'boundary of the last failover only';
 
-interface Lost {
+interface LostCommit {
   readonly xid: number;
   readonly transaction: number;
   readonly timeline: number;
 }
 
 /** Returns the commits whose status was resolved incorrectly. */
-function wrongAnswers(steps: readonly Step[], fault: Fault): readonly string[] {
+function findWrongStatuses(steps: readonly Step[], fault: Fault): readonly string[] {
   let wal: WalRecord[] = [];
   /** The current primary's timeline history, with the WAL index at which each timeline began. */
   let timelines = [{ id: 1, from: -1 }];
   let lastId = 1;
   let transaction = 0;
   let open: WalRecord[] = [];
-  const pending: Lost[] = [];
+  const pending: LostCommit[] = [];
   const boundaries = new XidBoundaries();
   const nextXid = (): number => Math.max(0, ...wal.map(({ xid }) => xid)) + 1;
   const write = (): WalRecord => {
@@ -44,7 +44,7 @@ function wrongAnswers(steps: readonly Step[], fault: Fault): readonly string[] {
     return record;
   };
   const commit = (of: WalRecord): void => void wal.push({ ...of, kind: 'commit' });
-  let topology = topologyOf([1]);
+  let topology = topologyWithTimelines([1]);
   for (const step of steps) {
     if (step.kind === 'begin') open.push(write());
     else if (step.kind === 'commit') {
@@ -62,19 +62,19 @@ function wrongAnswers(steps: readonly Step[], fault: Fault): readonly string[] {
       // A primary that received nothing from a timeline does not descend from it.
       timelines = [...timelines.filter(({ from }) => from < kept), { id: ++lastId, from: kept }];
       const ids = timelines.map(({ id }) => id);
-      topology = topologyOf(ids, String(fault === 'boundary taken too late' ? nextXid() : boundary));
-      boundaries.note(topology);
+      topology = topologyWithTimelines(ids, String(fault === 'boundary taken too late' ? nextXid() : boundary));
+      boundaries.record(topology);
     }
   }
   const ended = timelines.slice(0, -1).map(({ id }) => id);
   return pending
     .filter(({ timeline }) => ended.includes(timeline))
     .flatMap(lost => {
-      const isThere = wal.some(record => record.kind === 'commit' && record.transaction === lost.transaction);
+      const isCommitted = wal.some(record => record.kind === 'commit' && record.transaction === lost.transaction);
       const from = fault === 'boundary of the last failover only' ? (ended.at(-1) as number) : lost.timeline;
-      const verdict = fault === 'no boundary' ? 'ask' : boundaries.judge(String(lost.xid), from, topology);
-      const told = verdict === 'ask' && wal.some(record => record.kind === 'commit' && record.xid === lost.xid);
-      return verdict === 'unknown' || told !== isThere ? [`${lost.xid} of timeline ${lost.timeline}: told ${told}, is ${isThere}`] : [];
+      const verdict = fault === 'no boundary' ? 'ask' : boundaries.classifyAfterFailover(String(lost.xid), from, topology);
+      const reportedCommitted = verdict === 'ask' && wal.some(record => record.kind === 'commit' && record.xid === lost.xid);
+      return verdict === 'unknown' || reportedCommitted !== isCommitted ? [`${lost.xid} of timeline ${lost.timeline}: told ${reportedCommitted}, is ${isCommitted}`] : [];
     });
 }
 
@@ -96,14 +96,14 @@ const STEPS: fc.Arbitrary<Step[]> = fc.array(
 
 test('the status of an in-doubt commit is resolved correctly across any number of failovers', () => {
   fc.assert(
-    fc.property(STEPS, steps => void expect(wrongAnswers(steps, 'none')).toEqual([])),
+    fc.property(STEPS, steps => void expect(findWrongStatuses(steps, 'none')).toEqual([])),
     { seed: 7, numRuns: 3_000 },
   );
 });
 
 test.each(['no boundary', 'boundary taken too late', 'boundary of the last failover only'] as const)('the model detects a deliberate bug: %s', fault => {
   const seen = fc.check(
-    fc.property(STEPS, steps => wrongAnswers(steps, fault).length === 0),
+    fc.property(STEPS, steps => findWrongStatuses(steps, fault).length === 0),
     { seed: 7, numRuns: 3_000 },
   );
   expect(seen.failed).toBe(true);

@@ -1,90 +1,90 @@
 import { describe, expect, it } from 'vitest';
 import {
-  addressName,
-  Discovery,
-  patroniMembers,
+  formatAddress,
+  TopologyDiscovery,
+  parsePatroniMembers,
   type PrimaryState,
-  readAddress,
-  readAddresses,
-  readRole,
-  type SelfReport,
+  parseAddress,
+  parseAddresses,
+  parseServerRole,
+  type ServerRoleReport,
 } from '../../src/routing/index.ts';
 
-const SERVERS = [readAddress('a'), readAddress('b'), readAddress('c:5433')];
-const [A, B, C] = SERVERS.map(addressName) as [string, string, string];
+const SERVERS = [parseAddress('a'), parseAddress('b'), parseAddress('c:5433')];
+const [A, B, C] = SERVERS.map(formatAddress) as [string, string, string];
 
-const primary = (timeline: number, systemIdentifier: string | null = '7'): SelfReport => ({ role: 'primary', timeline, systemIdentifier });
-const replica = (timeline: number, systemIdentifier: string | null = '7'): SelfReport => ({ role: 'replica', timeline, systemIdentifier });
-const nameOf = (state: PrimaryState): string => (state.kind === 'absent' ? `none: ${state.reason}` : state.server.id);
+const primary = (timeline: number, systemIdentifier: string | null = '7'): ServerRoleReport => ({ role: 'primary', timeline, systemIdentifier });
+const replica = (timeline: number, systemIdentifier: string | null = '7'): ServerRoleReport => ({ role: 'replica', timeline, systemIdentifier });
+const describePrimary = (state: PrimaryState): string => (state.kind === 'absent' ? `none: ${state.reason}` : state.server.id);
 
 describe('topology discovery', () => {
   it('lists the primary and the replicas that have reported, and omits unreachable servers', () => {
-    const found = new Discovery(SERVERS);
-    expect(nameOf(found.topology.primary)).toBe('none: no server has answered yet');
-    found.report(A, primary(1));
-    found.report(B, replica(1));
-    found.report(C, null);
-    expect(nameOf(found.topology.primary)).toBe(A);
-    expect(found.topology.replicas.map(({ id }) => id)).toEqual([B]);
-    expect(found.topology.term).toBe(1);
+    const discovery = new TopologyDiscovery(SERVERS);
+    expect(describePrimary(discovery.topology.primary)).toBe('none: no server has answered yet');
+    discovery.report(A, primary(1));
+    discovery.report(B, replica(1));
+    discovery.report(C, null);
+    expect(describePrimary(discovery.topology.primary)).toBe(A);
+    expect(discovery.topology.replicas.map(({ id }) => id)).toEqual([B]);
+    expect(discovery.topology.term).toBe(1);
   });
 
   it('returns false for a report that changes nothing', () => {
-    const found = new Discovery(SERVERS);
-    expect(found.report(A, primary(1))).toBe(true);
-    expect(found.report(A, primary(1))).toBe(false);
-    expect(found.setAddresses(SERVERS)).toBe(false);
+    const discovery = new TopologyDiscovery(SERVERS);
+    expect(discovery.report(A, primary(1))).toBe(true);
+    expect(discovery.report(A, primary(1))).toBe(false);
+    expect(discovery.setAddresses(SERVERS)).toBe(false);
   });
 
   it('starts a new term on promotion, and rejects the old primary when it returns', () => {
-    const found = new Discovery(SERVERS);
-    found.report(A, primary(1));
-    found.report(B, replica(1));
+    const discovery = new TopologyDiscovery(SERVERS);
+    discovery.report(A, primary(1));
+    discovery.report(B, replica(1));
     // The old primary has not been reported unreachable yet.
-    found.report(B, primary(2));
-    expect(nameOf(found.topology.primary)).toBe(B);
-    expect(found.topology.term).toBe(2);
-    found.report(A, null);
-    found.report(B, null);
-    found.report(A, primary(1));
-    expect(nameOf(found.topology.primary)).toMatch(/^none: a:5432 says that it is one, on timeline 1, but timeline 2/);
-    found.report(B, primary(2));
-    expect(nameOf(found.topology.primary)).toBe(B);
-    expect(found.topology.term).toBe(2);
+    discovery.report(B, primary(2));
+    expect(describePrimary(discovery.topology.primary)).toBe(B);
+    expect(discovery.topology.term).toBe(2);
+    discovery.report(A, null);
+    discovery.report(B, null);
+    discovery.report(A, primary(1));
+    expect(describePrimary(discovery.topology.primary)).toMatch(/^none: a:5432 says that it is one, on timeline 1, but timeline 2/);
+    discovery.report(B, primary(2));
+    expect(describePrimary(discovery.topology.primary)).toBe(B);
+    expect(discovery.topology.term).toBe(2);
   });
 
   it('keeps the current primary when another server claims the same timeline', () => {
-    const found = new Discovery(SERVERS);
-    found.report(B, primary(3));
-    found.report(A, primary(3));
-    expect(nameOf(found.topology.primary)).toBe(B);
+    const discovery = new TopologyDiscovery(SERVERS);
+    discovery.report(B, primary(3));
+    discovery.report(A, primary(3));
+    expect(describePrimary(discovery.topology.primary)).toBe(B);
   });
 
   it('leaves out replicas of another cluster', () => {
-    const found = new Discovery(SERVERS);
-    found.report(A, primary(1));
-    found.report(B, replica(1, '8'));
-    found.report(C, replica(1, null));
-    expect(found.topology.replicas.map(({ id }) => id)).toEqual([C]);
+    const discovery = new TopologyDiscovery(SERVERS);
+    discovery.report(A, primary(1));
+    discovery.report(B, replica(1, '8'));
+    discovery.report(C, replica(1, null));
+    expect(discovery.topology.replicas.map(({ id }) => id)).toEqual([C]);
   });
 
   it('forgets a server that is removed from the address list', () => {
-    const found = new Discovery(SERVERS);
-    found.report(A, primary(1));
-    found.report(B, replica(1));
-    found.setAddresses([SERVERS[0] as never]);
-    expect(found.topology.replicas).toEqual([]);
-    found.setAddresses(SERVERS);
-    expect(found.topology.replicas).toEqual([]);
+    const discovery = new TopologyDiscovery(SERVERS);
+    discovery.report(A, primary(1));
+    discovery.report(B, replica(1));
+    discovery.setAddresses([SERVERS[0] as never]);
+    expect(discovery.topology.replicas).toEqual([]);
+    discovery.setAddresses(SERVERS);
+    expect(discovery.topology.replicas).toEqual([]);
   });
 });
 
 describe('parseServerRole', () => {
   it('returns the role, position and timeline', () => {
-    expect(readRole(['t', '0/3000060', '2'])).toEqual({ role: 'replica', lsn: 0x3000060n, timeline: 2 });
-    expect(readRole(['f', '1/0', '3'])).toEqual({ role: 'primary', lsn: 0x1_0000_0000n, timeline: 3 });
-    expect(readRole(['t', '0/3000060', null])).toMatchObject({ timeline: 0 });
-    expect(readRole(['t', null, null])).toBeNull();
+    expect(parseServerRole(['t', '0/3000060', '2'])).toEqual({ role: 'replica', lsn: 0x3000060n, timeline: 2 });
+    expect(parseServerRole(['f', '1/0', '3'])).toEqual({ role: 'primary', lsn: 0x1_0000_0000n, timeline: 3 });
+    expect(parseServerRole(['t', '0/3000060', null])).toMatchObject({ timeline: 0 });
+    expect(parseServerRole(['t', null, null])).toBeNull();
   });
 });
 
@@ -95,21 +95,21 @@ describe('addresses', () => {
     ['[::1]:6543', { host: '::1', port: 6543 }],
     ['postgres://app:secret@db1:6543/shop?x=1', { host: 'db1', port: 6543 }],
   ])('parses %s', (text, address) => {
-    expect(readAddress(text)).toEqual(address);
+    expect(parseAddress(text)).toEqual(address);
   });
 
   it.each(['', 'db1:', 'db1:0', 'db1:70000', 'db 1', 'a:1:2', 'postgres://a,b/db'])('rejects "%s"', text => {
-    expect(() => readAddress(text)).toThrow(/is not host, host:port/);
+    expect(() => parseAddress(text)).toThrow(/is not host, host:port/);
   });
 
   it('removes duplicates from a list', () => {
-    expect(readAddresses('db1, db2:5433,db1:5432').map(addressName)).toEqual(['db1:5432', 'db2:5433']);
-    expect(() => readAddresses('db1,,db2')).toThrow(/"" is not/);
+    expect(parseAddresses('db1, db2:5433,db1:5432').map(formatAddress)).toEqual(['db1:5432', 'db2:5433']);
+    expect(() => parseAddresses('db1,,db2')).toThrow(/"" is not/);
   });
 
   it('parses the members in a Patroni response, and returns none for other bodies', () => {
-    const answer = { members: [{ host: '10.0.0.1', port: 5432 }, { host: '10.0.0.2', port: '5433' }, { name: 'no address' }] };
-    expect(patroniMembers(answer).map(addressName)).toEqual(['10.0.0.1:5432', '10.0.0.2:5433']);
-    for (const none of [null, [], 'text', {}, { members: 3 }]) expect(patroniMembers(none)).toEqual([]);
+    const response = { members: [{ host: '10.0.0.1', port: 5432 }, { host: '10.0.0.2', port: '5433' }, { name: 'no address' }] };
+    expect(parsePatroniMembers(response).map(formatAddress)).toEqual(['10.0.0.1:5432', '10.0.0.2:5433']);
+    for (const none of [null, [], 'text', {}, { members: 3 }]) expect(parsePatroniMembers(none)).toEqual([]);
   });
 });

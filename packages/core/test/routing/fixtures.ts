@@ -2,23 +2,23 @@
 
 import {
   DEFAULT_READ_POLICY,
-  newReplica,
+  newReplicaState,
   newRouterCausality,
-  noteFloor,
+  recordPrimaryPosition,
   observeReplay,
   type PrimaryState,
-  probeSent,
+  recordProbeSent,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
   type RouterCausality,
   type RouterView,
-  routerView,
+  buildRouterView,
   type Topology,
 } from '../../src/routing/index.ts';
 
 /** Returns a deterministic random number generator (mulberry32). */
-export function seeded(seed: number): () => number {
+export function seededRandom(seed: number): () => number {
   let state = seed >>> 0;
   return () => {
     state = (state + 0x6d2b79f5) >>> 0;
@@ -38,7 +38,7 @@ export function topology(replicas: readonly RoutableServer[], part: Partial<Topo
 
 /** Creates a replica that reported at `nowMs` that it has replayed up to `lsn`. */
 export function replicaAt(id: string, lsn: bigint, nowMs: number, part: Partial<RoutableServer> = {}): ReplicaState {
-  const replica = newReplica(server(id, part), nowMs, 'warm');
+  const replica = newReplicaState(server(id, part), nowMs, 'warm');
   report(replica, lsn, nowMs);
   return replica;
 }
@@ -51,29 +51,29 @@ export function report(
   policy: ReadPolicy = DEFAULT_READ_POLICY,
   part: { lagMs?: number; paused?: boolean; primaryLsn?: bigint } = {},
 ): void {
-  const seen = {
+  const observation = {
     position: { timeline: replica.server.timeline, lsn },
     primaryLsn: part.primaryLsn ?? lsn,
     lagMs: part.lagMs ?? 0,
     replayPaused: part.paused ?? false,
-    probe: probeSent(replica.probes),
+    probe: recordProbeSent(replica.probes),
   };
-  observeReplay(replica, seen, nowMs, policy.balance);
+  observeReplay(replica, observation, nowMs, policy.balance);
 }
 
 /** Simulates a probe of the primary that is answered immediately. */
-export function askPrimary(router: RouterCausality, lsn: bigint, of: Topology, timeline = 1): void {
-  noteFloor(router, probeSent(router.probes), { timeline, lsn }, of);
+export function probePrimary(router: RouterCausality, lsn: bigint, of: Topology, timeline = 1): void {
+  recordPrimaryPosition(router, recordProbeSent(router.probes), { timeline, lsn }, of);
 }
 
 /** Creates the state of a router that has probed its primary once. */
 export function routerAt(lsn: bigint, of: Topology): RouterCausality {
   const router = newRouterCausality();
-  askPrimary(router, lsn, of);
+  probePrimary(router, lsn, of);
   return router;
 }
 
-export interface ViewParts {
+export interface TestViewOptions {
   readonly policy?: Partial<ReadPolicy>;
   readonly primary?: PrimaryState;
   readonly isStale?: true;
@@ -81,12 +81,12 @@ export interface ViewParts {
   readonly primaryCandidate?: ReplicaState;
 }
 
-export function viewOf(replicas: readonly ReplicaState[], parts: ViewParts = {}): RouterView {
+export function buildTestView(replicas: readonly ReplicaState[], parts: TestViewOptions = {}): RouterView {
   const of = topology(
     replicas.map(replica => replica.server),
     { ...(parts.primary ? { primary: parts.primary } : {}), ...(parts.isStale ? { isStale: true as const } : {}) },
   );
-  return routerView({
+  return buildRouterView({
     topology: of,
     replicas,
     primary: parts.primaryCandidate ?? null,

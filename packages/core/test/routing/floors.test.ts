@@ -1,12 +1,12 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { type Floor, formatToken, mapFloor, mergeFloors, NO_FLOOR, readToken, satisfies } from '../../src/routing/index.ts';
+import { type Floor, formatToken, mapFloorToCurrentTimeline, mergeFloors, NO_FLOOR, parseToken, satisfiesFloor } from '../../src/routing/index.ts';
 import { server, topology } from './fixtures.ts';
 
 const SEED = 7;
 
 /** Timeline 1 ended at 1000 and timeline 2 at 2000. The primary writes timeline 3. */
-const THREE = topology([server('n2', { timeline: 3 })], {
+const THIRD_TIMELINE = topology([server('n2', { timeline: 3 })], {
   primary: { kind: 'open', server: server('n1', { timeline: 3 }) },
   history: [
     { timeline: 1, endLsn: 1000n },
@@ -25,7 +25,7 @@ describe('a floor across failovers', () => {
     ['of a newer timeline than is known stays', { timeline: 4, lsn: 5n }, { timeline: 4, lsn: 5n }],
     ['that is none stays none', NO_FLOOR, NO_FLOOR],
   ])('%s', (_, floor, expected) => {
-    expect(mapFloor(floor, THREE)).toEqual(expected);
+    expect(mapFloorToCurrentTimeline(floor, THIRD_TIMELINE)).toEqual(expected);
   });
 
   it.each([
@@ -40,12 +40,12 @@ describe('a floor across failovers', () => {
     ['needs nothing', { timeline: 0, lsn: 0n }, NO_FLOOR, true],
     ['and its old primary agree on the same old timeline', { timeline: 2, lsn: 1900n }, { timeline: 2, lsn: 1900n }, true],
   ])('a server that %s', (_, position, floor, expected) => {
-    expect(satisfies(position, floor, THREE)).toBe(expected);
+    expect(satisfiesFloor(position, floor, THIRD_TIMELINE)).toBe(expected);
   });
 
   it('is still mapped when there is no primary', () => {
-    const orphaned = { ...THREE, primary: { kind: 'absent', reason: 'election' } as const };
-    expect(mapFloor({ timeline: 2, lsn: 2500n }, orphaned)).toEqual({ timeline: 3, lsn: 2000n });
+    const orphaned = { ...THIRD_TIMELINE, primary: { kind: 'absent', reason: 'election' } as const };
+    expect(mapFloorToCurrentTimeline({ timeline: 2, lsn: 2500n }, orphaned)).toEqual({ timeline: 3, lsn: 2000n });
   });
 
   const floors = fc.record({ timeline: fc.integer({ min: 1, max: 3 }), lsn: fc.bigInt({ min: 0n, max: 3000n }) });
@@ -53,9 +53,9 @@ describe('a floor across failovers', () => {
   it('merges to a floor that is satisfied exactly when both floors are', () => {
     fc.assert(
       fc.property(floors, floors, floors, (a, b, position) => {
-        const merged = mergeFloors(a, b, THREE);
-        const both = satisfies(position, mapFloor(a, THREE), THREE) && satisfies(position, mapFloor(b, THREE), THREE);
-        expect(satisfies(position, merged, THREE)).toBe(both);
+        const merged = mergeFloors(a, b, THIRD_TIMELINE);
+        const both = satisfiesFloor(position, mapFloorToCurrentTimeline(a, THIRD_TIMELINE), THIRD_TIMELINE) && satisfiesFloor(position, mapFloorToCurrentTimeline(b, THIRD_TIMELINE), THIRD_TIMELINE);
+        expect(satisfiesFloor(position, merged, THIRD_TIMELINE)).toBe(both);
       }),
       { seed: SEED, numRuns: 5000 },
     );
@@ -65,7 +65,7 @@ describe('a floor across failovers', () => {
     fc.assert(
       fc.property(floors, floors, fc.bigInt({ min: 0n, max: 500n }), (floor, position, more) => {
         const higher: Floor = { timeline: floor.timeline, lsn: floor.lsn + more };
-        if (floor.lsn > 0n && satisfies(position, higher, THREE)) expect(satisfies(position, floor, THREE)).toBe(true);
+        if (floor.lsn > 0n && satisfiesFloor(position, higher, THIRD_TIMELINE)) expect(satisfiesFloor(position, floor, THIRD_TIMELINE)).toBe(true);
       }),
       { seed: SEED, numRuns: 5000 },
     );
@@ -76,7 +76,7 @@ describe('tokens', () => {
   it('survive a round trip through formatting and parsing', () => {
     const token = formatToken({ systemIdentifier: '7512345678901234567', floor: { timeline: 3, lsn: 0x1_0000_00ffn } });
     expect(token).toBe('u1:7512345678901234567:3:1/FF');
-    expect(readToken(token, '7512345678901234567')).toEqual({ ok: true, floor: { timeline: 3, lsn: 0x1_0000_00ffn } });
+    expect(parseToken(token, '7512345678901234567')).toEqual({ ok: true, floor: { timeline: 3, lsn: 0x1_0000_00ffn } });
   });
 
   it.each([
@@ -92,10 +92,10 @@ describe('tokens', () => {
     'u1:7:3:123456789/1',
     `u1:7:3:1/1${' '.repeat(200)}`,
   ])('are refused when malformed: %j', text => {
-    expect(readToken(text, '7')).toMatchObject({ ok: false, problem: 'malformed' });
+    expect(parseToken(text, '7')).toMatchObject({ ok: false, problem: 'malformed' });
   });
 
   it('are refused by another cluster', () => {
-    expect(readToken('u1:7:3:1/1', '8')).toMatchObject({ ok: false, problem: 'other-cluster' });
+    expect(parseToken('u1:7:3:1/1', '8')).toMatchObject({ ok: false, problem: 'other-cluster' });
   });
 });

@@ -2,15 +2,15 @@ import { expect, test } from 'vitest';
 import { clockBehindMs, type ClockReading, ServerClock } from '@understudy/core/routing';
 
 /** Creates a reading from a server whose clock is `aheadMs` ahead, with the given network delay in each direction. */
-const reading = (atMs: number, aheadMs: number, thereMs: number, backMs: number): ClockReading => ({
+const reading = (atMs: number, aheadMs: number, requestMs: number, responseMs: number): ClockReading => ({
   askedAtMs: atMs,
-  clockMs: atMs + thereMs + aheadMs,
-  answeredAtMs: atMs + thereMs + backMs,
+  clockMs: atMs + requestMs + aheadMs,
+  answeredAtMs: atMs + requestMs + responseMs,
 });
 
 function clockOf(...readings: readonly ClockReading[]): ServerClock {
   const clock = new ServerClock();
-  for (const each of readings) clock.note(each);
+  for (const each of readings) clock.record(each);
   return clock;
 }
 

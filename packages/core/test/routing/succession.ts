@@ -3,7 +3,7 @@
 import type { RoutableServer, Topology } from '../../src/routing/index.ts';
 
 /** Returns a topology whose primary is on the last of these timelines, with the earlier ones as its history. */
-export function topologyOf(timelines: readonly number[], xidBoundary?: string): Topology {
+export function topologyWithTimelines(timelines: readonly number[], xidBoundary?: string): Topology {
   const timeline = timelines.at(-1) as number;
   const server: RoutableServer = { id: 'n1', host: 'h', port: 1, timeline, weight: 1, zone: null };
   const history = timelines.slice(0, -1).map(each => ({ timeline: each, endLsn: 1n }));

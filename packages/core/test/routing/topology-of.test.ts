@@ -1,20 +1,20 @@
 import { describe, expect, test } from 'vitest';
 import type { ClusterState, MemberId, MemberReport, ServerReport } from '../../src/cluster/index.ts';
-import { type DrainClock, type Topology, topologyOf } from '../../src/routing/index.ts';
-import { HISTORY, primary, replica, report, RULE, spec, stateOf, streaming } from '../failover/view-builder.ts';
+import { type DrainDeadline, type Topology, buildTopology } from '../../src/routing/index.ts';
+import { DEFAULT_HISTORY, primary, replica, report, DEFAULT_RULE, memberSpec, buildState, streaming } from '../failover/view-builder.ts';
 
 const OPEN = report('n1', primary(), { openTerm: 7 });
 
-interface World {
+interface ClusterOverrides {
   readonly state?: Partial<ClusterState>;
   readonly reports?: Readonly<Record<MemberId, MemberReport>>;
-  readonly drain?: DrainClock | null;
+  readonly drain?: DrainDeadline | null;
 }
 
 /** Builds the topology of a healthy three-member cluster with the given overrides. */
-function topology({ state = {}, reports = {}, drain = null }: World = {}): Topology {
-  const heard = { n1: OPEN, n2: report('n2', streaming('n2')), n3: report('n3', streaming('n3')), ...reports };
-  return topologyOf(stateOf(state), new Map(Object.entries(heard)), drain);
+function topology({ state = {}, reports = {}, drain = null }: ClusterOverrides = {}): Topology {
+  const allReports = { n1: OPEN, n2: report('n2', streaming('n2')), n3: report('n3', streaming('n3')), ...reports };
+  return buildTopology(buildState(state), new Map(Object.entries(allReports)), drain);
 }
 
 const server = (id: MemberId, timeline = 4) => ({ id, host: `${id}.test`, port: 5432, timeline, weight: 100, zone: null });
@@ -26,19 +26,19 @@ describe('a healthy cluster', () => {
       term: 7,
       primary: { kind: 'open', server: server('n1') },
       replicas: [server('n2'), server('n3')],
-      history: HISTORY,
+      history: DEFAULT_HISTORY,
     });
   });
 
   test('passes on weight and zone', () => {
-    const members = { ...stateOf().members, n2: spec('n2', { zone: 'west', readWeight: 7 }) };
+    const members = { ...buildState().members, n2: memberSpec('n2', { zone: 'west', readWeight: 7 }) };
     expect(topology({ state: { members } }).replicas[0]).toMatchObject({ zone: 'west', weight: 7 });
   });
 });
 
 describe('there is no primary', () => {
-  const reasonOf = (world: World): string => {
-    const { primary: state } = topology(world);
+  const reasonOf = (overrides: ClusterOverrides): string => {
+    const { primary: state } = topology(overrides);
     return state.kind === 'absent' ? state.reason : state.kind;
   };
   const higher = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
@@ -57,8 +57,8 @@ describe('there is no primary', () => {
   });
 
   test('until its first report arrives', () => {
-    const heard = new Map([['n2', report('n2', streaming('n2'))]]);
-    expect(topologyOf(stateOf(), heard, null).primary).toEqual({
+    const allReports = new Map([['n2', report('n2', streaming('n2'))]]);
+    expect(buildTopology(buildState(), allReports, null).primary).toEqual({
       kind: 'absent',
       reason: 'n1, the primary of term 7, has not been heard of yet',
     });
@@ -88,9 +88,9 @@ describe('there is no primary', () => {
   });
 
   test('while it is on a timeline other than the one assigned to it', () => {
-    const world = { reports: { n1: report('n1', primary({ timeline: 3 }), { openTerm: 7 }) } };
-    expect(reasonOf(world)).toContain('is not open yet');
-    expect(topology(world).history).toEqual([]);
+    const overrides = { reports: { n1: report('n1', primary({ timeline: 3 }), { openTerm: 7 }) } };
+    expect(reasonOf(overrides)).toContain('is not open yet');
+    expect(topology(overrides).history).toEqual([]);
   });
 });
 
@@ -99,7 +99,7 @@ describe('the primary accepts no new work', () => {
   const drain = { intentId: 'w', untilMs: 5000 };
 
   test('while its rule is not established', () => {
-    expect(topology({ state: { rule: { ...RULE, established: false } } }).primary).toEqual({ kind: 'unconfirmed', server: server('n1') });
+    expect(topology({ state: { rule: { ...DEFAULT_RULE, established: false } } }).primary).toEqual({ kind: 'unconfirmed', server: server('n1') });
   });
 
   test.each([null, 6])('while it has confirmed only term %j', openTerm => {
@@ -114,14 +114,14 @@ describe('the primary accepts no new work', () => {
     });
   });
 
-  test.each<[string, World]>([
+  test.each<[string, ClusterOverrides]>([
     ['another wish', { state: { intent: switchover }, drain: { intentId: 'v', untilMs: 5000 } }],
     ['a wish of an older term', { state: { intent: { ...switchover, fromTerm: 6 } }, drain }],
     ['a failover by order', { state: { intent: { ...switchover, kind: 'failover', acceptDataLoss: false } }, drain }],
     ['no wish any more', { drain }],
     ['a wish that this router has not seen', { state: { intent: switchover } }],
-  ])('but not for %s', (_what, world) => {
-    expect(topology(world).primary.kind).toBe('open');
+  ])('but not for %s', (_what, overrides) => {
+    expect(topology(overrides).primary.kind).toBe('open');
   });
 
   test('and stays unconfirmed when a switchover is requested', () => {
@@ -138,10 +138,10 @@ test('replicas with the same collation change as the primary still serve reads',
 });
 
 describe('a replica', () => {
-  const n2 = (found: ServerReport, change: Partial<MemberReport> = {}): World => ({ reports: { n2: report('n2', found, change) } });
-  const members = stateOf().members;
+  const n2 = (found: ServerReport, change: Partial<MemberReport> = {}): ClusterOverrides => ({ reports: { n2: report('n2', found, change) } });
+  const members = buildState().members;
 
-  test.each<[string, World]>([
+  test.each<[string, ClusterOverrides]>([
     ['that was not heard of', { reports: { n2: undefined as never } }],
     ['whose replay is paused', n2(streaming('n2', { replayPaused: true }))],
     ['that follows nobody', n2(replica())],
@@ -154,18 +154,18 @@ describe('a replica', () => {
     ['of another cluster', n2(streaming('n2'), { systemId: '43' })],
     ['of an unknown cluster', n2(streaming('n2'), { systemId: null })],
     ['that sorts text otherwise than the primary', n2(streaming('n2'), { findings: [COLLATION] })],
-    ['that is leaving', { state: { members: { ...members, n2: spec('n2', { lifecycle: 'leaving' }) } } }],
-  ])('%s serves no reads', (_what, world) => {
-    expect(ids(topology(world))).toEqual(['n3']);
+    ['that is leaving', { state: { members: { ...members, n2: memberSpec('n2', { lifecycle: 'leaving' }) } } }],
+  ])('%s serves no reads', (_what, overrides) => {
+    expect(ids(topology(overrides))).toEqual(['n3']);
   });
 
   test('that streams is routable with its own timeline, whether or not it is in the cohort', () => {
-    const state = { rule: { ...RULE, cohort: ['n3'] } };
+    const state = { rule: { ...DEFAULT_RULE, cohort: ['n3'] } };
     expect(topology({ state, ...n2(streaming('n2', { timeline: 3 })) }).replicas[0]).toEqual(server('n2', 3));
   });
 
   test('serves no reads until the rule is established, because its data could still be lost', () => {
-    expect(ids(topology({ state: { rule: { ...RULE, established: false } } }))).toEqual([]);
+    expect(ids(topology({ state: { rule: { ...DEFAULT_RULE, established: false } } }))).toEqual([]);
   });
 
   test('is omitted once its member is removed', () => {
@@ -179,7 +179,7 @@ describe('during an election', () => {
 
   test('only members of the old cohort keep serving reads after they stop streaming', () => {
     const reports = { n2: report('n2', replica()), n3: report('n3', replica()) };
-    expect(ids(topology({ state: { proposal, rule: { ...RULE, cohort: ['n2'] } }, reports }))).toEqual(['n2']);
+    expect(ids(topology({ state: { proposal, rule: { ...DEFAULT_RULE, cohort: ['n2'] } }, reports }))).toEqual(['n2']);
   });
 
   test('a replica that has not seen the new term yet keeps serving reads', () => {
@@ -191,17 +191,17 @@ describe('during an election', () => {
   });
 
   test('no replica serves reads if the previous rule was not established', () => {
-    expect(ids(topology({ state: { proposal, rule: { ...RULE, established: false } } }))).toEqual([]);
+    expect(ids(topology({ state: { proposal, rule: { ...DEFAULT_RULE, established: false } } }))).toEqual([]);
   });
 });
 
 describe('a standby cluster', () => {
   const standby = { source: { hosts: [{ host: 'a.test', port: 5432 }], user: null, tls: null }, sinceMs: 0 };
-  const state = { standby, rule: { ...RULE, cohort: [], acks: 0 } };
-  const fed = (id: MemberId) => report(id, replica({ followsAs: `${id}_t7_from_n1` }));
+  const state = { standby, rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } };
+  const cascading = (id: MemberId) => report(id, replica({ followsAs: `${id}_t7_from_n1` }));
 
   test('has no primary, names its source, and serves reads on all members including the standby leader', () => {
-    const known = topology({ state, reports: { n1: report('n1', replica()), n2: fed('n2'), n3: fed('n3') } });
+    const known = topology({ state, reports: { n1: report('n1', replica()), n2: cascading('n2'), n3: cascading('n3') } });
     expect(known.primary).toMatchObject({ kind: 'absent', elsewhere: 'a.test:5432' });
     expect(ids(known)).toEqual(['n1', 'n2', 'n3']);
   });

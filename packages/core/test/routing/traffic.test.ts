@@ -1,46 +1,46 @@
 import { describe, expect, it } from 'vitest';
 import {
   addHistograms,
-  addPools,
+  mergePoolUsage,
   addTraffic,
-  BUCKETS_MS,
+  HISTOGRAM_BUCKETS_MS,
   newHistogram,
-  observe,
-  observed,
+  recordDuration,
+  histogramCount,
   type RouterTraffic,
 } from '../../src/routing/index.ts';
 
-const last = BUCKETS_MS.at(-1)!;
+const last = HISTOGRAM_BUCKETS_MS.at(-1)!;
 
 describe('a histogram', () => {
   it.each([
     [0, 0],
     [0.25, 0],
     [0.26, 1],
-    [last, BUCKETS_MS.length - 1],
-    [last + 1, BUCKETS_MS.length],
+    [last, HISTOGRAM_BUCKETS_MS.length - 1],
+    [last + 1, HISTOGRAM_BUCKETS_MS.length],
   ])('puts %d ms in bucket %d, since upper bounds are inclusive', (ms, bucket) => {
     const histogram = newHistogram();
-    observe(histogram, ms);
+    recordDuration(histogram, ms);
     expect(histogram.counts.indexOf(1)).toBe(bucket);
-    expect(observed(histogram)).toBe(1);
+    expect(histogramCount(histogram)).toBe(1);
     expect(histogram.sumMs).toBe(ms);
   });
 
   it('can be summed without changing the operands', () => {
     const a = newHistogram();
     const b = newHistogram();
-    observe(a, 1);
-    observe(b, 1);
-    observe(b, 99);
+    recordDuration(a, 1);
+    recordDuration(b, 1);
+    recordDuration(b, 99);
     const sum = addHistograms(a, b);
-    expect([observed(sum), sum.sumMs, observed(a), observed(b)]).toEqual([3, 101, 1, 2]);
+    expect([histogramCount(sum), sum.sumMs, histogramCount(a), histogramCount(b)]).toEqual([3, 101, 1, 2]);
   });
 });
 
 describe('the traffic of several routers', () => {
   const once = newHistogram();
-  observe(once, 3);
+  recordDuration(once, 3);
   const traffic: RouterTraffic = {
     laneReads: 1,
     lanes: 2,
@@ -73,7 +73,7 @@ describe('the traffic of several routers', () => {
 
   it('merges pools by member and role', () => {
     const [pool] = traffic.pools;
-    expect(addPools([pool!, { ...pool!, role: 'replica' }, pool!])).toEqual([
+    expect(mergePoolUsage([pool!, { ...pool!, role: 'replica' }, pool!])).toEqual([
       { member: 'n1', role: 'primary', connections: 6, idle: 2, waiting: 4 },
       { ...pool!, role: 'replica' },
     ]);

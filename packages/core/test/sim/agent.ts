@@ -1,27 +1,27 @@
 // The simulated agent. It builds a view from its server and the store, calls the real `decide`, and hands the decisions to its executor.
 
-import type { ClusterState, MemberId, MemberReport, Operation } from '../../src/cluster/index.ts';
+import type { ClusterState, MemberId, MemberReport, MemberOperation } from '../../src/cluster/index.ts';
 import { parseStreamName } from '../../src/cluster/index.ts';
-import type { Decision, HeardMember, LocalFacts, View } from '../../src/failover/index.ts';
-import { hear, leadingServer, streamsUnder } from '../../src/failover/index.ts';
-import { Hands } from './hands.ts';
-import { LifeNotes } from './life-notes.ts';
-import { SimLookout } from './lookout.ts';
+import type { Decision, ObservedMember, LocalAgentState, AgentView } from '../../src/failover/index.ts';
+import { recordMemberReport, getActivePrimary, isStreamingInTerm } from '../../src/failover/index.ts';
+import { SimActionExecutor } from './hands.ts';
+import { SimXidTracker } from './life-notes.ts';
+import { SimPeerProbe } from './lookout.ts';
 import type { SimPostgres } from './postgres.ts';
-import type { Snapshot, StoredReport } from './store.ts';
-import type { World } from './world.ts';
+import type { StoreSnapshot, StoredReport } from './store.ts';
+import type { SimWorld } from './world.ts';
 
 /** One member's agent, which observes, decides and acts in a loop. A crash loses its memory, but not its promise or its promotion marker, which are on disk. */
 export class SimAgent {
   readonly id: MemberId;
-  readonly world: World;
+  readonly world: SimWorld;
   readonly postgres: SimPostgres;
-  readonly hands: Hands;
-  readonly lookout: SimLookout;
-  readonly lives: LifeNotes;
+  readonly executor: SimActionExecutor;
+  readonly peerProbe: SimPeerProbe;
+  readonly xidTracker: SimXidTracker;
   alive = false;
   frozen = false;
-  life = 0;
+  generation = 0;
   /** State on disk. */
   durablePromise = 0;
   promotionNote = false;
@@ -34,18 +34,18 @@ export class SimAgent {
   promised = 0;
   revision = 0;
   state: ClusterState | null = null;
-  heard: Record<MemberId, HeardMember> = {};
+  members: Record<MemberId, ObservedMember> = {};
   #puts = new Map<MemberId, number>();
-  open: LocalFacts['open'] = null;
+  open: LocalAgentState['open'] = null;
   openIndex = 0;
-  openLife = -1;
-  namesInForceSince: LocalFacts['namesInForceSince'] = null;
-  operation: Operation | null = null;
-  repair: LocalFacts['repair'] = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
+  openGeneration = -1;
+  namesInForceSince: LocalAgentState['namesInForceSince'] = null;
+  operation: MemberOperation | null = null;
+  repair: LocalAgentState['repair'] = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
   startedAtMs = 0;
   leaseSentAtMs = 0;
-  storeHeardAtMs = 0;
-  storeBackAtMs = 0;
+  storeSyncedAtMs = 0;
+  storeReconnectedAtMs = 0;
   seen: { proposalAtMs: number; ruleAtMs: number; intentAtMs: number; leadingAtMs: number } = {
     proposalAtMs: 0,
     ruleAtMs: 0,
@@ -55,30 +55,30 @@ export class SimAgent {
   streamedAtMs: Record<MemberId, number> = {};
   cascade = { upstreamAtMs: 0, sinceMs: 0 };
   #followsAs: string | null = null;
-  primaryFlush: LocalFacts['primaryFlush'] = null;
+  primaryFlush: LocalAgentState['primaryFlush'] = null;
   slots: readonly string[] = [];
   alarms: readonly string[] = [];
   #sequence = 0;
   #published = '';
   #publishedAtMs = -1e9;
-  #stepPlanned = false;
+  #isStepScheduled = false;
   /** The highest term in which this member has published a vote. */
-  answeredTerm = 0;
+  votedTerm = 0;
   publishedPromise = 0;
   thawedAtMs = -1e9;
 
-  constructor(world: World, postgres: SimPostgres) {
+  constructor(world: SimWorld, postgres: SimPostgres) {
     this.world = world;
     this.postgres = postgres;
     this.id = postgres.id;
     this.#clockOffset = world.random.between(0, 1e6);
     this.#clockRate = world.random.between(0.99, 1.01);
-    this.hands = new Hands(this);
-    this.lookout = new SimLookout(this);
-    this.lives = new LifeNotes(postgres);
+    this.executor = new SimActionExecutor(this);
+    this.peerProbe = new SimPeerProbe(this);
+    this.xidTracker = new SimXidTracker(postgres);
   }
 
-  get mono(): number {
+  get monotonicMs(): number {
     return this.#clockOffset + this.world.now * this.#clockRate;
   }
 
@@ -86,7 +86,7 @@ export class SimAgent {
     return 1.7e12 + this.world.now + this.wallJumpMs;
   }
 
-  get well(): boolean {
+  get isRunning(): boolean {
     return this.alive && !this.frozen;
   }
 
@@ -95,156 +95,156 @@ export class SimAgent {
     if (this.alive || this.left) return;
     this.alive = true;
     this.frozen = false;
-    this.life++;
+    this.generation++;
     this.promised = this.durablePromise;
     this.revision = 0;
     this.state = null;
-    this.heard = {};
+    this.members = {};
     this.#puts = new Map();
     this.open = null;
-    this.openLife = -1;
+    this.openGeneration = -1;
     this.namesInForceSince = null;
     this.operation = null;
     this.repair = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
-    this.startedAtMs = this.mono;
-    this.leaseSentAtMs = this.mono - 1e9;
-    this.storeHeardAtMs = this.startedAtMs;
-    this.storeBackAtMs = this.startedAtMs;
+    this.startedAtMs = this.monotonicMs;
+    this.leaseSentAtMs = this.monotonicMs - 1e9;
+    this.storeSyncedAtMs = this.startedAtMs;
+    this.storeReconnectedAtMs = this.startedAtMs;
     this.streamedAtMs = {};
-    this.cascade = { upstreamAtMs: this.mono, sinceMs: this.mono };
+    this.cascade = { upstreamAtMs: this.monotonicMs, sinceMs: this.monotonicMs };
     this.#followsAs = null;
     this.primaryFlush = null;
     this.alarms = [];
     this.#published = '';
     this.#publishedAtMs = -1e9;
-    this.hands.reset();
-    this.lookout.reset();
-    this.lives.reset();
+    this.executor.reset();
+    this.peerProbe.reset();
+    this.xidTracker.reset();
     if (this.promotionNote) this.postgres.kill(true);
     this.promotionNote = false;
-    const { life } = this;
+    const { generation } = this;
     this.world.store.request(
       this.id,
       () => this.world.store.snapshot(),
-      snapshot => this.life === life && this.alive && this.#take(snapshot, this.mono),
+      snapshot => this.generation === generation && this.alive && this.#applySnapshot(snapshot, this.monotonicMs),
     );
-    this.#tick(life);
+    this.#tick(generation);
   }
 
   crash(): void {
     if (!this.alive) return;
     this.alive = false;
-    this.life++;
-    this.hands.cutOff();
+    this.generation++;
+    this.executor.abort();
   }
 
-  #tick(life: number): void {
-    if (this.life !== life || !this.alive) return;
+  #tick(generation: number): void {
+    if (this.generation !== generation || !this.alive) return;
     this.step();
-    this.world.events.after(this.world.random.between(60, 100), () => this.#tick(life));
+    this.world.events.after(this.world.random.between(60, 100), () => this.#tick(generation));
   }
 
   /** Schedules a step soon, because something changed. */
-  poke(): void {
-    if (this.#stepPlanned || !this.well) return;
-    this.#stepPlanned = true;
+  scheduleStep(): void {
+    if (this.#isStepScheduled || !this.isRunning) return;
+    this.#isStepScheduled = true;
     this.world.events.after(this.world.random.between(1, 4), () => {
-      this.#stepPlanned = false;
+      this.#isStepScheduled = false;
       this.step();
     });
   }
 
-  hearState(revision: number, state: ClusterState): void {
-    if (!this.well || revision <= this.revision) return;
+  receiveState(revision: number, state: ClusterState): void {
+    if (!this.isRunning || revision <= this.revision) return;
     const before = this.state;
     this.revision = revision;
     this.state = state;
-    const at = this.mono;
+    const at = this.monotonicMs;
     if (before === null) this.seen = { proposalAtMs: at, ruleAtMs: at, intentAtMs: at, leadingAtMs: at };
     else {
       if (before.proposal?.term !== state.proposal?.term) this.seen.proposalAtMs = at;
       if (before.rule?.term !== state.rule?.term) this.seen.ruleAtMs = at;
       if (before.intent?.id !== state.intent?.id) this.seen.intentAtMs = at;
     }
-    this.hands.heardRevision(revision);
-    this.poke();
+    this.executor.onRevision(revision);
+    this.scheduleStep();
   }
 
-  hearReport(stored: StoredReport): void {
+  receiveReport(stored: StoredReport): void {
     const { report } = stored;
-    if (!this.well || stored.put <= (this.#puts.get(report.id) ?? 0)) return;
+    if (!this.isRunning || stored.put <= (this.#puts.get(report.id) ?? 0)) return;
     this.#puts.set(report.id, stored.put);
-    const before = this.heard[report.id]?.report;
+    const before = this.members[report.id]?.report;
     const { leaseMs } = this.world.config;
-    this.heard[report.id] = hear(this.heard[report.id], report, this.mono, { leaseMs, storeBackAtMs: this.storeBackAtMs });
+    this.members[report.id] = recordMemberReport(this.members[report.id], report, this.monotonicMs, { leaseMs, storeReconnectedAtMs: this.storeReconnectedAtMs });
     const rule = this.state?.rule;
     if (rule) {
-      if (report.id === this.state?.members[this.id]?.follows && streamsUnder(report, rule.term)) this.cascade.upstreamAtMs = this.mono;
-      const server = leadingServer(report, rule);
+      if (report.id === this.state?.members[this.id]?.follows && isStreamingInTerm(report, rule.term)) this.cascade.upstreamAtMs = this.monotonicMs;
+      const server = getActivePrimary(report, rule);
       if (server !== null) {
-        this.seen.leadingAtMs = this.mono;
+        this.seen.leadingAtMs = this.monotonicMs;
         if (this.primaryFlush === null || this.primaryFlush.term !== rule.term || server.flushLsn > this.primaryFlush.lsn)
           this.primaryFlush = { term: rule.term, lsn: server.flushLsn };
       }
     }
-    if (before === undefined || keyOf(before) !== keyOf(report)) this.poke();
+    if (before === undefined || reportChangeKey(before) !== reportChangeKey(report)) this.scheduleStep();
   }
 
-  #take(snapshot: Snapshot, sentAtMs: number): void {
-    if (!this.well) return;
-    if (sentAtMs - this.storeHeardAtMs > this.world.config.leaseMs) this.storeBackAtMs = this.mono;
-    this.hearState(snapshot.revision, snapshot.state);
-    for (const stored of snapshot.reports) if (stored.report.id !== this.id) this.hearReport(stored);
-    this.storeHeardAtMs = Math.max(this.storeHeardAtMs, sentAtMs);
+  #applySnapshot(snapshot: StoreSnapshot, sentAtMs: number): void {
+    if (!this.isRunning) return;
+    if (sentAtMs - this.storeSyncedAtMs > this.world.config.leaseMs) this.storeReconnectedAtMs = this.monotonicMs;
+    this.receiveState(snapshot.revision, snapshot.state);
+    for (const stored of snapshot.reports) if (stored.report.id !== this.id) this.receiveReport(stored);
+    this.storeSyncedAtMs = Math.max(this.storeSyncedAtMs, sentAtMs);
   }
 
   step(): void {
-    if (!this.well || this.left) return;
-    this.#fenceUnknown();
+    if (!this.isRunning || this.left) return;
+    this.#fenceIfStateUnknown();
     let report: MemberReport | null = null;
     if (this.state !== null) {
-      this.#noteFacts();
+      this.#updateLocalState();
       const seen = this.#view();
-      this.lookout.look(seen);
+      this.peerProbe.update(seen);
       const view = this.world.mutation.view(seen, this);
-      const decisions = this.world.mutation.decisions(this.world.decide(view, this.mono), view, this);
+      const decisions = this.world.mutation.decisions(this.world.decide(view, this.monotonicMs), view, this);
       this.world.checks.decided(view, decisions);
       this.alarms = decisions.flatMap(({ action }) => (action.kind === 'alarm' ? [action.code] : []));
-      if (!this.#perform(decisions)) report = this.heard[this.id]!.report;
+      if (!this.#perform(decisions)) report = this.members[this.id]!.report;
     }
     this.#publish(report ?? this.#report());
   }
 
   /** Fences a primary without synchronous standbys if the agent has received no cluster state for a lease since it started. */
-  #fenceUnknown(): void {
-    const blind = this.state === null && this.mono - this.startedAtMs > this.world.config.leaseMs;
-    if (blind && this.postgres.leads && this.postgres.namesText === '') this.postgres.kill(true);
+  #fenceIfStateUnknown(): void {
+    const hasNoState = this.state === null && this.monotonicMs - this.startedAtMs > this.world.config.leaseMs;
+    if (hasNoState && this.postgres.isPrimary && this.postgres.namesText === '') this.postgres.kill(true);
   }
 
   /** Executes the first decision that is not already in progress. */
   #perform(decisions: readonly Decision[]): boolean {
-    return decisions.some(decision => decision.action.kind !== 'alarm' && this.hands.perform(decision));
+    return decisions.some(decision => decision.action.kind !== 'alarm' && this.executor.perform(decision));
   }
 
-  #noteFacts(): void {
+  #updateLocalState(): void {
     const { postgres, state } = this;
     const rule = state?.rule;
-    if (this.openLife !== postgres.life) this.open = null;
-    if (this.namesInForceSince !== null && this.openLife !== postgres.life) this.namesInForceSince = null;
-    this.openLife = postgres.life;
-    this.lives.look();
-    this.hands.notice();
-    if (postgres.followsAs !== this.#followsAs) this.cascade.sinceMs = this.mono;
+    if (this.openGeneration !== postgres.generation) this.open = null;
+    if (this.namesInForceSince !== null && this.openGeneration !== postgres.generation) this.namesInForceSince = null;
+    this.openGeneration = postgres.generation;
+    this.xidTracker.observe();
+    this.executor.afterObservation();
+    if (postgres.followsAs !== this.#followsAs) this.cascade.sinceMs = this.monotonicMs;
     this.#followsAs = postgres.followsAs;
     if (!rule) return;
-    if (postgres.leads) {
+    if (postgres.isPrimary) {
       for (const [id, connection] of postgres.connections)
         if (this.world.now - connection.repliedAtMs < 800 && parseStreamName(connection.applicationName)?.term === rule.term)
-          this.streamedAtMs[id] = this.mono;
+          this.streamedAtMs[id] = this.monotonicMs;
     } else if (postgres.receiver !== null) {
-      this.streamedAtMs[this.id] = this.mono;
+      this.streamedAtMs[this.id] = this.monotonicMs;
       if (parseStreamName(postgres.receiver.applicationName)?.term === rule.term)
-        this.lookout.heardAtMs = this.mono - (this.world.now - postgres.lastMessageAtMs);
+        this.peerProbe.lastMessageAtMs = this.monotonicMs - (this.world.now - postgres.lastMessageAtMs);
     }
   }
 
@@ -261,20 +261,20 @@ export class SimAgent {
         serverVersion: null,
         openTerm: this.open?.confirmed ? this.open.term : null,
         alarms: this.alarms,
-        sight: this.lookout.sight,
-        unansweredMs: this.mono - this.storeHeardAtMs,
+        sight: this.peerProbe.sight,
+        unansweredMs: this.monotonicMs - this.storeSyncedAtMs,
         ...(this.state?.paused ? { isPaused: true } : {}),
-        ...this.postgres.room,
-        ...this.lives.report,
+        ...this.postgres.diskReport,
+        ...this.xidTracker.report,
       },
       this,
     );
   }
 
-  #view(): View {
+  #view(): AgentView {
     const report = this.#report();
-    this.heard[this.id] = { report, heardAtMs: this.mono };
-    const local: LocalFacts = {
+    this.members[this.id] = { report, lastSeenAtMs: this.monotonicMs };
+    const local: LocalAgentState = {
       promisedTerm: this.promised,
       busy: this.operation !== null,
       repair: this.repair,
@@ -295,36 +295,36 @@ export class SimAgent {
       self: this.id,
       config: this.world.config,
       state: this.state!,
-      members: this.heard,
+      members: this.members,
       local,
-      storeHeardAtMs: this.storeHeardAtMs,
+      storeSyncedAtMs: this.storeSyncedAtMs,
       wallMs: this.wallMs,
     };
   }
 
   /** Publishes the report at every heartbeat, and immediately after a significant change. The response is a snapshot of the store. */
   #publish(report: MemberReport): void {
-    const key = keyOf(report);
-    if (key === this.#published && this.mono - this.#publishedAtMs < this.world.config.heartbeatMs) return;
+    const key = reportChangeKey(report);
+    if (key === this.#published && this.monotonicMs - this.#publishedAtMs < this.world.config.heartbeatMs) return;
     this.#published = key;
-    this.#publishedAtMs = this.mono;
-    const sentAtMs = this.mono;
-    const { life } = this;
+    this.#publishedAtMs = this.monotonicMs;
+    const sentAtMs = this.monotonicMs;
+    const { generation } = this;
     this.world.checks.published(this, report);
     this.world.store.request(
       this.id,
       () => this.world.store.put(report),
       snapshot => {
-        if (this.life !== life || !this.well) return;
+        if (this.generation !== generation || !this.isRunning) return;
         this.leaseSentAtMs = this.world.mutation.leaseSent(this, Math.max(this.leaseSentAtMs, sentAtMs));
-        this.#take(snapshot, sentAtMs);
+        this.#applySnapshot(snapshot, sentAtMs);
       },
     );
   }
 }
 
 /** Summarizes the parts of a report whose change is published immediately. */
-function keyOf(report: MemberReport): string {
+function reportChangeKey(report: MemberReport): string {
   const { server, sight } = report;
   const seen = sight ? `${sight.reached.join()}/${sight.lost.join()}` : '';
   const more =

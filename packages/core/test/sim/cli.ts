@@ -2,7 +2,7 @@
 
 import { describeFault } from './faults.ts';
 import { MUTATIONS } from './mutations.ts';
-import { runScenario, runSeed, shrink } from './run.ts';
+import { runScenario, runSeed, shrinkScenario } from './run.ts';
 
 const args = process.argv.slice(2);
 const option = (name: string): string | undefined => {
@@ -27,7 +27,7 @@ for (let seed = first; seed < first + count; seed++) {
   violations++;
   console.log(`seed ${seed}: ${outcome.violation.message}`);
   if (args.includes('--keep-going')) continue;
-  const scenario = shrink(seed, mutation);
+  const scenario = shrinkScenario(seed, mutation);
   console.log(scenario.faults.map(fault => `  ${describeFault(fault)}`).join('\n'));
   console.log(runScenario(scenario, mutation, true).lines.slice(-80).join('\n'));
   break;

@@ -1,6 +1,6 @@
 // The simulator's virtual clock and event queue.
 
-interface Event {
+interface ScheduledEvent {
   readonly atMs: number;
   readonly order: number;
   readonly run: () => void;
@@ -8,7 +8,7 @@ interface Event {
 
 /** A min-heap of events by virtual time. Events with the same time run in the order in which they were scheduled. */
 export class EventQueue {
-  readonly #heap: Event[] = [];
+  readonly #heap: ScheduledEvent[] = [];
   #order = 0;
   nowMs = 0;
 
@@ -19,7 +19,7 @@ export class EventQueue {
     heap.push(event);
     while (i > 0) {
       const parent = (i - 1) >> 1;
-      if (!before(event, heap[parent]!)) break;
+      if (!isEarlier(event, heap[parent]!)) break;
       heap[i] = heap[parent]!;
       i = parent;
     }
@@ -39,20 +39,20 @@ export class EventQueue {
       return false;
     }
     const last = heap.pop()!;
-    if (heap.length > 0) this.#sink(last);
+    if (heap.length > 0) this.#siftDown(last);
     this.nowMs = first.atMs;
     first.run();
     return true;
   }
 
-  #sink(event: Event): void {
+  #siftDown(event: ScheduledEvent): void {
     const heap = this.#heap;
     let i = 0;
     for (;;) {
       let child = 2 * i + 1;
       if (child >= heap.length) break;
-      if (child + 1 < heap.length && before(heap[child + 1]!, heap[child]!)) child++;
-      if (!before(heap[child]!, event)) break;
+      if (child + 1 < heap.length && isEarlier(heap[child + 1]!, heap[child]!)) child++;
+      if (!isEarlier(heap[child]!, event)) break;
       heap[i] = heap[child]!;
       i = child;
     }
@@ -60,6 +60,6 @@ export class EventQueue {
   }
 }
 
-function before(a: Event, b: Event): boolean {
+function isEarlier(a: ScheduledEvent, b: ScheduledEvent): boolean {
   return a.atMs < b.atMs || (a.atMs === b.atMs && a.order < b.order);
 }

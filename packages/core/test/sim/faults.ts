@@ -1,8 +1,8 @@
 // Generates random fault schedules and injects them: crashes, frozen processes, disk and network faults, clock jumps and operator commands.
 
-import { STORE } from './network.ts';
-import type { Random } from './random.ts';
-import type { World } from './world.ts';
+import { STORE_NODE } from './network.ts';
+import type { SeededRandom } from './random.ts';
+import type { SimWorld } from './world.ts';
 
 const KINDS = [
   'crash-postgres',
@@ -38,7 +38,7 @@ const KINDS = [
 export type FaultKind = (typeof KINDS)[number];
 
 /** The state change that sets off an armed fault. Random timing would rarely hit the moment right after such a change. */
-export type Occasion = 'election' | 'cohort' | 'established' | null;
+export type FaultTrigger = 'election' | 'cohort' | 'established' | null;
 
 /** One fault and its duration. Its targets are chosen up front, so that removing one fault from a schedule does not change the others. */
 export interface Fault {
@@ -49,11 +49,11 @@ export interface Fault {
   readonly other: number;
   readonly forMs: number;
   /** If set, the fault is armed at `atMs` and injected `delayMs` after this trigger. */
-  readonly occasion?: Occasion;
+  readonly trigger?: FaultTrigger;
   readonly delayMs?: number;
 }
 
-const BREAKS: readonly FaultKind[] = [
+const PRIMARY_FAULTS: readonly FaultKind[] = [
   'crash-postgres',
   'crash-both',
   'crash-host',
@@ -63,7 +63,7 @@ const BREAKS: readonly FaultKind[] = [
   'cut-store',
   'crash-agent',
 ];
-const HINDERS: readonly FaultKind[] = [
+const LAG_FAULTS: readonly FaultKind[] = [
   'cut-pair',
   'cut-pair',
   'disk-slow',
@@ -74,12 +74,12 @@ const HINDERS: readonly FaultKind[] = [
   'cut-members',
 ];
 
-export function drawFaults(random: Random, members: number, forMs: number): readonly Fault[] {
-  const draw = random.pick([drawScattered, drawScattered, drawBurst, drawChain, drawArmed]);
+export function generateFaults(random: SeededRandom, members: number, forMs: number): readonly Fault[] {
+  const draw = random.pick([generateScattered, generateScattered, generateBurst, generateChain, generateArmed]);
   return draw(random, members, forMs).toSorted((a, b) => a.atMs - b.atMs);
 }
 
-const draw = (random: Random, members: number, kinds: readonly FaultKind[], atMs: number): Fault => ({
+const draw = (random: SeededRandom, members: number, kinds: readonly FaultKind[], atMs: number): Fault => ({
   atMs,
   kind: random.pick(kinds),
   target: random.chance(0.5) ? 'primary' : random.int(0, members - 1),
@@ -87,41 +87,41 @@ const draw = (random: Random, members: number, kinds: readonly FaultKind[], atMs
   forMs: random.chance(0.3) ? random.between(20, 400) : random.between(400, 6000),
 });
 
-function drawScattered(random: Random, members: number, forMs: number): readonly Fault[] {
+function generateScattered(random: SeededRandom, members: number, forMs: number): readonly Fault[] {
   return Array.from({ length: random.int(1, 8) }, () => draw(random, members, KINDS, random.between(0, forMs)));
 }
 
-function drawBurst(random: Random, members: number, forMs: number): readonly Fault[] {
+function generateBurst(random: SeededRandom, members: number, forMs: number): readonly Fault[] {
   const startMs = random.between(0, forMs - 2500);
   return Array.from({ length: random.int(2, 8) }, () => draw(random, members, KINDS, startMs + random.between(0, 2500)));
 }
 
 /** Makes a replica lag, then fails several primaries in a row. */
-function drawChain(random: Random, members: number, forMs: number): readonly Fault[] {
+function generateChain(random: SeededRandom, members: number, forMs: number): readonly Fault[] {
   let atMs = random.between(0, forMs / 2);
-  const hinder = {
-    ...draw(random, members, HINDERS, atMs),
+  const lagFault = {
+    ...draw(random, members, LAG_FAULTS, atMs),
     target: random.int(1, members - 1),
     other: 0,
     forMs: random.between(500, 4000),
   };
-  const faults: Fault[] = [hinder];
+  const faults: Fault[] = [lagFault];
   for (let i = random.int(1, 3); i > 0; i--) {
     atMs += random.between(30, 1800);
-    faults.push({ ...draw(random, members, random.chance(0.2) ? ['clock-jump'] : BREAKS, atMs), target: 'primary' });
+    faults.push({ ...draw(random, members, random.chance(0.2) ? ['clock-jump'] : PRIMARY_FAULTS, atMs), target: 'primary' });
   }
   return faults;
 }
 
 /** Adds faults that follow right after an election or a cohort change. */
-function drawArmed(random: Random, members: number, forMs: number): readonly Fault[] {
-  const [first, ...rest] = drawChain(random, members, forMs);
+function generateArmed(random: SeededRandom, members: number, forMs: number): readonly Fault[] {
+  const [first, ...rest] = generateChain(random, members, forMs);
   const armed = Array.from(
     { length: random.int(1, 2) },
     (): Fault => ({
-      ...draw(random, members, BREAKS, first!.atMs + random.between(0, 300)),
+      ...draw(random, members, PRIMARY_FAULTS, first!.atMs + random.between(0, 300)),
       target: random.chance(0.8) ? 'primary' : random.int(0, members - 1),
-      occasion: random.pick(['election', 'cohort', 'cohort', 'established']),
+      trigger: random.pick(['election', 'cohort', 'cohort', 'established']),
       delayMs: random.between(0, random.pick([30, 300])),
     }),
   );
@@ -130,41 +130,41 @@ function drawArmed(random: Random, members: number, forMs: number): readonly Fau
 
 export function describeFault(fault: Fault): string {
   const target = fault.target === 'primary' ? 'the primary' : `n${fault.target + 1}`;
-  const when = fault.occasion ? ` ${fault.delayMs?.toFixed(0)} ms after the next ${fault.occasion}` : '';
+  const when = fault.trigger ? ` ${fault.delayMs?.toFixed(0)} ms after the next ${fault.trigger}` : '';
   return `${fault.atMs.toFixed(0)} ms: ${fault.kind} of ${target} (n${fault.other + 1}) for ${fault.forMs.toFixed(0)} ms${when}`;
 }
 
-export function planFaults(world: World, faults: readonly Fault[], startMs: number): void {
+export function scheduleFaults(world: SimWorld, faults: readonly Fault[], startMs: number): void {
   for (const fault of faults)
     world.events.at(startMs + fault.atMs, () => {
-      if (fault.occasion)
-        world.armed.push({ on: fault.occasion, strike: () => world.events.after(fault.delayMs ?? 0, () => strike(world, fault)) });
-      else strike(world, fault);
+      if (fault.trigger)
+        world.armed.push({ on: fault.trigger, inject: () => world.events.after(fault.delayMs ?? 0, () => injectFault(world, fault)) });
+      else injectFault(world, fault);
     });
 }
 
 /** Injects one fault now, and schedules its end. */
-export function strike(world: World, fault: Fault): void {
+export function injectFault(world: SimWorld, fault: Fault): void {
   if (world.healed) return;
   const ids = [...world.agents.keys()];
   const id = fault.target === 'primary' ? (world.store.state.rule?.primary ?? ids[0]!) : ids[fault.target % ids.length]!;
   const other = ids[fault.other % ids.length]!;
-  const isWide = fault.kind === 'store-down' || fault.kind === 'network-slow' || fault.kind === 'cut-all' || fault.kind === 'cut-members';
-  const nodes = isWide ? [STORE, ...ids] : [id, other];
+  const affectsAllNodes = fault.kind === 'store-down' || fault.kind === 'network-slow' || fault.kind === 'cut-all' || fault.kind === 'cut-members';
+  const nodes = affectsAllNodes ? [STORE_NODE, ...ids] : [id, other];
   world.disturb(nodes);
-  const mend = apply(world, fault.kind, id, other, fault);
+  const undo = applyFault(world, fault.kind, id, other, fault);
   world.trace('fault', `${fault.kind} of ${id} for ${fault.forMs.toFixed(0)} ms`);
-  if (mend)
+  if (undo)
     world.events.after(fault.forMs, () => {
       if (world.healed) return;
       world.disturb(nodes);
-      mend();
+      undo();
     });
 }
 
-type Mend = (() => void) | null;
+type UndoFault = (() => void) | null;
 
-function apply(world: World, kind: FaultKind, id: string, other: string, fault: Fault): Mend {
+function applyFault(world: SimWorld, kind: FaultKind, id: string, other: string, fault: Fault): UndoFault {
   const agent = world.agents.get(id)!;
   const { postgres } = agent;
   switch (kind) {
@@ -196,7 +196,7 @@ function apply(world: World, kind: FaultKind, id: string, other: string, fault: 
     case 'disk-frozen':
     case 'disk-full':
       postgres.setDisk(kind === 'disk-slow' ? 'slow' : kind === 'disk-full' ? 'full' : 'frozen');
-      return () => postgres.setDisk('well');
+      return () => postgres.setDisk('healthy');
     case 'clock-jump':
       agent.wallJumpMs += fault.forMs % 2 < 1 ? 3_600_000 : -3_600_000;
       return null;
@@ -209,7 +209,7 @@ function apply(world: World, kind: FaultKind, id: string, other: string, fault: 
     case 'isolate':
     case 'store-down':
     case 'network-slow':
-      return disturbNetwork(world, kind, id, other, fault);
+      return applyNetworkFault(world, kind, id, other, fault);
     case 'pause':
     case 'switchover':
     case 'failover':
@@ -217,23 +217,23 @@ function apply(world: World, kind: FaultKind, id: string, other: string, fault: 
     case 'nofailover':
     case 'leave':
     case 'acks':
-      return command(world, kind, id, other, fault);
+      return applyOperatorCommand(world, kind, id, other, fault);
     default:
       return kind satisfies never;
   }
 }
 
-function thaw(world: World, id: string): void {
+function thaw(world: SimWorld, id: string): void {
   world.servers.get(id)!.frozen = false;
-  world.poke(id);
+  world.scheduleStep(id);
 }
 
-function thawAgent(world: World, id: string): void {
+function thawAgent(world: SimWorld, id: string): void {
   const agent = world.agents.get(id)!;
   if (!agent.frozen) return;
   agent.frozen = false;
   agent.thawedAtMs = world.now;
-  agent.poke();
+  agent.scheduleStep();
 }
 
 type NetworkFault =
@@ -247,10 +247,10 @@ type NetworkFault =
   | 'store-down'
   | 'network-slow';
 
-function disturbNetwork(world: World, kind: NetworkFault, id: string, other: string, fault: Fault): Mend {
+function applyNetworkFault(world: SimWorld, kind: NetworkFault, id: string, other: string, fault: Fault): UndoFault {
   const { network, store } = world;
   const members = [...world.agents.keys()];
-  const cut = (pairs: readonly (readonly [string, string])[]): Mend => {
+  const cut = (pairs: readonly (readonly [string, string])[]): UndoFault => {
     for (const [from, to] of pairs) network.cut(from, to);
     return () => {
       for (const [from, to] of pairs) network.heal(from, to);
@@ -273,9 +273,9 @@ function disturbNetwork(world: World, kind: NetworkFault, id: string, other: str
         network.slowMs = 0;
       };
     case 'cut-store':
-      return cut(bothWays(id, STORE));
+      return cut(bothWays(id, STORE_NODE));
     case 'cut-store-one-way':
-      return cut(oneWay(id, STORE));
+      return cut(oneWay(id, STORE_NODE));
     case 'cut-pair':
       return cut(bothWays(id, other));
     case 'cut-pair-one-way':
@@ -287,7 +287,7 @@ function disturbNetwork(world: World, kind: NetworkFault, id: string, other: str
     case 'cut-all':
       return cut(members.flatMap(a => members.filter(b => a < b).flatMap(b => bothWays(a, b))));
     case 'isolate':
-      return cut([STORE, ...world.agents.keys()].filter(node => node !== id).flatMap(node => bothWays(id, node)));
+      return cut([STORE_NODE, ...world.agents.keys()].filter(node => node !== id).flatMap(node => bothWays(id, node)));
     default:
       return kind satisfies never;
   }
@@ -296,7 +296,7 @@ function disturbNetwork(world: World, kind: NetworkFault, id: string, other: str
 type Command = 'pause' | 'switchover' | 'failover' | 'accept-loss' | 'nofailover' | 'leave' | 'acks';
 
 /** Applies an operator command, whether or not it makes sense at this point. */
-function command(world: World, kind: Command, id: string, other: string, fault: Fault): Mend {
+function applyOperatorCommand(world: SimWorld, kind: Command, id: string, other: string, fault: Fault): UndoFault {
   const { store } = world;
   const { rule, durability } = store.state;
   if (rule === null) return null;
@@ -314,8 +314,8 @@ function command(world: World, kind: Command, id: string, other: string, fault: 
       return null;
     case 'accept-loss':
       // An operator accepts data loss only when there is no primary.
-      if (world.leader !== null) return null;
-      world.accepted = true;
+      if (world.activePrimary !== null) return null;
+      world.isLossAccepted = true;
       store.change(state => ({ ...state, intent: { ...intent, kind: 'failover', acceptDataLoss: true } }));
       return null;
     case 'nofailover':
@@ -335,28 +335,28 @@ function command(world: World, kind: Command, id: string, other: string, fault: 
 }
 
 function withSpec(
-  state: World['store']['state'],
+  state: SimWorld['store']['state'],
   id: string,
-  change: Partial<World['store']['state']['members'][string]>,
-): World['store']['state'] {
+  change: Partial<SimWorld['store']['state']['members'][string]>,
+): SimWorld['store']['state'] {
   const spec = state.members[id];
   return spec ? { ...state, members: { ...state.members, [id]: { ...spec, ...change } } } : state;
 }
 
-function resume(world: World): void {
+function resume(world: SimWorld): void {
   world.store.change(state => ({ ...state, paused: null }));
 }
 
 /** Ends all faults. From here on, the cluster must converge to a healthy state. */
-export function healAll(world: World): void {
+export function healAllFaults(world: SimWorld): void {
   world.trace('fault', 'everything is mended');
   world.healed = true;
-  world.disturb([STORE, ...world.agents.keys()]);
+  world.disturb([STORE_NODE, ...world.agents.keys()]);
   world.armed = [];
   world.network.healAll();
   world.store.available = true;
   for (const agent of world.agents.values()) {
-    agent.postgres.setDisk('well');
+    agent.postgres.setDisk('healthy');
     thaw(world, agent.id);
     thawAgent(world, agent.id);
     agent.start();

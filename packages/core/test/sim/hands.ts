@@ -1,22 +1,22 @@
 // Executes the actions that `decide` returns against the simulated server and store.
 
-import type { ClusterState, MemberId, Operation } from '../../src/cluster/index.ts';
-import { type Action, covers, type Decision, parseSynchronousNames } from '../../src/failover/index.ts';
+import type { ClusterState, MemberId, MemberOperation } from '../../src/cluster/index.ts';
+import { type AgentAction, coversAckSet, type Decision, parseSynchronousNames } from '../../src/failover/index.ts';
 import type { SimAgent } from './agent.ts';
-import { readNames } from './postgres.ts';
-import { endOf } from './wal.ts';
+import { parseStandbyNames } from './postgres.ts';
+import { walEndLsn } from './wal.ts';
 
 const CAS_TIMEOUT_MS = 1500;
 
 /** Executes an agent's actions. Each action takes virtual time, can fail, and can be interrupted. */
-export class Hands {
+export class SimActionExecutor {
   readonly #agent: SimAgent;
   #swapping = false;
   /** The expected revision of a compare-and-swap with an unknown outcome. It may still succeed while this is the newest revision. */
-  #unsettled: number | null = null;
+  #unresolvedRevision: number | null = null;
   #promising = 0;
   #starting = false;
-  #namesAsked: string | null = null;
+  #requestedNames: string | null = null;
   #token = 0;
 
   constructor(agent: SimAgent) {
@@ -26,50 +26,50 @@ export class Hands {
   reset(): void {
     this.#swapping = false;
     // The previous agent process may have left a compare-and-swap in flight. It must be invalidated before any action relies on the state.
-    this.#unsettled = 0;
+    this.#unresolvedRevision = 0;
     this.#promising = 0;
     this.#starting = false;
-    this.#namesAsked = null;
+    this.#requestedNames = null;
     this.#token++;
   }
 
   /** Called when the agent process exits. The operation that it was running stops. */
-  cutOff(): void {
+  abort(): void {
     this.#token++;
     this.#agent.operation = null;
   }
 
-  heardRevision(revision: number): void {
-    if (this.#unsettled === 0) this.#unsettled = revision;
-    else if (this.#unsettled !== null && revision > this.#unsettled) this.#unsettled = null;
+  onRevision(revision: number): void {
+    if (this.#unresolvedRevision === 0) this.#unresolvedRevision = revision;
+    else if (this.#unresolvedRevision !== null && revision > this.#unresolvedRevision) this.#unresolvedRevision = null;
   }
 
   /** Called after each observation, to record the outcome of the last start and whether new synchronous names are in force. */
-  notice(): void {
+  afterObservation(): void {
     const agent = this.#agent;
     const { postgres } = agent;
     if (this.#starting && postgres.process === 'up') {
       this.#starting = false;
-      agent.repair = { attempts: 0, lastAtMs: agent.mono, fault: 'unknown' };
+      agent.repair = { attempts: 0, lastAtMs: agent.monotonicMs, fault: 'unknown' };
     } else if (this.#starting && postgres.process === 'down') {
       this.#starting = false;
-      this.#failed();
+      this.#recordRepairFailure();
     }
     const names = postgres.namesText;
     if (
-      this.#namesAsked === names &&
-      postgres.leads &&
+      this.#requestedNames === names &&
+      postgres.isPrimary &&
       !postgres.frozen &&
       postgres.namesInForce() &&
       agent.namesInForceSince?.names !== names
     )
-      agent.namesInForceSince = { names, lsn: endOf(postgres.wal) };
+      agent.namesInForceSince = { names, lsn: walEndLsn(postgres.wal) };
   }
 
   /** Returns true if the action was completed or started, and false if it is already in progress. */
   perform({ action, reason }: Decision): boolean {
     const agent = this.#agent;
-    if (action.kind === 'change-store') return this.#swap(action.next, reason);
+    if (action.kind === 'change-store') return this.#compareAndSwap(action.next, reason);
     if (action.kind === 'promise') return this.#promise(action.term);
     if (action.kind === 'fence') {
       agent.world.trace(agent.id, `fence: ${reason}`);
@@ -81,14 +81,14 @@ export class Hands {
       return true;
     }
     if (agent.operation !== null) return false;
-    if (action.kind === 'set-synchronous-names' && (this.#swapping || this.#unsettled !== null) && agent.world.mutation.settlesFirst) {
+    if (action.kind === 'set-synchronous-names' && (this.#swapping || this.#unresolvedRevision !== null) && agent.world.mutation.resolvesSwapFirst) {
       if (!this.#swapping) this.#send(agent.state!);
       return true;
     }
     if (
       action.kind === 'set-synchronous-names' &&
       action.synchronousNames === agent.postgres.namesText &&
-      this.#namesAsked === action.synchronousNames
+      this.#requestedNames === action.synchronousNames
     )
       return false;
     agent.world.trace(agent.id, `${action.kind}: ${reason}`);
@@ -96,25 +96,25 @@ export class Hands {
     return true;
   }
 
-  #begin(action: Exclude<Action, { kind: 'change-store' | 'promise' | 'fence' }>): void {
+  #begin(action: Exclude<AgentAction, { kind: 'change-store' | 'promise' | 'fence' }>): void {
     const agent = this.#agent;
     const { postgres, world } = agent;
     switch (action.kind) {
       case 'initdb':
-        return this.#operate({ kind: 'initdb' }, 300, () => postgres.initialise(`sys-${agent.id}`));
+        return this.#runOperation({ kind: 'initdb' }, 300, () => postgres.initialise(`sys-${agent.id}`));
       case 'start-isolated':
         this.#starting = true;
-        agent.lives.starts('replica');
+        agent.xidTracker.onStart('replica');
         return postgres.start('replica', world.random.between(30, 400));
       case 'start-primary':
         this.#chooseNames(action.term, action.synchronousNames);
         this.#starting = true;
-        agent.lives.starts('primary');
+        agent.xidTracker.onStart('primary');
         return postgres.start('primary', world.random.between(30, postgres.crashed ? 2000 : 200));
       case 'isolate':
-        return this.#operate({ kind: 'reconfiguring' }, world.random.between(5, 40), () => this.#isolate());
+        return this.#runOperation({ kind: 'reconfiguring' }, world.random.between(5, 40), () => this.#isolate());
       case 'follow':
-        return this.#operate({ kind: 'reconfiguring' }, world.random.between(5, 30), () => {
+        return this.#runOperation({ kind: 'reconfiguring' }, world.random.between(5, 30), () => {
           if (postgres.process !== 'up' || postgres.role !== 'replica') return;
           postgres.upstream = action.from;
           postgres.followsAs = action.applicationName;
@@ -122,36 +122,36 @@ export class Hands {
       case 'promote':
         return this.#promote(action.timeline, action.synchronousNames);
       case 'set-synchronous-names':
-        this.#namesAsked = action.synchronousNames;
+        this.#requestedNames = action.synchronousNames;
         agent.namesInForceSince = null;
         return postgres.setNames(action.synchronousNames);
       case 'begin-confirm':
-        if (!postgres.leads || postgres.frozen) return;
-        agent.open = { term: action.term, barrierLsn: endOf(postgres.wal), confirmed: false, atWallMs: agent.wallMs };
+        if (!postgres.isPrimary || postgres.frozen) return;
+        agent.open = { term: action.term, barrierLsn: walEndLsn(postgres.wal), confirmed: false, atWallMs: agent.wallMs };
         agent.openIndex = postgres.wal.length;
-        agent.lives.opens();
-        return agent.poke();
+        agent.xidTracker.onOpen();
+        return agent.scheduleStep();
       case 'confirm':
         if (agent.open === null) return;
         agent.open = { ...agent.open, confirmed: true };
         world.checks.confirmed(agent);
-        return agent.poke();
+        return agent.scheduleStep();
       case 'shutdown':
-        postgres.shutdown(action.deadlineMs);
-        return this.#until(
+        postgres.shutdown(action.timeoutMs);
+        return this.#runUntil(
           { kind: 'stopping' },
           () => postgres.process === 'down',
-          action.deadlineMs + 500,
+          action.timeoutMs + 500,
           () => postgres.kill(true),
         );
       case 'rejoin':
         return this.#rejoin(action.primary);
       case 'clone':
-        if (action.lineage !== undefined) agent.world.checks.setsWalAside(agent);
+        if (action.lineage !== undefined) agent.world.checks.savesDivergedWal(agent);
         return this.#clone(action.from);
       case 'slots':
         agent.slots = action.ensure;
-        return agent.poke();
+        return agent.scheduleStep();
       case 'leave':
         postgres.shutdown(500);
         agent.left = true;
@@ -173,11 +173,11 @@ export class Hands {
   #chooseNames(term: number, synchronous: string): void {
     const { postgres, state } = this.#agent;
     const configured = parseSynchronousNames(postgres.namesText, term);
-    if (configured === null || !state?.rule || !covers(state.rule, configured)) postgres.namesText = synchronous;
+    if (configured === null || !state?.rule || !coversAckSet(state.rule, configured)) postgres.namesText = synchronous;
   }
 
   /** Runs a long operation, and calls `then` at its end unless it was interrupted. */
-  #operate(operation: Operation, durationMs: number, then: () => void): void {
+  #runOperation(operation: MemberOperation, durationMs: number, then: () => void): void {
     const agent = this.#agent;
     agent.operation = operation;
     const token = ++this.#token;
@@ -189,29 +189,29 @@ export class Hands {
       }
       agent.operation = null;
       then();
-      agent.poke();
+      agent.scheduleStep();
     };
     agent.world.events.after(durationMs, finish);
   }
 
-  #until(operation: Operation, done: () => boolean, deadlineMs: number, late: () => void): void {
+  #runUntil(operation: MemberOperation, done: () => boolean, timeoutMs: number, onTimeout: () => void): void {
     const agent = this.#agent;
     agent.operation = operation;
     const token = ++this.#token;
-    const untilMs = agent.world.now + deadlineMs;
-    const look = (): void => {
+    const untilMs = agent.world.now + timeoutMs;
+    const poll = (): void => {
       if (this.#token !== token) return;
       if (agent.frozen || (!done() && agent.world.now < untilMs)) {
-        agent.world.events.after(15, look);
+        agent.world.events.after(15, poll);
         return;
       }
-      if (!done()) late();
-      else if (operation.kind === 'promoting' && agent.postgres.leads) agent.lives.promoted(agent.world.mutation);
+      if (!done()) onTimeout();
+      else if (operation.kind === 'promoting' && agent.postgres.isPrimary) agent.xidTracker.onPromoted(agent.world.mutation);
       agent.operation = null;
       agent.promotionNote = false;
-      agent.poke();
+      agent.scheduleStep();
     };
-    look();
+    poll();
   }
 
   #isolate(): void {
@@ -225,28 +225,28 @@ export class Hands {
   #promote(timeline: number, names: string): void {
     const agent = this.#agent;
     const { postgres, world } = agent;
-    const { life } = postgres;
+    const { generation } = postgres;
     agent.promotionNote = true;
     if (world.mutation.namesBeforePromotion) postgres.setNames(names);
     else {
       postgres.namesText = '';
-      postgres.waitsFor = readNames('');
+      postgres.commitQuorum = parseStandbyNames('');
       world.events.after(800, () => postgres.setNames(names));
     }
-    world.events.after(world.random.between(20, 200), () => postgres.life === life && postgres.promote(timeline));
-    this.#until(
+    world.events.after(world.random.between(20, 200), () => postgres.generation === generation && postgres.promote(timeline));
+    this.#runUntil(
       { kind: 'promoting' },
-      () => postgres.leads || postgres.process === 'down',
+      () => postgres.isPrimary || postgres.process === 'down',
       5000,
       () => postgres.kill(true),
     );
   }
 
-  #swap(next: ClusterState, reason: string): boolean {
+  #compareAndSwap(next: ClusterState, reason: string): boolean {
     const agent = this.#agent;
     if (this.#swapping) return false;
     agent.world.trace(agent.id, `store: ${reason}`);
-    this.#send(this.#unsettled === null ? next : agent.state!);
+    this.#send(this.#unresolvedRevision === null ? next : agent.state!);
     return true;
   }
 
@@ -254,26 +254,26 @@ export class Hands {
   #send(next: ClusterState): void {
     const agent = this.#agent;
     const expected = agent.revision;
-    const { life } = agent;
+    const { generation } = agent;
     let settled = false;
     this.#swapping = true;
     agent.world.store.request(
       agent.id,
       () => agent.world.store.compareAndSwap(agent.id, expected, next),
-      answer => {
-        if (agent.life !== life || !agent.well || settled) return;
+      response => {
+        if (agent.generation !== generation || !agent.isRunning || settled) return;
         settled = true;
         this.#swapping = false;
-        agent.hearState(answer.revision, answer.state);
-        agent.poke();
+        agent.receiveState(response.revision, response.state);
+        agent.scheduleStep();
       },
     );
     agent.world.events.after(CAS_TIMEOUT_MS, () => {
-      if (settled || agent.life !== life) return;
+      if (settled || agent.generation !== generation) return;
       settled = true;
       this.#swapping = false;
-      if (agent.revision <= expected) this.#unsettled = expected;
-      if (this.#unsettled !== null && agent.well) this.#send(agent.state!);
+      if (agent.revision <= expected) this.#unresolvedRevision = expected;
+      if (this.#unresolvedRevision !== null && agent.isRunning) this.#send(agent.state!);
     });
   }
 
@@ -282,69 +282,69 @@ export class Hands {
     if (this.#promising >= term) return false;
     this.#promising = term;
     agent.world.trace(agent.id, `promise ${term}`);
-    const { life } = agent;
+    const { generation } = agent;
     const { random, events, mutation } = agent.world;
     const synced = (): void => {
-      if (agent.life !== life) return;
+      if (agent.generation !== generation) return;
       if (agent.frozen || agent.postgres.disk === 'frozen') {
         events.after(100, synced);
         return;
       }
       agent.durablePromise = Math.max(agent.durablePromise, term);
       agent.promised = Math.max(agent.promised, term);
-      agent.poke();
+      agent.scheduleStep();
     };
     if (mutation.syncsPromise) events.after(agent.postgres.disk === 'slow' ? 150 : random.between(0.5, 8), synced);
     else {
       agent.promised = term;
       events.after(10_000, synced);
-      agent.poke();
+      agent.scheduleStep();
     }
     return true;
   }
 
-  #failed(): void {
+  #recordRepairFailure(): void {
     const agent = this.#agent;
-    agent.repair = { attempts: agent.repair.attempts + 1, lastAtMs: agent.mono, fault: 'unknown' };
+    agent.repair = { attempts: agent.repair.attempts + 1, lastAtMs: agent.monotonicMs, fault: 'unknown' };
   }
 
   #source(primary: MemberId): SimAgent['postgres'] | null {
     const { world, id } = this.#agent;
     const source = world.servers.get(primary);
-    return source?.alive && source.leads && world.network.bothWays(id, primary) ? source : null;
+    return source?.alive && source.isPrimary && world.network.isConnected(id, primary) ? source : null;
   }
 
   /** A running replica can be cloned, too. */
   #copySource(from: MemberId): SimAgent['postgres'] | null {
     const { world, id } = this.#agent;
     const source = world.servers.get(from);
-    return source?.alive && source.data === 'whole' && world.network.bothWays(id, from) ? source : null;
+    return source?.alive && source.data === 'whole' && world.network.isConnected(id, from) ? source : null;
   }
 
   #rejoin(primary: MemberId): void {
     const agent = this.#agent;
     const { postgres, world } = agent;
-    if (this.#source(primary) === null) return this.#failed();
-    world.checks.destroys(agent, primary);
+    if (this.#source(primary) === null) return this.#recordRepairFailure();
+    world.checks.discardsData(agent, primary);
     postgres.kill(false);
     postgres.data = 'partial';
-    this.#operate({ kind: 'rewinding' }, world.random.between(200, 1200), () => {
-      const walMissing = world.random.chance(world.rewindFailure);
-      if (walMissing || !this.#copy(this.#source(primary))) this.#failed();
-      else agent.repair = { attempts: 0, lastAtMs: agent.mono, fault: 'unknown' };
+    this.#runOperation({ kind: 'rewinding' }, world.random.between(200, 1200), () => {
+      const walMissing = world.random.chance(world.rewindFailureRate);
+      if (walMissing || !this.#copy(this.#source(primary))) this.#recordRepairFailure();
+      else agent.repair = { attempts: 0, lastAtMs: agent.monotonicMs, fault: 'unknown' };
     });
   }
 
   #clone(from: MemberId): void {
     const agent = this.#agent;
     const { postgres, world } = agent;
-    if (this.#copySource(from) === null) return this.#failed();
+    if (this.#copySource(from) === null) return this.#recordRepairFailure();
     if (postgres.data === 'none') postgres.data = 'partial';
-    else if (postgres.data === 'whole') world.checks.destroys(agent, from);
-    this.#operate({ kind: 'cloning', bytesDone: 0, bytesTotal: null }, world.random.between(300, 2500), () => {
+    else if (postgres.data === 'whole') world.checks.discardsData(agent, from);
+    this.#runOperation({ kind: 'cloning', bytesDone: 0, bytesTotal: null }, world.random.between(300, 2500), () => {
       if (postgres.data === 'whole') postgres.kill(false);
-      if (!this.#copy(this.#copySource(from))) this.#failed();
-      else agent.repair = { attempts: 0, lastAtMs: agent.mono, fault: 'unknown' };
+      if (!this.#copy(this.#copySource(from))) this.#recordRepairFailure();
+      else agent.repair = { attempts: 0, lastAtMs: agent.monotonicMs, fault: 'unknown' };
     });
     if (postgres.data === 'partial' && !world.mutation.hidesHalfClones) world.mutation.halfClone(postgres, world.servers.get(from)!);
   }

@@ -1,61 +1,61 @@
 // The simulated counterpart of the agent's peer probes.
 
-import type { MemberId, Sight } from '../../src/cluster/index.ts';
-import { type Attempts, lookoutFor, lookoutTimes, noteAttempt, sightOf, type View } from '../../src/failover/index.ts';
+import type { MemberId, PeerReachability } from '../../src/cluster/index.ts';
+import { type PeerProbeHistory, selectPeersToProbe, computePeerProbeTimings, recordPeerProbe, summarizeReachability, type AgentView } from '../../src/failover/index.ts';
 import type { SimAgent } from './agent.ts';
 
 /** Finds out which members an agent can reach, by repeated connection attempts with a timeout. */
-export class SimLookout {
+export class SimPeerProbe {
   readonly #agent: SimAgent;
-  #attempts = new Map<MemberId, Attempts>();
-  #isLooking = false;
-  #triedAtMs = Number.NEGATIVE_INFINITY;
-  heardAtMs = 0;
+  #probes = new Map<MemberId, PeerProbeHistory>();
+  #isProbing = false;
+  #probedAtMs = Number.NEGATIVE_INFINITY;
+  lastMessageAtMs = 0;
 
   constructor(agent: SimAgent) {
     this.#agent = agent;
   }
 
   reset(): void {
-    this.#attempts = new Map();
-    this.#isLooking = false;
-    this.heardAtMs = this.#agent.mono;
+    this.#probes = new Map();
+    this.#isProbing = false;
+    this.lastMessageAtMs = this.#agent.monotonicMs;
   }
 
   get silentMs(): number {
-    const { mono, seen } = this.#agent;
-    return mono - Math.max(this.heardAtMs, seen.ruleAtMs);
+    const { monotonicMs, seen } = this.#agent;
+    return monotonicMs - Math.max(this.lastMessageAtMs, seen.ruleAtMs);
   }
 
-  get sight(): Sight | null {
-    return this.#isLooking ? sightOf(this.silentMs, this.#attempts) : null;
+  get sight(): PeerReachability | null {
+    return this.#isProbing ? summarizeReachability(this.silentMs, this.#probes) : null;
   }
 
-  look(view: View): void {
-    const { world, mono } = this.#agent;
-    const others = lookoutFor(view, this.silentMs, mono);
-    this.#isLooking = others.length > 0;
-    if (!this.#isLooking) this.#attempts = new Map();
-    const { intervalMs } = lookoutTimes(world.config);
-    if (!this.#isLooking || mono - this.#triedAtMs < intervalMs) return;
-    this.#triedAtMs = mono;
-    for (const other of others) this.#try(other);
+  update(view: AgentView): void {
+    const { world, monotonicMs } = this.#agent;
+    const others = selectPeersToProbe(view, this.silentMs, monotonicMs);
+    this.#isProbing = others.length > 0;
+    if (!this.#isProbing) this.#probes = new Map();
+    const { intervalMs } = computePeerProbeTimings(world.config);
+    if (!this.#isProbing || monotonicMs - this.#probedAtMs < intervalMs) return;
+    this.#probedAtMs = monotonicMs;
+    for (const other of others) this.#probe(other);
   }
 
-  #try(other: MemberId): void {
+  #probe(other: MemberId): void {
     const agent = this.#agent;
-    const { world, life } = agent;
-    const passes = (): boolean => world.network.bothWays(agent.id, other);
+    const { world, generation } = agent;
+    const passes = (): boolean => world.network.isConnected(agent.id, other);
     const tookMs = world.random.between(0.3, 3) + 2 * world.network.slowMs;
-    const { limitMs } = lookoutTimes(world.config);
-    const isLost = !passes() || tookMs > limitMs;
-    world.events.after(isLost ? limitMs : tookMs, () => {
-      if (agent.life !== life || !agent.well || !this.#isLooking) return;
+    const { timeoutMs } = computePeerProbeTimings(world.config);
+    const isLost = !passes() || tookMs > timeoutMs;
+    world.events.after(isLost ? timeoutMs : tookMs, () => {
+      if (agent.generation !== generation || !agent.isRunning || !this.#isProbing) return;
       // The kernel accepts connections even for a stopped process.
-      const isThere = world.servers.get(other)!.process !== 'down';
-      const outcome = isLost || !passes() ? 'lost' : isThere ? 'reached' : 'refused';
-      this.#attempts.set(other, noteAttempt(this.#attempts.get(other), outcome));
-      agent.poke();
+      const isListening = world.servers.get(other)!.process !== 'down';
+      const outcome = isLost || !passes() ? 'lost' : isListening ? 'reached' : 'refused';
+      this.#probes.set(other, recordPeerProbe(this.#probes.get(other), outcome));
+      agent.scheduleStep();
     });
   }
 }

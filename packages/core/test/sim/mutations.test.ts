@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest';
-import { HandsOverAgain, MUTATIONS, NobodyReachesIt } from './mutations.ts';
+import { IgnoresFailoverCooldown, MUTATIONS, IgnoresWinnerReachability } from './mutations.ts';
 import { runSeed } from './run.ts';
-import { Story } from './scenario.ts';
+import { ScriptedCluster } from './scenario.ts';
 
 /** Fewer seeds than the full suite runs. */
-const WITHIN_SEEDS = 8000;
+const MAX_SEEDS = 8000;
 
 /** The invariants that must catch each mutation. A mere liveness violation does not count. */
 const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
@@ -30,7 +30,7 @@ const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** For mutations that few seeds expose, a seed that is known to have exposed it. The search starts there, but any seed may succeed. */
-const SHOWN_BY: Readonly<Record<string, number>> = {
+const FIRST_SEED: Readonly<Record<string, number>> = {
   'one promise elects': 66,
   'the store follows a smaller cohort without a barrier': 169,
   'wall clock in the lease': 3230,
@@ -41,31 +41,31 @@ const SHOWN_BY: Readonly<Record<string, number>> = {
 
 describe('the simulator catches each injected bug', () => {
   it.each(Object.keys(MUTATIONS))('%s', name => {
-    const first = SHOWN_BY[name] ?? 1;
-    for (let tried = 0; tried < WITHIN_SEEDS; tried++) {
+    const first = FIRST_SEED[name] ?? 1;
+    for (let tried = 0; tried < MAX_SEEDS; tried++) {
       const code = runSeed(first + tried, new MUTATIONS[name]!()).violation?.code;
       if (code !== undefined && CAUGHT_BY[name]!.includes(code)) return;
     }
-    expect.fail(`not caught within ${WITHIN_SEEDS} seeds`);
+    expect.fail(`not caught within ${MAX_SEEDS} seeds`);
   });
 
   // Random faults rarely expose these two mutations, so they use scripted scenarios.
   it('a partitioned primary is replaced by an unreachable member', () => {
-    const story = new Story({ mutation: new NobodyReachesIt() });
-    story.befalls('n2', 'cut-pair', 1e9, 'n3');
-    story.passes(4000);
-    story.befalls('n1', 'cut-members');
-    expect(() => story.passes(5000)).toThrow('U: ');
+    const cluster = new ScriptedCluster({ mutation: new IgnoresWinnerReachability() });
+    cluster.inject('n2', 'cut-pair', 1e9, 'n3');
+    cluster.advance(4000);
+    cluster.inject('n1', 'cut-members');
+    expect(() => cluster.advance(5000)).toThrow('U: ');
   });
 
   it('partitioned primaries are replaced repeatedly', () => {
-    const story = new Story({ mutation: new HandsOverAgain() });
-    story.befalls('n1', 'cut-members', 4000);
-    story.failsOver();
-    story.passes(3000);
-    story.heals();
-    story.befalls(story.primary, 'cut-members');
-    expect(() => story.passes(5000)).toThrow('L2: ');
+    const cluster = new ScriptedCluster({ mutation: new IgnoresFailoverCooldown() });
+    cluster.inject('n1', 'cut-members', 4000);
+    cluster.waitForFailover();
+    cluster.advance(3000);
+    cluster.waitUntilHealthy();
+    cluster.inject(cluster.primary, 'cut-members');
+    expect(() => cluster.advance(5000)).toThrow('L2: ');
   });
 
   it('the same seed always gives the same run', () => {

@@ -1,30 +1,30 @@
 // Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.test.ts` verifies that an invariant catches it.
 
-import type { ClusterState, MemberReport, ServerReport, Sight, WalPosition } from '../../src/cluster/index.ts';
-import { parseFollowName, streamName } from '../../src/cluster/index.ts';
-import type { Decision, View } from '../../src/failover/index.ts';
-import { electionUnderWay } from '../../src/failover/index.ts';
-import type { CommitLook } from '../../src/routing/index.ts';
+import type { ClusterState, MemberReport, ServerReport, PeerReachability, WalPosition } from '../../src/cluster/index.ts';
+import { parseReplicationName, formatStreamName } from '../../src/cluster/index.ts';
+import type { Decision, AgentView } from '../../src/failover/index.ts';
+import { isElectionInProgress } from '../../src/failover/index.ts';
+import type { CommitStatusStep } from '../../src/routing/index.ts';
 import type { SimAgent } from './agent.ts';
 import type { SimPostgres } from './postgres.ts';
-import { FIRST_LSN, type WalRecord } from './wal.ts';
+import { FIRST_LSN, type SimWalRecord } from './wal.ts';
 
 /** Hooks that inject a bug into `decide`, the agent or the simulated PostgreSQL. The base class injects none. */
 export class Mutation {
   readonly syncsPromise: boolean = true;
   readonly namesBeforePromotion: boolean = true;
-  readonly settlesFirst: boolean = true;
+  readonly resolvesSwapFirst: boolean = true;
   readonly hidesHalfClones: boolean = true;
   readonly cancelledCountsAsAcknowledged: boolean = false;
   /** When the new primary's transaction ID boundary is read. */
   readonly boundaryWhen: 'before-promotion' | 'when-it-is-open' | 'never' = 'before-promotion';
 
   /** Alters the view that `decide` receives. */
-  view(view: View, _agent: SimAgent): View {
+  view(view: AgentView, _agent: SimAgent): AgentView {
     return view;
   }
 
-  decisions(decisions: readonly Decision[], _view: View, _agent: SimAgent): readonly Decision[] {
+  decisions(decisions: readonly Decision[], _view: AgentView, _agent: SimAgent): readonly Decision[] {
     return decisions;
   }
 
@@ -37,7 +37,7 @@ export class Mutation {
   }
 
   /** The end of WAL that a replica reports while it is still replaying after a restart. */
-  uncertainEnd(_end: WalPosition, _wal: readonly WalRecord[]): WalPosition | null {
+  uncertainEnd(_end: WalPosition, _wal: readonly SimWalRecord[]): WalPosition | null {
     return null;
   }
 
@@ -46,8 +46,8 @@ export class Mutation {
   }
 
   /** Alters how a router resolves a commit that had no response. */
-  look(look: CommitLook): CommitLook {
-    return look;
+  commitLookup(commitLookup: CommitStatusStep): CommitStatusStep {
+    return commitLookup;
   }
 
   halfClone(_postgres: SimPostgres, _source: SimPostgres): void {}
@@ -58,28 +58,28 @@ export class Mutation {
   }
 }
 
-const withRule = (view: View, change: Partial<NonNullable<View['state']['rule']>>): View =>
+const withRule = (view: AgentView, change: Partial<NonNullable<AgentView['state']['rule']>>): AgentView =>
   view.state.rule === null ? view : { ...view, state: { ...view.state, rule: { ...view.state.rule, ...change } } };
 
 /** A single vote wins an election. */
-class OneRecruit extends Mutation {
-  override view(view: View): View {
+class OneVoteElects extends Mutation {
+  override view(view: AgentView): AgentView {
     const rule = view.state.rule;
-    if (rule === null || !electionUnderWay(view.state) || rule.acks === 0) return view;
+    if (rule === null || !isElectionInProgress(view.state) || rule.acks === 0) return view;
     return withRule(view, { acks: rule.cohort.length, before: [] });
   }
 }
 
 /** An election under an unestablished rule ignores the earlier rules. */
 class NoJointRules extends Mutation {
-  override view(view: View): View {
-    return electionUnderWay(view.state) ? withRule(view, { before: [] }) : view;
+  override view(view: AgentView): AgentView {
+    return isElectionInProgress(view.state) ? withRule(view, { before: [] }) : view;
   }
 }
 
 /** The store adopts a smaller cohort before its members have every acknowledged write. */
 class NoBarrier extends Mutation {
-  override view(view: View, agent: SimAgent): View {
+  override view(view: AgentView, agent: SimAgent): AgentView {
     const names = agent.postgres.namesText;
     return { ...view, local: { ...view.local, namesInForceSince: { names, lsn: 0n } } };
   }
@@ -90,17 +90,17 @@ class PromoteBeforeNames extends Mutation {
 }
 
 /** A primary accepts clients before its replicas have flushed its WAL. */
-class OpenAtOnce extends Mutation {
-  override view(view: View): View {
+class OpensBeforeEstablished extends Mutation {
+  override view(view: AgentView): AgentView {
     const { rule } = view.state;
-    const heard = view.members[view.self];
-    if (rule === null || heard?.report.server.kind !== 'primary' || electionUnderWay(view.state) || view.local.open?.confirmed) return view;
-    const { server } = heard.report;
+    const member = view.members[view.self];
+    if (rule === null || member?.report.server.kind !== 'primary' || isElectionInProgress(view.state) || view.local.open?.confirmed) return view;
+    const { server } = member.report;
     const sender = { state: 'streaming', sentLsn: null, writeLsn: null, flushLsn: 1n << 62n, replayLsn: null, syncPriority: 1 };
-    const senders = rule.cohort.map(id => Object.assign({ applicationName: streamName(id, rule.term) }, sender));
+    const senders = rule.cohort.map(id => Object.assign({ applicationName: formatStreamName(id, rule.term) }, sender));
     return {
       ...view,
-      members: { ...view.members, [view.self]: { ...heard, report: { ...heard.report, server: { ...server, senders } } } },
+      members: { ...view.members, [view.self]: { ...member, report: { ...member.report, server: { ...server, senders } } } },
     };
   }
 }
@@ -118,7 +118,7 @@ class ReceiveLsnAfterRestart extends Mutation {
 
 /** The lease is measured on the wall clock, which can jump. */
 class WallClockLease extends Mutation {
-  override view(view: View, agent: SimAgent): View {
+  override view(view: AgentView, agent: SimAgent): AgentView {
     const { wallJumpMs } = agent;
     return { ...view, local: { ...view.local, leaseSentAtMs: view.local.leaseSentAtMs - Math.min(0, wallJumpMs) } };
   }
@@ -126,15 +126,15 @@ class WallClockLease extends Mutation {
 
 /** Positions are compared by LSN, ignoring their timelines. */
 class LsnOnly extends Mutation {
-  override view(view: View): View {
+  override view(view: AgentView): AgentView {
     const { rule } = view.state;
-    if (rule === null || !electionUnderWay(view.state)) return view;
+    if (rule === null || !isElectionInProgress(view.state)) return view;
     const members = Object.fromEntries(
-      Object.entries(view.members).map(([id, heard]) => {
-        const { server } = heard.report;
-        if (server.kind !== 'replica' || server.walEnd === null) return [id, heard];
+      Object.entries(view.members).map(([id, member]) => {
+        const { server } = member.report;
+        if (server.kind !== 'replica' || server.walEnd === null) return [id, member];
         const walEnd = { ...server.walEnd, timeline: rule.timeline };
-        return [id, { ...heard, report: { ...heard.report, server: { ...server, walEnd } } }];
+        return [id, { ...member, report: { ...member.report, server: { ...server, walEnd } } }];
       }),
     );
     return { ...view, members };
@@ -176,14 +176,14 @@ class HalfCloneElectable extends Mutation {
 
 /** Streaming replicas do not veto a failover. */
 class NoVeto extends Mutation {
-  override view(view: View): View {
+  override view(view: AgentView): AgentView {
     const members = Object.fromEntries(
-      Object.entries(view.members).map(([id, heard]) => {
-        const { server } = heard.report;
-        if (id === view.self || server.kind !== 'replica' || server.receiver === null) return [id, heard];
+      Object.entries(view.members).map(([id, member]) => {
+        const { server } = member.report;
+        if (id === view.self || server.kind !== 'replica' || server.receiver === null) return [id, member];
         return [
           id,
-          { ...heard, report: { ...heard.report, server: { ...server, receiver: { ...server.receiver, lastMessageAgeMs: 1e6 } } } },
+          { ...member, report: { ...member.report, server: { ...server, receiver: { ...server.receiver, lastMessageAgeMs: 1e6 } } } },
         ];
       }),
     );
@@ -200,19 +200,19 @@ class NoVeto extends Mutation {
 }
 
 /** Synchronous names are changed while the outcome of a compare-and-swap is unknown. */
-class ActsUnsettled extends Mutation {
-  override readonly settlesFirst: boolean = false;
+class IgnoresUnresolvedSwap extends Mutation {
+  override readonly resolvesSwapFirst: boolean = false;
 }
 
 /** A member votes as soon as it has promised, while it is still streaming. */
-class AnswersBeforeIsolation extends Mutation {
+class VotesBeforeIsolation extends Mutation {
   override report(report: MemberReport): MemberReport {
     const { server } = report;
     if (
       server.kind === 'replica' &&
       server.walEnd !== null &&
       server.followsAs !== null &&
-      (parseFollowName(server.followsAs)?.term ?? 0) < report.promisedTerm
+      (parseReplicationName(server.followsAs)?.term ?? 0) < report.promisedTerm
     )
       return { ...report, server: { ...server, followsAs: null, receiver: null } };
     return report;
@@ -230,39 +230,39 @@ class CancelledWaitAcknowledged extends Mutation {
 
 /** A primary with acks 0 is not fenced when its lease expires. */
 class NoLeaseFence extends Mutation {
-  override decisions(decisions: readonly Decision[], view: View): readonly Decision[] {
+  override decisions(decisions: readonly Decision[], view: AgentView): readonly Decision[] {
     return view.state.rule?.acks === 0 ? decisions.filter(({ action }) => action.kind !== 'fence') : decisions;
   }
 }
 
-const withSights = (view: View, change: (sight: Sight, others: readonly string[]) => Sight): View => ({
+const withReachability = (view: AgentView, change: (sight: PeerReachability, others: readonly string[]) => PeerReachability): AgentView => ({
   ...view,
   members: Object.fromEntries(
-    Object.entries(view.members).map(([id, heard]) => {
+    Object.entries(view.members).map(([id, member]) => {
       const others = Object.keys(view.state.members).filter(each => each !== id);
-      const { sight } = heard.report;
-      return [id, sight ? { ...heard, report: { ...heard.report, sight: change(sight, others) } } : heard];
+      const { sight } = member.report;
+      return [id, sight ? { ...member, report: { ...member.report, sight: change(sight, others) } } : member];
     }),
   ),
 });
 
 /** Replicas that receive nothing from the primary count as partitioned, even if they can reach it. */
-class SilenceIsEnough extends Mutation {
-  override view(view: View): View {
-    return withSights(view, (sight, others) => ({ ...sight, lost: others }));
+class SilenceCountsAsPartition extends Mutation {
+  override view(view: AgentView): AgentView {
+    return withReachability(view, (sight, others) => ({ ...sight, lost: others }));
   }
 }
 
 /** The successor of a partitioned primary need not be reachable. */
-export class NobodyReachesIt extends Mutation {
-  override view(view: View): View {
-    return withSights(view, (sight, others) => ({ ...sight, reached: others }));
+export class IgnoresWinnerReachability extends Mutation {
+  override view(view: AgentView): AgentView {
+    return withReachability(view, (sight, others) => ({ ...sight, reached: others }));
   }
 }
 
 /** Partitioned primaries are replaced without a cooldown. */
-export class HandsOverAgain extends Mutation {
-  override view(view: View): View {
+export class IgnoresFailoverCooldown extends Mutation {
+  override view(view: AgentView): AgentView {
     const history = view.state.history.map(record =>
       record.trigger === 'primary-unheard' ? { ...record, trigger: 'operator' as const } : record,
     );
@@ -271,7 +271,7 @@ export class HandsOverAgain extends Mutation {
 }
 
 /** A promoted standby cluster assumes that every member has all the WAL of the standby leader. */
-export class AnyMemberHoldsAll extends Mutation {
+export class PromotesAnyStandbyMember extends Mutation {
   override promotion(state: ClusterState): ClusterState {
     const cohort = Object.keys(state.members).filter(id => id !== state.rule!.primary);
     return { ...state, rule: { ...state.rule!, cohort, acks: cohort.length } };
@@ -282,8 +282,8 @@ export class AnyMemberHoldsAll extends Mutation {
 class NoXidBoundary extends Mutation {
   override readonly boundaryWhen = 'never';
 
-  override look(look: CommitLook): CommitLook {
-    return look.kind === 'unknown' ? { kind: 'ask' } : look;
+  override commitLookup(commitLookup: CommitStatusStep): CommitStatusStep {
+    return commitLookup.kind === 'unknown' ? { kind: 'ask' } : commitLookup;
   }
 }
 
@@ -293,32 +293,32 @@ class LateXidBoundary extends Mutation {
 }
 
 /** A commit that had no response is assumed to be rolled back. */
-class RepeatsBlindly extends Mutation {
-  override look(look: CommitLook): CommitLook {
-    return look.kind === 'wait' ? look : { kind: 'rolled-back' };
+class RetriesWithoutStatusCheck extends Mutation {
+  override commitLookup(commitLookup: CommitStatusStep): CommitStatusStep {
+    return commitLookup.kind === 'wait' ? commitLookup : { kind: 'rolled-back' };
   }
 }
 
 export const MUTATIONS: Readonly<Record<string, new () => Mutation>> = {
-  'one promise elects': OneRecruit,
+  'one promise elects': OneVoteElects,
   'rules before the present one are ignored': NoJointRules,
   'the store follows a smaller cohort without a barrier': NoBarrier,
   'promoted before its synchronous names are set': PromoteBeforeNames,
-  'an older term counts before the new one is established': OpenAtOnce,
+  'an older term counts before the new one is established': OpensBeforeEstablished,
   'the promise is not synced': PromiseNotSynced,
   'receive LSN taken for the end after a restart': ReceiveLsnAfterRestart,
   'wall clock in the lease': WallClockLease,
   'LSNs compared across timelines': LsnOnly,
   'a half-cloned member is electable': HalfCloneElectable,
   'the veto of streaming replicas is ignored': NoVeto,
-  'names are changed while a change of the store is unsettled': ActsUnsettled,
-  'answered before isolated': AnswersBeforeIsolation,
+  'names are changed while a change of the store is unsettled': IgnoresUnresolvedSwap,
+  'answered before isolated': VotesBeforeIsolation,
   'a cancelled wait counts as acknowledged': CancelledWaitAcknowledged,
   'no fence when the lease ends': NoLeaseFence,
-  'a primary that is not heard is replaced though there is a way to it': SilenceIsEnough,
+  'a primary that is not heard is replaced though there is a way to it': SilenceCountsAsPartition,
   'a lost commit is asked for without a boundary': NoXidBoundary,
   'the boundary is taken after the promotion': LateXidBoundary,
-  'a commit without an answer is repeated': RepeatsBlindly,
+  'a commit without an answer is repeated': RetriesWithoutStatusCheck,
 };
 
 export const NO_MUTATION: Mutation = new Mutation();

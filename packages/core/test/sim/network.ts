@@ -2,10 +2,10 @@
 
 import type { MemberId } from '../../src/cluster/index.ts';
 
-export const STORE = 'store';
+export const STORE_NODE = 'store';
 
 /** Tracks which directions are cut, and the added latency of the others. The store is a node like any member. */
-export class Network {
+export class SimNetwork {
   readonly #now: () => number;
   readonly #cut = new Set<string>();
   /** When each direction was last cut or healed. */
@@ -32,12 +32,12 @@ export class Network {
     this.#changedAtMs.set(`${from}>${to}`, this.#now());
   }
 
-  passes(from: MemberId, to: MemberId): boolean {
+  canSend(from: MemberId, to: MemberId): boolean {
     return this.#cut.size === 0 || !this.#cut.has(`${from}>${to}`);
   }
 
-  bothWays(a: MemberId, b: MemberId): boolean {
-    return this.passes(a, b) && this.passes(b, a);
+  isConnected(a: MemberId, b: MemberId): boolean {
+    return this.canSend(a, b) && this.canSend(b, a);
   }
 
   /** Returns how long the link between two nodes has been in its current state, whether connected or cut. */

@@ -1,31 +1,31 @@
 // The simulated PostgreSQL server: WAL, timelines, synchronous commit, startup, shutdown and promotion.
 
 import type { MemberId, ServerReport, TimelineHistory } from '../../src/cluster/index.ts';
-import { commonLsn } from '../../src/cluster/index.ts';
+import { findLastCommonLsn } from '../../src/cluster/index.ts';
 import { parseStreamName } from '../../src/cluster/index.ts';
 import type { AckSet } from '../../src/failover/index.ts';
-import type { Connection } from './streaming.ts';
-import { append, endOf, FIRST_LSN, nextXid, positionOf, type WalRecord } from './wal.ts';
-import type { World } from './world.ts';
+import type { ReplicationStream } from './streaming.ts';
+import { appendRecord, walEndLsn, FIRST_LSN, nextXid, toWalPosition, type SimWalRecord } from './wal.ts';
+import type { SimWorld } from './world.ts';
 
 /** A commit that waits for replicas. */
 export interface WaitingCommit {
-  readonly record: WalRecord;
+  readonly record: SimWalRecord;
   readonly acknowledged: () => void;
 }
 
 /** A replica's synchronous names. No standby matches them, so the server acknowledges no commit until it is the primary of a term. */
-export const NOBODY = 'ANY 1 (nobody)';
+export const UNSATISFIABLE_NAMES = 'ANY 1 (nobody)';
 
 const ANY_TERM = /^ANY (\d+) \(([^)]*)\)$/;
 
 /** A parsed synchronous_standby_names, with the names uninterpreted as in PostgreSQL. */
-export interface NameSet {
+export interface StandbyNameSet {
   readonly names: readonly string[];
   readonly acks: number;
 }
 
-export function readNames(text: string): NameSet {
+export function parseStandbyNames(text: string): StandbyNameSet {
   const match = ANY_TERM.exec(text);
   return match ? { names: match[2]!.split(', '), acks: Number(match[1]) } : { names: [], acks: 0 };
 }
@@ -33,10 +33,10 @@ export function readNames(text: string): NameSet {
 /** The parts of PostgreSQL that failover depends on. It has no notion of terms. */
 export class SimPostgres {
   readonly id: MemberId;
-  readonly #world: World;
+  readonly #world: SimWorld;
   data: 'none' | 'partial' | 'whole' = 'none';
   systemId: string | null = null;
-  wal: WalRecord[] = [];
+  wal: SimWalRecord[] = [];
   /** Number of records on disk. */
   flushed = 0;
   timeline = 1;
@@ -46,7 +46,7 @@ export class SimPostgres {
   process: 'down' | 'starting' | 'up' = 'down';
   role: 'primary' | 'replica' = 'replica';
   frozen = false;
-  disk: 'well' | 'slow' | 'frozen' | 'full' = 'well';
+  disk: 'healthy' | 'slow' | 'frozen' | 'full' = 'healthy';
   diskSinceMs = 0;
   frozenSinceMs = 0;
   crashed = false;
@@ -56,22 +56,22 @@ export class SimPostgres {
   xidAtStart = 0;
   xidAtPromotion = 0;
   /** Incremented at each start and each kill, to invalidate events that were scheduled earlier. */
-  life = 0;
+  generation = 0;
   namesText = '';
   /** The quorum that new commits wait for (in shared memory, set by the checkpointer). */
-  waitsFor: NameSet = { names: [], acks: 0 };
+  commitQuorum: StandbyNameSet = { names: [], acks: 0 };
   shuttingDown = false;
-  readonly connections = new Map<MemberId, Connection>();
+  readonly connections = new Map<MemberId, ReplicationStream>();
   followsAs: string | null = null;
   upstream: MemberId | null = null;
-  receiver: Connection | null = null;
+  receiver: ReplicationStream | null = null;
   lastMessageAtMs = 0;
   /** Until this time, a restarted replica replays local WAL and its end of WAL is uncertain. */
   replayedAtMs = 0;
   waiting: WaitingCommit[] = [];
   hasSlotsFor = new Set<string>();
 
-  constructor(world: World, id: MemberId) {
+  constructor(world: SimWorld, id: MemberId) {
     this.#world = world;
     this.id = id;
   }
@@ -80,7 +80,7 @@ export class SimPostgres {
     return this.process === 'up' && !this.frozen;
   }
 
-  get leads(): boolean {
+  get isPrimary(): boolean {
     return this.process === 'up' && this.role === 'primary';
   }
 
@@ -88,7 +88,7 @@ export class SimPostgres {
     this.data = 'whole';
     this.systemId = systemId;
     this.wal = [];
-    append(this.wal, 1, 'start');
+    appendRecord(this.wal, 1, 'start');
     this.flushed = 1;
     this.timeline = 1;
     this.controlTimeline = 1;
@@ -99,24 +99,24 @@ export class SimPostgres {
 
   start(role: 'primary' | 'replica', recoveryMs: number): void {
     if (this.data !== 'whole' || this.process !== 'down') return;
-    this.life++;
-    const { life } = this;
+    this.generation++;
+    const { generation } = this;
     this.process = 'starting';
     this.role = role;
-    if (role === 'replica') this.namesText = NOBODY;
+    if (role === 'replica') this.namesText = UNSATISFIABLE_NAMES;
     this.startedAtMs = this.#world.now;
     this.followsAs = null;
     this.upstream = null;
     this.wal.length = this.flushed;
     this.#timelineOfWal();
     this.xidAtStart = nextXid(this.wal);
-    this.#world.events.after(recoveryMs, () => this.#started(life));
+    this.#world.events.after(recoveryMs, () => this.#started(generation));
   }
 
-  #started(life: number): void {
-    if (this.life !== life || this.process !== 'starting') return;
+  #started(generation: number): void {
+    if (this.generation !== generation || this.process !== 'starting') return;
     if (this.frozen || this.disk === 'frozen') {
-      this.#world.events.after(200, () => this.#started(life));
+      this.#world.events.after(200, () => this.#started(generation));
       return;
     }
     if (this.disk === 'full') {
@@ -128,13 +128,13 @@ export class SimPostgres {
     this.crashed = true;
     this.shuttingDown = false;
     this.controlTimeline = this.timeline;
-    this.waitsFor = readNames(this.namesText);
+    this.commitQuorum = parseStandbyNames(this.namesText);
     if (this.role === 'primary') {
-      append(this.wal, this.timeline, 'start');
+      appendRecord(this.wal, this.timeline, 'start');
       this.flush();
       this.#world.checks.primaryRuns(this);
     } else this.replayedAtMs = this.#world.now + this.#world.random.between(5, 200);
-    this.#world.poke(this.id);
+    this.#world.scheduleStep(this.id);
   }
 
   /** After recovery the timeline is that of the last record on disk. */
@@ -148,14 +148,14 @@ export class SimPostgres {
   /** SIGKILL or a crash. With `host`, unflushed WAL is lost; otherwise the kernel still writes it. */
   kill(crashed: boolean, host = false): void {
     if (this.process === 'down') return;
-    if (!host && this.disk === 'well') this.flushed = this.wal.length;
+    if (!host && this.disk === 'healthy') this.flushed = this.wal.length;
     this.#down();
     this.crashed = crashed;
-    this.#world.poke(this.id);
+    this.#world.scheduleStep(this.id);
   }
 
   #down(): void {
-    this.life++;
+    this.generation++;
     this.process = 'down';
     this.frozen = false;
     this.shuttingDown = false;
@@ -169,58 +169,58 @@ export class SimPostgres {
   }
 
   /** A clean shutdown. The server exits only after sending its last record to the connected replicas. */
-  shutdown(deadlineMs: number): void {
+  shutdown(timeoutMs: number): void {
     if (this.process !== 'up' || this.shuttingDown) return;
     if (this.role === 'replica') {
       this.#down();
       this.crashed = false;
-      this.#world.poke(this.id);
+      this.#world.scheduleStep(this.id);
       return;
     }
     this.shuttingDown = true;
-    append(this.wal, this.timeline, 'shutdown');
+    appendRecord(this.wal, this.timeline, 'shutdown');
     this.flush();
-    this.#awaitShipped(this.life, this.#world.now + deadlineMs);
+    this.#awaitShipped(this.generation, this.#world.now + timeoutMs);
   }
 
-  #awaitShipped(life: number, deadlineMs: number): void {
-    if (this.life !== life) return;
+  #awaitShipped(generation: number, untilMs: number): void {
+    if (this.generation !== generation) return;
     const shipped = this.flushed === this.wal.length && [...this.connections.values()].every(c => c.replicaFlushed >= this.wal.length);
-    if (!shipped && this.#world.now < deadlineMs) {
-      this.#world.events.after(20, () => this.#awaitShipped(life, deadlineMs));
+    if (!shipped && this.#world.now < untilMs) {
+      this.#world.events.after(20, () => this.#awaitShipped(generation, untilMs));
       return;
     }
     const clean = shipped && !this.frozen;
     this.#down();
     this.crashed = !clean;
     this.cleanShutdown = clean;
-    this.#world.poke(this.id);
+    this.#world.scheduleStep(this.id);
   }
 
   /** Promotes the server. Once requested, only the exit of the server can prevent a promotion. */
   promote(timeline: number): void {
     if (this.process !== 'up' || this.role !== 'replica') return;
     if (this.frozen || this.disk === 'frozen' || this.disk === 'full') {
-      const { life } = this;
-      this.#world.events.after(100, () => this.life === life && this.promote(timeline));
+      const { generation } = this;
+      this.#world.events.after(100, () => this.generation === generation && this.promote(timeline));
       return;
     }
     this.receiver?.close(this.id);
     this.receiver = null;
     this.followsAs = null;
-    this.history = [...this.history, { timeline: this.timeline, endLsn: endOf(this.wal) }];
+    this.history = [...this.history, { timeline: this.timeline, endLsn: walEndLsn(this.wal) }];
     this.timeline = timeline;
     this.xidAtPromotion = nextXid(this.wal);
     this.role = 'primary';
-    append(this.wal, timeline, 'promotion');
+    appendRecord(this.wal, timeline, 'promotion');
     this.flushed = this.wal.length;
-    const { life } = this;
+    const { generation } = this;
     this.#world.events.after(this.#world.random.between(10, 1500), () => {
-      if (this.life === life) this.controlTimeline = timeline;
+      if (this.generation === generation) this.controlTimeline = timeline;
     });
     this.#world.checks.promoted(this);
     this.#world.checks.primaryRuns(this);
-    this.#world.poke(this.id);
+    this.#world.scheduleStep(this.id);
   }
 
   /** Changes synchronous_standby_names. Each PostgreSQL process reloads it after its own delay. */
@@ -228,38 +228,38 @@ export class SimPostgres {
     if (this.namesText === text) return;
     this.namesText = text;
     if (this.process !== 'up') return;
-    this.#readNamesLater(null);
-    for (const connection of this.connections.values()) this.#readNamesLater(connection);
+    this.#scheduleReload(null);
+    for (const connection of this.connections.values()) this.#scheduleReload(connection);
   }
 
-  #readNamesLater(connection: Connection | null): void {
-    const { life } = this;
+  #scheduleReload(connection: ReplicationStream | null): void {
+    const { generation } = this;
     this.#world.events.after(this.#world.random.between(1, 150), () => {
-      if (this.life !== life) return;
+      if (this.generation !== generation) return;
       if (this.frozen) {
-        this.#readNamesLater(connection);
+        this.#scheduleReload(connection);
         return;
       }
-      if (connection !== null) connection.set = readNames(this.namesText);
+      if (connection !== null) connection.set = parseStandbyNames(this.namesText);
       else {
-        this.waitsFor = readNames(this.namesText);
-        if (this.waitsFor.acks === 0) this.releaseUpTo(this.wal.length);
+        this.commitQuorum = parseStandbyNames(this.namesText);
+        if (this.commitQuorum.acks === 0) this.releaseUpTo(this.wal.length);
       }
-      this.#world.checks.acknowledgingSets(this);
-      this.#world.poke(this.id);
+      this.#world.checks.checkQuorumIntersection(this);
+      this.#world.scheduleStep(this.id);
     });
   }
 
   namesInForce(): boolean {
-    const now = readNames(this.namesText);
-    return sameNames(this.waitsFor, now) && [...this.connections.values()].every(connection => sameNames(connection.set, now));
+    const now = parseStandbyNames(this.namesText);
+    return sameNames(this.commitQuorum, now) && [...this.connections.values()].every(connection => sameNames(connection.set, now));
   }
 
   /** Commits a client's write. Returns false if the server accepts no writes now. Without `size`, the record is occasionally large, so that the length of a WAL says little about its contents. */
   commit(acknowledged: () => void, size?: bigint): boolean {
     if (!this.alive || this.role !== 'primary' || this.shuttingDown || this.disk === 'full' || this.disk === 'frozen') return false;
     const bytes = size ?? (this.#world.random.chance(0.01) ? 2_000_000n : 100n);
-    this.waiting.push({ record: append(this.wal, this.timeline, 'write', bytes), acknowledged });
+    this.waiting.push({ record: appendRecord(this.wal, this.timeline, 'write', bytes), acknowledged });
     this.flush();
     return true;
   }
@@ -270,17 +270,17 @@ export class SimPostgres {
   }
 
   flush(): void {
-    const { life } = this;
+    const { generation } = this;
     const upTo = this.wal.length;
     this.#world.events.after(this.disk === 'slow' ? 120 : 0.5, () => {
-      if (this.life !== life) return;
+      if (this.generation !== generation) return;
       if (this.frozen || this.disk === 'frozen') {
-        this.#world.events.after(100, () => this.life === life && this.flush());
+        this.#world.events.after(100, () => this.generation === generation && this.flush());
         return;
       }
       this.flushed = Math.max(this.flushed, upTo);
       for (const connection of this.connections.values()) connection.wake();
-      if (this.role === 'primary' && this.waitsFor.acks === 0) this.releaseUpTo(this.flushed);
+      if (this.role === 'primary' && this.commitQuorum.acks === 0) this.releaseUpTo(this.flushed);
     });
   }
 
@@ -294,7 +294,7 @@ export class SimPostgres {
   }
 
   /** SyncRepReleaseWaiters: the walsender that received the reply uses its own count, and each candidate is judged by its own walsender's names. */
-  replied(by: Connection): void {
+  replied(by: ReplicationStream): void {
     if (this.waiting.length === 0 || !by.set.names.includes(by.applicationName)) return;
     const flushed: number[] = [];
     for (const c of this.connections.values()) if (c.set.names.includes(c.applicationName)) flushed.push(c.replicaFlushed);
@@ -316,7 +316,7 @@ export class SimPostgres {
   }
 
   /** The disk fields of a `MemberReport`. */
-  get room(): { readonly diskFullForMs?: number } {
+  get diskReport(): { readonly diskFullForMs?: number } {
     return this.disk === 'full' ? { diskFullForMs: this.#world.now - this.diskSinceMs } : {};
   }
 
@@ -329,7 +329,7 @@ export class SimPostgres {
         kind: 'stopped',
         cleanShutdown: this.cleanShutdown,
         timeline: this.controlTimeline,
-        checkpointLsn: this.cleanShutdown ? endOf(this.wal) - 120n : FIRST_LSN,
+        checkpointLsn: this.cleanShutdown ? walEndLsn(this.wal) - 120n : FIRST_LSN,
         crashed: this.crashed,
       };
     if (this.process === 'starting') return { kind: 'starting', sinceMs: now - this.startedAtMs };
@@ -343,7 +343,7 @@ export class SimPostgres {
       kind: 'primary',
       timeline: this.timeline,
       history: this.history,
-      insertLsn: endOf(this.wal),
+      insertLsn: walEndLsn(this.wal),
       flushLsn: this.lsnAt(this.flushed),
       senders: [...this.connections.values()].map(c => c.observe()),
       synchronousNames: this.namesText,
@@ -376,23 +376,23 @@ export class SimPostgres {
   }
 
   /** Returns true if PostgreSQL would stream to this replica, judging by timeline numbers as PostgreSQL does. */
-  wouldServe(replica: SimPostgres): boolean {
-    const own = positionOf(this.wal, this.history, this.timeline);
-    const other = positionOf(replica.wal, replica.history, replica.timeline);
-    return commonLsn(other, { ...own, lsn: this.lsnAt(this.flushed) }) >= other.lsn;
+  canStreamTo(replica: SimPostgres): boolean {
+    const own = toWalPosition(this.wal, this.history, this.timeline);
+    const other = toWalPosition(replica.wal, replica.history, replica.timeline);
+    return findLastCommonLsn(other, { ...own, lsn: this.lsnAt(this.flushed) }) >= other.lsn;
   }
 }
 
-function sameNames(a: NameSet, b: NameSet): boolean {
+function sameNames(a: StandbyNameSet, b: StandbyNameSet): boolean {
   return a.acks === b.acks && a.names.length === b.names.length && a.names.every((name, i) => name === b.names[i]);
 }
 
 /** Converts standby names to member IDs. A name that is not a stream name is kept as it is, and matches no member. */
-export function ackSetOf(set: NameSet): AckSet {
+export function toAckSet(set: StandbyNameSet): AckSet {
   return { cohort: set.names.map(name => parseStreamName(name)?.id ?? name).sort(), acks: set.acks };
 }
 
 /** Returns true for the names that no standby matches, under which no commit is acknowledged. */
-export function isNobody(set: NameSet): boolean {
+export function isUnsatisfiable(set: StandbyNameSet): boolean {
   return set.names.length === 1 && set.names[0] === 'nobody';
 }

@@ -1,7 +1,7 @@
 // The simulator's only source of randomness.
 
 /** A seeded generator (sfc32): the same seed gives the same run on every machine. */
-export class Random {
+export class SeededRandom {
   #a: number;
   #b: number;
   #c: number;

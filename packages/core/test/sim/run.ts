@@ -1,17 +1,17 @@
 // Runs one simulation: derives a cluster and a fault schedule from a seed, injects the faults, ends them, and requires the cluster to recover.
 
 import type { Durability, MemberSpec } from '../../src/cluster/index.ts';
-import { Violation } from './checks.ts';
-import { drawFaults, type Fault, healAll, planFaults } from './faults.ts';
+import { InvariantViolation } from './checks.ts';
+import { generateFaults, type Fault, healAllFaults, scheduleFaults } from './faults.ts';
 import { type Mutation, NO_MUTATION } from './mutations.ts';
-import { Random } from './random.ts';
-import { World, type WorldOptions } from './world.ts';
+import { SeededRandom } from './random.ts';
+import { SimWorld, type SimWorldOptions } from './world.ts';
 
-const FAULTS_MS = 10_000;
+const FAULT_PERIOD_MS = 10_000;
 /** After all faults have ended, the cluster must be healthy within this time. */
-const HEALING_MS = 60_000;
+const RECOVERY_TIMEOUT_MS = 60_000;
 
-export interface Outcome {
+export interface SimOutcome {
   readonly seed: number;
   readonly violation: { readonly code: string; readonly message: string } | null;
   readonly failovers: number;
@@ -20,14 +20,14 @@ export interface Outcome {
   readonly lines: readonly string[];
 }
 
-export interface Scenario {
-  readonly options: WorldOptions;
+export interface SimScenario {
+  readonly options: SimWorldOptions;
   readonly faults: readonly Fault[];
 }
 
 /** Derives the cluster configuration and the fault schedule from a seed. */
-export function scenarioOf(seed: number): Scenario {
-  const random = new Random(seed, 0);
+export function generateScenario(seed: number): SimScenario {
+  const random = new SeededRandom(seed, 0);
   const members = random.pick([2, 3, 3, 3, 3, 4, 5, 7]);
   const async = random.chance(0.15);
   const durability: Durability = {
@@ -55,12 +55,12 @@ export function scenarioOf(seed: number): Scenario {
     }),
   );
   const options = { seed, members, durability, fromScratch: random.chance(0.1), specs: zoned };
-  return { options, faults: drawFaults(random, members, FAULTS_MS) };
+  return { options, faults: generateFaults(random, members, FAULT_PERIOD_MS) };
 }
 
-export function runScenario({ options, faults }: Scenario, mutation: Mutation = NO_MUTATION, trace = false): Outcome {
-  const world = new World({ ...options, mutation, trace });
-  const outcome = (violation: Outcome['violation']): Outcome => ({
+export function runScenario({ options, faults }: SimScenario, mutation: Mutation = NO_MUTATION, trace = false): SimOutcome {
+  const world = new SimWorld({ ...options, mutation, trace });
+  const outcome = (violation: SimOutcome['violation']): SimOutcome => ({
     seed: options.seed,
     violation,
     failovers: world.checks.failovers,
@@ -70,11 +70,11 @@ export function runScenario({ options, faults }: Scenario, mutation: Mutation = 
   });
   try {
     const startMs = options.fromScratch ? 0 : 1500;
-    planFaults(world, faults, startMs);
+    scheduleFaults(world, faults, startMs);
     world.run(startMs + (faults.at(-1)?.atMs ?? 0) + 3000);
-    healAll(world);
-    const healthy = world.runUntil(() => world.illness() === null, HEALING_MS);
-    if (!healthy) return outcome({ code: 'L1', message: `L1: not healthy after ${HEALING_MS} ms: ${world.illness()}` });
+    healAllFaults(world);
+    const healthy = world.runUntil(() => world.findHealthProblem() === null, RECOVERY_TIMEOUT_MS);
+    if (!healthy) return outcome({ code: 'L1', message: `L1: not healthy after ${RECOVERY_TIMEOUT_MS} ms: ${world.findHealthProblem()}` });
     if (world.store.state.rule === null) return outcome(null);
     const before = world.checks.acknowledgements;
     if (!world.runUntil(() => world.checks.acknowledgements > before, 5000))
@@ -82,18 +82,18 @@ export function runScenario({ options, faults }: Scenario, mutation: Mutation = 
     world.checks.atEnd();
     return outcome(null);
   } catch (error) {
-    if (!(error instanceof Violation)) throw error;
+    if (!(error instanceof InvariantViolation)) throw error;
     return outcome({ code: error.code, message: error.message });
   }
 }
 
-export function runSeed(seed: number, mutation: Mutation = NO_MUTATION, trace = false): Outcome {
-  return runScenario(scenarioOf(seed), mutation, trace);
+export function runSeed(seed: number, mutation: Mutation = NO_MUTATION, trace = false): SimOutcome {
+  return runScenario(generateScenario(seed), mutation, trace);
 }
 
 /** Minimizes a failing scenario by removing faults for as long as the same invariant is still violated. */
-export function shrink(seed: number, mutation: Mutation = NO_MUTATION): Scenario {
-  let scenario = scenarioOf(seed);
+export function shrinkScenario(seed: number, mutation: Mutation = NO_MUTATION): SimScenario {
+  let scenario = generateScenario(seed);
   const { code } = runScenario(scenario, mutation).violation ?? { code: null };
   for (let i = 0; i < scenario.faults.length; ) {
     const fewer = { ...scenario, faults: scenario.faults.toSpliced(i, 1) };

@@ -3,19 +3,19 @@
 import { expect } from 'vitest';
 import type { ClusterState, Durability, MemberId } from '../../src/cluster/index.ts';
 import type { SimAgent } from './agent.ts';
-import { type FaultKind, healAll, strike } from './faults.ts';
+import { type FaultKind, healAllFaults, injectFault } from './faults.ts';
 import type { SimPostgres } from './postgres.ts';
-import { World, type WorldOptions } from './world.ts';
+import { SimWorld, type SimWorldOptions } from './world.ts';
 
 const QUORUM: Durability = { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 1 << 20 };
 
 /** A simulated cluster that a test drives step by step. All invariants are checked throughout. */
-export class Story {
-  readonly world: World;
+export class ScriptedCluster {
+  readonly world: SimWorld;
 
-  constructor(options: Partial<WorldOptions> & { readonly durability?: Durability } = {}) {
-    this.world = new World({ seed: 7, members: 3, durability: QUORUM, fromScratch: false, ...options });
-    if (!options.fromScratch && !options.standby) this.heals(5000);
+  constructor(options: Partial<SimWorldOptions> & { readonly durability?: Durability } = {}) {
+    this.world = new SimWorld({ seed: 7, members: 3, durability: QUORUM, fromScratch: false, ...options });
+    if (!options.fromScratch && !options.standby) this.waitUntilHealthy(5000);
   }
 
   get state(): ClusterState {
@@ -39,75 +39,75 @@ export class Story {
   }
 
   get alarms(): readonly string[] {
-    return [...this.world.agents.values()].flatMap(agent => (agent.well ? agent.alarms : []));
+    return [...this.world.agents.values()].flatMap(agent => (agent.isRunning ? agent.alarms : []));
   }
 
   /** Injects a fault into one member, and ends it after `forMs`. */
-  befalls(id: MemberId, kind: FaultKind, forMs = 1e9, other: MemberId = id): void {
+  inject(id: MemberId, kind: FaultKind, forMs = 1e9, other: MemberId = id): void {
     const index = (member: MemberId): number => [...this.world.agents.keys()].indexOf(member);
-    strike(this.world, { atMs: 0, kind, target: index(id), other: index(other), forMs });
+    injectFault(this.world, { atMs: 0, kind, target: index(id), other: index(other), forMs });
   }
 
-  passes(ms: number): void {
+  advance(ms: number): void {
     this.world.run(ms);
   }
 
   /** Runs until the condition holds, and returns the virtual time that this took. */
-  awaits(what: string, condition: () => boolean, withinMs = 10_000): number {
+  waitFor(what: string, condition: () => boolean, withinMs = 10_000): number {
     const fromMs = this.world.now;
     expect(this.world.runUntil(condition, withinMs), `${what} within ${withinMs} ms`).toBe(true);
     return this.world.now - fromMs;
   }
 
-  heals(withinMs = 60_000): void {
-    this.awaits('healthy', () => this.world.illness() === null, withinMs);
+  waitUntilHealthy(withinMs = 60_000): void {
+    this.waitFor('healthy', () => this.world.findHealthProblem() === null, withinMs);
   }
 
-  mends(): void {
-    healAll(this.world);
-    this.heals();
+  healAndRecover(): void {
+    healAllFaults(this.world);
+    this.waitUntilHealthy();
   }
 
   /** Runs until a new primary accepts writes, and returns the virtual time that this took. */
-  failsOver(withinMs = 10_000): number {
+  waitForFailover(withinMs = 10_000): number {
     const { term } = this;
-    return this.awaits('a new primary', () => this.term > term && this.isOpen, withinMs);
+    return this.waitFor('a new primary', () => this.term > term && this.isOpen, withinMs);
   }
 
   get isOpen(): boolean {
     return (
-      this.world.leader !== null && this.agent(this.primary).open?.confirmed === true && this.agent(this.primary).open?.term === this.term
+      this.world.activePrimary !== null && this.agent(this.primary).open?.confirmed === true && this.agent(this.primary).open?.term === this.term
     );
   }
 
   /** Commits one write on the given server. The result's `acknowledged` is set later, if ever. */
-  writes(id: MemberId): { acknowledged: boolean } {
-    const write = { acknowledged: false };
+  write(id: MemberId): { acknowledged: boolean } {
+    const result = { acknowledged: false };
     const server = this.server(id);
-    const taken = server.commit(() => {
-      write.acknowledged = true;
+    const accepted = server.commit(() => {
+      result.acknowledged = true;
       this.world.checks.acknowledge(record, server, true);
     });
     const record = server.wal.at(-1)!;
-    expect(taken, `${id} takes a write`).toBe(true);
-    return write;
+    expect(accepted, `${id} takes a write`).toBe(true);
+    return result;
   }
 
-  orders(kind: 'switchover', to: MemberId | null): void;
-  orders(kind: 'failover', to: MemberId | null, acceptDataLoss: boolean): void;
-  orders(kind: 'switchover' | 'failover', to: MemberId | null, acceptDataLoss = false): void {
+  request(kind: 'switchover', to: MemberId | null): void;
+  request(kind: 'failover', to: MemberId | null, acceptDataLoss: boolean): void;
+  request(kind: 'switchover' | 'failover', to: MemberId | null, acceptDataLoss = false): void {
     const base = { id: `${this.world.now}`, to, fromTerm: this.term, atMs: 0 };
-    this.world.accepted ||= acceptDataLoss;
+    this.world.isLossAccepted ||= acceptDataLoss;
     this.world.store.change(state => ({ ...state, intent: kind === 'switchover' ? { ...base, kind } : { ...base, kind, acceptDataLoss } }));
   }
 
-  acknowledges(withinMs = 5000): void {
+  expectWriteAcknowledged(withinMs = 5000): void {
     const before = this.world.checks.acknowledgements;
-    this.awaits('a write is acknowledged', () => this.world.checks.acknowledgements > before, withinMs);
+    this.waitFor('a write is acknowledged', () => this.world.checks.acknowledgements > before, withinMs);
   }
 
   /** Asserts that no write is acknowledged during `forMs`. */
-  acknowledgesNothing(forMs: number): void {
+  expectNoAcknowledgement(forMs: number): void {
     const before = this.world.checks.acknowledgements;
     this.world.run(forMs);
     expect(this.world.checks.acknowledgements).toBe(before);

@@ -23,8 +23,8 @@ it.each([
 ])('regression seed: $what', ({ seed }) => expect(runSeed(seed).violation).toBeNull());
 
 it('10,000 clusters under random faults violate no invariant', async () => {
-  for (const said of await Promise.all([simulate(1, 5000), simulate(5001, 5000)])) {
-    const [, elections, acknowledgements] = / 0 with a violation; (\d+) elections, (\d+) acknowledged/.exec(said) ?? expect.fail(said);
+  for (const output of await Promise.all([simulate(1, 5000), simulate(5001, 5000)])) {
+    const [, elections, acknowledgements] = / 0 with a violation; (\d+) elections, (\d+) acknowledged/.exec(output) ?? expect.fail(output);
     expect(Number(elections)).toBeGreaterThan(2000);
     expect(Number(acknowledgements)).toBeGreaterThan(100_000);
   }

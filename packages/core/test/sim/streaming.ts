@@ -1,38 +1,38 @@
 // Simulated streaming replication between two servers.
 
 import type { MemberId, ReplicationSender } from '../../src/cluster/index.ts';
-import { type NameSet, readNames, type SimPostgres } from './postgres.ts';
+import { type StandbyNameSet, parseStandbyNames, type SimPostgres } from './postgres.ts';
 import { isPrefix } from './wal.ts';
-import type { World } from './world.ts';
+import type { SimWorld } from './world.ts';
 
 const KEEPALIVE_MS = 250;
 const TIMEOUT_MS = 2000;
 
 /** One walsender and its walreceiver. */
-export class Connection {
-  readonly #world: World;
+export class ReplicationStream {
+  readonly #world: SimWorld;
   readonly primary: SimPostgres;
   readonly replica: SimPostgres;
   readonly applicationName: string;
-  readonly #lives: readonly [number, number];
+  readonly #generations: readonly [number, number];
   /** The synchronous names that this walsender has loaded. */
-  set: NameSet;
+  set: StandbyNameSet;
   /** The replica's flush position as last reported to the primary. */
   replicaFlushed = 0;
   repliedAtMs: number;
   /** Since when messages have arrived without interruption. */
   steadySinceMs: number;
-  #flying = false;
+  #isInFlight = false;
   #senderOpen = true;
   #receiverOpen = true;
 
-  constructor(world: World, primary: SimPostgres, replica: SimPostgres, applicationName: string) {
+  constructor(world: SimWorld, primary: SimPostgres, replica: SimPostgres, applicationName: string) {
     this.#world = world;
     this.primary = primary;
     this.replica = replica;
     this.applicationName = applicationName;
-    this.set = readNames(primary.namesText);
-    this.#lives = [primary.life, replica.life];
+    this.set = parseStandbyNames(primary.namesText);
+    this.#generations = [primary.generation, replica.generation];
     this.repliedAtMs = world.now;
     this.steadySinceMs = world.now;
     replica.lastMessageAtMs = world.now;
@@ -40,19 +40,19 @@ export class Connection {
   }
 
   get #primaryAlive(): boolean {
-    return this.#senderOpen && this.primary.life === this.#lives[0];
+    return this.#senderOpen && this.primary.generation === this.#generations[0];
   }
 
   get #replicaAlive(): boolean {
-    return this.#receiverOpen && this.replica.life === this.#lives[1];
+    return this.#receiverOpen && this.replica.generation === this.#generations[1];
   }
 
   /** Closes one end. The other end notices immediately if the network allows, and otherwise by timeout. */
   close(by: MemberId): void {
     const other = by === this.primary.id ? this.replica.id : this.primary.id;
-    const told = this.#world.network.passes(by, other);
-    if (by === this.primary.id || told) this.#dropSender();
-    if (by === this.replica.id || told) this.#dropReceiver();
+    const isPeerNotified = this.#world.network.canSend(by, other);
+    if (by === this.primary.id || isPeerNotified) this.#dropSender();
+    if (by === this.replica.id || isPeerNotified) this.#dropReceiver();
   }
 
   #dropSender(): void {
@@ -62,7 +62,7 @@ export class Connection {
 
   /** A walreceiver flushes what it has written before it exits. */
   #dropReceiver(): void {
-    if (this.#replicaAlive && (this.replica.disk === 'well' || this.replica.disk === 'slow'))
+    if (this.#replicaAlive && (this.replica.disk === 'healthy' || this.replica.disk === 'slow'))
       this.replica.flushed = this.replica.wal.length;
     this.#receiverOpen = false;
     if (this.replica.receiver === this) this.replica.receiver = null;
@@ -79,16 +79,16 @@ export class Connection {
 
   /** Sends new WAL or a keepalive, unless a message is already in flight. */
   wake(): void {
-    if (this.#flying || !this.#primaryAlive || this.primary.frozen) return;
-    this.#flying = true;
+    if (this.#isInFlight || !this.#primaryAlive || this.primary.frozen) return;
+    this.#isInFlight = true;
     const upTo = this.primary.flushed;
     const { random, network } = this.#world;
     this.#world.events.after(random.between(0.3, 3) + network.slowMs, () => this.#deliver(upTo));
   }
 
   #deliver(upTo: number): void {
-    if (!this.#replicaAlive || !this.#world.network.passes(this.primary.id, this.replica.id)) {
-      this.#flying = false;
+    if (!this.#replicaAlive || !this.#world.network.canSend(this.primary.id, this.replica.id)) {
+      this.#isInFlight = false;
       return;
     }
     const { replica, primary } = this;
@@ -112,7 +112,7 @@ export class Connection {
 
   #flushed(received: number): void {
     if (!this.#replicaAlive) {
-      this.#flying = false;
+      this.#isInFlight = false;
       return;
     }
     const { replica } = this;
@@ -132,8 +132,8 @@ export class Connection {
       this.#world.events.after(100, () => this.#reply(received));
       return;
     }
-    this.#flying = false;
-    if (!this.#primaryAlive || !this.#world.network.passes(this.replica.id, this.primary.id)) return;
+    this.#isInFlight = false;
+    if (!this.#primaryAlive || !this.#world.network.canSend(this.replica.id, this.primary.id)) return;
     this.repliedAtMs = this.#world.now;
     this.replicaFlushed = Math.max(this.replicaFlushed, received);
     this.primary.replied(this);
@@ -155,16 +155,16 @@ export class Connection {
 }
 
 /** Retries the walreceiver's connection to its upstream, forever. */
-export function keepConnecting(world: World, replica: SimPostgres): void {
-  world.events.after(world.random.between(60, 120), () => keepConnecting(world, replica));
+export function runWalReceiver(world: SimWorld, replica: SimPostgres): void {
+  world.events.after(world.random.between(60, 120), () => runWalReceiver(world, replica));
   const { upstream, followsAs } = replica;
   if (!replica.alive || replica.role !== 'replica' || upstream === null || followsAs === null || replica.receiver !== null) return;
   const primary = world.servers.get(upstream);
-  if (!primary?.alive || primary.shuttingDown || !world.network.bothWays(replica.id, upstream)) return;
-  if (replica.systemId !== primary.systemId || !primary.wouldServe(replica)) return;
+  if (!primary?.alive || primary.shuttingDown || !world.network.isConnected(replica.id, upstream)) return;
+  if (replica.systemId !== primary.systemId || !primary.canStreamTo(replica)) return;
   primary.connections.get(replica.id)?.close(primary.id);
-  const connection = new Connection(world, primary, replica, followsAs);
+  const connection = new ReplicationStream(world, primary, replica, followsAs);
   primary.connections.set(replica.id, connection);
   replica.receiver = connection;
-  world.poke(replica.id);
+  world.scheduleStep(replica.id);
 }

@@ -3,7 +3,7 @@
 import type { TimelineHistory, WalPosition } from '../../src/cluster/index.ts';
 
 /** One WAL record. Object identity is the ground truth, which `decide` cannot see: two logs agree as far as they contain the same objects. */
-export interface WalRecord {
+export interface SimWalRecord {
   readonly index: number;
   readonly timeline: number;
   /** The LSN at which the record ends. */
@@ -18,33 +18,33 @@ const FIRST_XID = 700;
 /** A clean shutdown switches to a new WAL segment. */
 const SEGMENT_BYTES = 0x1000000n;
 
-export function endOf(wal: readonly WalRecord[]): bigint {
+export function walEndLsn(wal: readonly SimWalRecord[]): bigint {
   return wal.at(-1)?.endLsn ?? FIRST_LSN;
 }
 
 /** Returns the next transaction ID of a server with this WAL. The IDs of lost records are reused. */
-export function nextXid(wal: readonly WalRecord[]): number {
+export function nextXid(wal: readonly SimWalRecord[]): number {
   const last = wal.at(-1);
   return last === undefined ? FIRST_XID : last.xid + (last.kind === 'write' ? 1 : 0);
 }
 
-export function append(wal: WalRecord[], timeline: number, kind: WalRecord['kind'], bytes = 100n): WalRecord {
-  const from = endOf(wal);
+export function appendRecord(wal: SimWalRecord[], timeline: number, kind: SimWalRecord['kind'], bytes = 100n): SimWalRecord {
+  const from = walEndLsn(wal);
   const endLsn = kind === 'shutdown' ? (from / SEGMENT_BYTES + 1n) * SEGMENT_BYTES + 120n : from + bytes;
   const record = { index: wal.length, timeline, endLsn, kind, xid: nextXid(wal) };
   wal.push(record);
   return record;
 }
 
-export function holds(wal: readonly WalRecord[], record: WalRecord): boolean {
+export function containsRecord(wal: readonly SimWalRecord[], record: SimWalRecord): boolean {
   return wal[record.index] === record;
 }
 
-export function isPrefix(short: readonly WalRecord[], long: readonly WalRecord[]): boolean {
+export function isPrefix(short: readonly SimWalRecord[], long: readonly SimWalRecord[]): boolean {
   const last = short.at(-1);
-  return last === undefined || holds(long, last);
+  return last === undefined || containsRecord(long, last);
 }
 
-export function positionOf(wal: readonly WalRecord[], history: TimelineHistory, timeline: number): WalPosition {
-  return { timeline, lsn: endOf(wal), history };
+export function toWalPosition(wal: readonly SimWalRecord[], history: TimelineHistory, timeline: number): WalPosition {
+  return { timeline, lsn: walEndLsn(wal), history };
 }

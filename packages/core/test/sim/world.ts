@@ -1,22 +1,22 @@
 // The deterministic simulation of a whole cluster: servers, agents, store, network and clients in virtual time.
 
-import type { ClusterState, Durability, FailoverConfig, MemberId, MemberSpec, Rule } from '../../src/cluster/index.ts';
-import { DEFAULT_FAILOVER, isSynchronous } from '../../src/cluster/index.ts';
-import { countedByZone, decide, promotedState, synchronousNames, upstreamOf } from '../../src/failover/index.ts';
+import type { ClusterState, Durability, FailoverConfig, MemberId, MemberSpec, ReplicationRule } from '../../src/cluster/index.ts';
+import { DEFAULT_FAILOVER_CONFIG, isSyncEligible } from '../../src/cluster/index.ts';
+import { filterByAckZone, decide, createPromotedState, formatSynchronousNames, resolveUpstream } from '../../src/failover/index.ts';
 import { SimAgent } from './agent.ts';
-import { Checks } from './checks.ts';
+import { InvariantChecker } from './checks.ts';
 import { EventQueue } from './events.ts';
 import { type Mutation, NO_MUTATION } from './mutations.ts';
-import type { Occasion } from './faults.ts';
-import { Network, STORE } from './network.ts';
+import type { FaultTrigger } from './faults.ts';
+import { SimNetwork, STORE_NODE } from './network.ts';
 import { SimPostgres } from './postgres.ts';
-import { Random } from './random.ts';
+import { SeededRandom } from './random.ts';
 import { SimStore, type StoredReport } from './store.ts';
-import { keepConnecting } from './streaming.ts';
-import { append, type WalRecord } from './wal.ts';
+import { runWalReceiver } from './streaming.ts';
+import { appendRecord, type SimWalRecord } from './wal.ts';
 import { SimWriters } from './writers.ts';
 
-export interface WorldOptions {
+export interface SimWorldOptions {
   readonly seed: number;
   readonly members: number;
   readonly durability: Durability;
@@ -31,48 +31,48 @@ export interface WorldOptions {
 }
 
 /** A whole cluster in virtual time. */
-export class World {
+export class SimWorld {
   readonly events = new EventQueue();
-  readonly network = new Network(() => this.events.nowMs);
-  readonly random: Random;
+  readonly network = new SimNetwork(() => this.events.nowMs);
+  readonly random: SeededRandom;
   readonly mutation: Mutation;
   readonly config: FailoverConfig;
   readonly store: SimStore;
   readonly servers = new Map<MemberId, SimPostgres>();
   readonly agents = new Map<MemberId, SimAgent>();
-  readonly checks: Checks;
+  readonly checks: InvariantChecker;
   readonly writers: SimWriters;
   readonly decide = decide;
   readonly lines: string[] = [];
   readonly #trace: boolean;
   routersDrained = false;
   /** Probability that a rewind fails because the WAL that it needs is gone. */
-  rewindFailure = 0.2;
+  rewindFailureRate = 0.2;
   /** When a fault last began or ended on each node. */
   readonly #disturbedMs = new Map<string, number>();
   /** Faults that wait for their trigger. */
-  armed: { readonly on: Occasion; readonly strike: () => void }[] = [];
+  armed: { readonly on: FaultTrigger; readonly inject: () => void }[] = [];
   /** True once all faults have ended. */
   healed = false;
   /** True if an operator has accepted data loss at any time in this run. */
-  accepted = false;
+  isLossAccepted = false;
 
-  constructor(options: WorldOptions) {
-    this.random = new Random(options.seed, 1);
+  constructor(options: SimWorldOptions) {
+    this.random = new SeededRandom(options.seed, 1);
     this.mutation = options.mutation ?? NO_MUTATION;
     this.#trace = options.trace ?? false;
-    this.config = { ...DEFAULT_FAILOVER, replicaTimeoutMs: 2500, drainTimeoutMs: 600, ...options.config };
-    this.checks = new Checks(this);
+    this.config = { ...DEFAULT_FAILOVER_CONFIG, replicaTimeoutMs: 2500, drainTimeoutMs: 600, ...options.config };
+    this.checks = new InvariantChecker(this);
     const ids = Array.from({ length: options.members }, (_, i) => `n${i + 1}`);
     this.store = new SimStore(this, emptyState(ids, options));
     for (const id of ids) {
       const server = new SimPostgres(this, id);
       this.servers.set(id, server);
       this.agents.set(id, new SimAgent(this, server));
-      keepConnecting(this, server);
+      runWalReceiver(this, server);
     }
-    if (options.standby) this.#readyAsStandby(ids);
-    else if (!options.fromScratch) this.#ready(ids, options.durability);
+    if (options.standby) this.#initStandbyCluster(ids);
+    else if (!options.fromScratch) this.#initRunningCluster(ids, options.durability);
     for (const agent of this.agents.values()) agent.start();
     this.writers = new SimWriters(this);
   }
@@ -82,11 +82,11 @@ export class World {
   }
 
   /** Sets up a running cluster, in the state after bootstrap and the first cohort changes. */
-  #ready(ids: readonly MemberId[], durability: Durability): void {
+  #initRunningCluster(ids: readonly MemberId[], durability: Durability): void {
     const [primary, ...others] = ids as [MemberId, ...MemberId[]];
     const first = this.servers.get(primary)!;
     first.initialise('sys');
-    for (let i = 0; i < 5; i++) append(first.wal, 1, 'write');
+    for (let i = 0; i < 5; i++) appendRecord(first.wal, 1, 'write');
     first.flushed = first.wal.length;
     for (const id of others) {
       const server = this.servers.get(id)!;
@@ -95,8 +95,8 @@ export class World {
       server.wal = [...first.wal];
       server.flushed = server.wal.length;
     }
-    const cohort = durability.mode === 'async' ? [] : others.filter(id => isSynchronous(this.store.state.members[id]!));
-    const rule: Rule = {
+    const cohort = durability.mode === 'async' ? [] : others.filter(id => isSyncEligible(this.store.state.members[id]!));
+    const rule: ReplicationRule = {
       term: 1,
       primary,
       cohort,
@@ -106,16 +106,16 @@ export class World {
       before: [],
     };
     for (const agent of this.agents.values()) agent.durablePromise = 1;
-    first.namesText = synchronousNames(rule, 1);
+    first.namesText = formatSynchronousNames(rule, 1);
     const proposal = { term: 1, by: primary, trigger: 'bootstrap', atMs: 0, noticedMs: 0 } as const;
     this.store.state = { ...this.store.state, systemId: 'sys', rule, proposal };
   }
 
   /** Sets up a standby cluster whose leader, n1, has WAL that the others lack. */
-  #readyAsStandby(ids: readonly MemberId[]): void {
+  #initStandbyCluster(ids: readonly MemberId[]): void {
     const [leader] = ids as [MemberId, ...MemberId[]];
-    const wal: WalRecord[] = [];
-    for (let i = 0; i < 8; i++) append(wal, 1, 'write');
+    const wal: SimWalRecord[] = [];
+    for (let i = 0; i < 8; i++) appendRecord(wal, 1, 'write');
     ids.forEach((id, i) => {
       const server = this.servers.get(id)!;
       server.initialise('sys');
@@ -125,7 +125,7 @@ export class World {
       this.agents.get(id)!.durablePromise = 1;
     });
     this.checks.acknowledged = [...wal];
-    const rule: Rule = { term: 1, primary: leader, cohort: [], acks: 0, timeline: 1, established: true, before: [] };
+    const rule: ReplicationRule = { term: 1, primary: leader, cohort: [], acks: 0, timeline: 1, established: true, before: [] };
     const proposal = { term: 1, by: leader, trigger: 'bootstrap', atMs: 0, noticedMs: 0 } as const;
     const source = { hosts: [{ host: 'elsewhere', port: 5432 }], user: null, tls: null };
     this.store.state = { ...this.store.state, systemId: 'sys', rule, proposal, standby: { source, sinceMs: 0 } };
@@ -133,29 +133,29 @@ export class World {
 
   /** Promotes the standby cluster, as an operator would. */
   promote(): void {
-    this.store.change(state => this.mutation.promotion(promotedState(state, new Map(), 0)));
+    this.store.change(state => this.mutation.promotion(createPromotedState(state, new Map(), 0)));
   }
 
   trace(who: string, what: string): void {
     if (this.#trace) this.lines.push(`${this.now.toFixed(0).padStart(7)} ms  ${who.padEnd(5)} ${what}`);
   }
 
-  poke(id: MemberId): void {
-    this.agents.get(id)?.poke();
+  scheduleStep(id: MemberId): void {
+    this.agents.get(id)?.scheduleStep();
   }
 
   listeners(except: MemberId | null): readonly MemberId[] {
     return [...[...this.agents.keys()].filter(id => id !== except), 'router'];
   }
 
-  hearState(id: MemberId, revision: number, state: ClusterState): void {
-    if (id === 'router') this.writers.hearState(revision, state);
-    else this.agents.get(id)!.hearState(revision, state);
+  receiveState(id: MemberId, revision: number, state: ClusterState): void {
+    if (id === 'router') this.writers.receiveState(revision, state);
+    else this.agents.get(id)!.receiveState(revision, state);
   }
 
-  hearReport(id: MemberId, stored: StoredReport): void {
-    if (id === 'router') this.writers.hearReport(stored);
-    else this.agents.get(id)!.hearReport(stored);
+  receiveReport(id: MemberId, stored: StoredReport): void {
+    if (id === 'router') this.writers.receiveReport(stored);
+    else this.agents.get(id)!.receiveReport(stored);
   }
 
   disturb(nodes: readonly string[]): void {
@@ -163,18 +163,18 @@ export class World {
   }
 
   /** Injects the faults that were armed for this kind of state change. */
-  occasion(on: Occasion): void {
+  fireTrigger(on: FaultTrigger): void {
     const due = this.armed.filter(fault => fault.on === on);
     if (due.length === 0) return;
     this.armed = this.armed.filter(fault => fault.on !== on);
-    for (const fault of due) fault.strike();
+    for (const fault of due) fault.inject();
   }
 
   /** Returns true if the node is running and reaches the store, and no fault has affected either recently. */
-  calmFor(id: string): boolean {
+  isUndisturbed(id: string): boolean {
     const agent = this.agents.get(id);
-    const disturbedMs = Math.max(this.#disturbedMs.get(id) ?? 0, this.#disturbedMs.get(STORE) ?? 0);
-    return this.now - disturbedMs > 3000 && this.network.bothWays(id, STORE) && (agent === undefined || agent.well);
+    const disturbedMs = Math.max(this.#disturbedMs.get(id) ?? 0, this.#disturbedMs.get(STORE_NODE) ?? 0);
+    return this.now - disturbedMs > 3000 && this.network.isConnected(id, STORE_NODE) && (agent === undefined || agent.isRunning);
   }
 
   run(forMs: number): void {
@@ -192,41 +192,41 @@ export class World {
     return condition();
   }
 
-  get leader(): SimPostgres | null {
+  get activePrimary(): SimPostgres | null {
     const { rule } = this.store.state;
     const server = rule && this.servers.get(rule.primary);
-    return server?.leads && server.timeline === rule?.timeline ? server : null;
+    return server?.isPrimary && server.timeline === rule?.timeline ? server : null;
   }
 
-  #asksForPerson(alarm: string): boolean {
+  #hasAlarm(alarm: string): boolean {
     return [...this.agents.values()].some(agent => agent.alarms.includes(alarm));
   }
 
   /** Returns why the cluster is not healthy, or null if it is. */
-  illness(): string | null {
+  findHealthProblem(): string | null {
     const { rule, members, durability, proposal } = this.store.state;
-    if (rule === null) return this.#asksForPerson('several-data-directories') ? null : 'no rule';
+    if (rule === null) return this.#hasAlarm('several-data-directories') ? null : 'no rule';
     if (proposal !== null && proposal.term > rule.term) return 'an election is under way';
     if (!rule.established) return 'the term is not established';
-    const { leader } = this;
-    if (leader === null || leader.frozen) return 'no primary';
-    const open = this.agents.get(leader.id)!.open;
+    const { activePrimary } = this;
+    if (activePrimary === null || activePrimary.frozen) return 'no primary';
+    const open = this.agents.get(activePrimary.id)!.open;
     if (!open?.confirmed || open.term !== rule.term) return 'the primary is not open';
-    const able = Object.values(members).flatMap(spec => (isSynchronous(spec) && spec.id !== leader.id ? [spec.id] : []));
-    const counted = countedByZone(this.store.state, leader.id, able);
+    const eligible = Object.values(members).flatMap(spec => (isSyncEligible(spec) && spec.id !== activePrimary.id ? [spec.id] : []));
+    const counted = filterByAckZone(this.store.state, activePrimary.id, eligible);
     for (const { id, lifecycle } of Object.values(members)) {
-      if (id === leader.id || this.agents.get(id)!.alarms.includes('foreign-data')) continue;
+      if (id === activePrimary.id || this.agents.get(id)!.alarms.includes('foreign-data')) continue;
       if (lifecycle === 'leaving') return `${id} has not left`;
-      const from = this.servers.get(upstreamOf(this.store.state, rule, id) ?? leader.id)!;
+      const from = this.servers.get(resolveUpstream(this.store.state, rule, id) ?? activePrimary.id)!;
       if (from.connections.get(id) === undefined) return `${id} does not stream from ${from.id}`;
       if (durability.mode === 'quorum' && counted.includes(id) && !rule.cohort.includes(id)) return `${id} is not in the cohort`;
     }
     const acks = durability.mode === 'async' ? 0 : Math.min(durability.acks, rule.cohort.length);
-    return rule.acks === acks && leader.namesInForce() ? null : 'the cohort is being changed';
+    return rule.acks === acks && activePrimary.namesInForce() ? null : 'the cohort is being changed';
   }
 }
 
-function emptyState(ids: readonly MemberId[], options: WorldOptions): ClusterState {
+function emptyState(ids: readonly MemberId[], options: SimWorldOptions): ClusterState {
   const members = Object.fromEntries(
     ids.map((id, i): [MemberId, MemberSpec] => [
       id,

@@ -1,38 +1,38 @@
 // The simulated write workload.
 
 import type { ClusterState, MemberId, MemberReport } from '../../src/cluster/index.ts';
-import { drainingIntent } from '../../src/routing/index.ts';
-import { LostCommits } from './lost-commits.ts';
+import { findDrainingIntent } from '../../src/routing/index.ts';
+import { SimCommitResolver } from './lost-commits.ts';
 import type { SimPostgres } from './postgres.ts';
 import type { StoredReport } from './store.ts';
-import type { WalRecord } from './wal.ts';
-import type { World } from './world.ts';
+import type { SimWalRecord } from './wal.ts';
+import type { SimWorld } from './world.ts';
 
 /** Writes through a router that follows the rule, and from clients that bypass it and write to any server that acts as a primary. */
 export class SimWriters {
-  readonly #world: World;
+  readonly #world: SimWorld;
   #revision = 0;
   #state: ClusterState | null = null;
   readonly #reports = new Map<MemberId, { report: MemberReport; put: number }>();
-  readonly #lost: LostCommits;
+  readonly #resolver: SimCommitResolver;
   stopped = false;
   lastAcknowledgedMs = 0;
   longestOutageMs = 0;
 
-  constructor(world: World) {
+  constructor(world: SimWorld) {
     this.#world = world;
-    this.#lost = new LostCommits(world);
+    this.#resolver = new SimCommitResolver(world);
     this.#refresh();
     this.#write();
   }
 
-  hearState(revision: number, state: ClusterState): void {
+  receiveState(revision: number, state: ClusterState): void {
     if (revision <= this.#revision) return;
     this.#revision = revision;
     this.#state = state;
   }
 
-  hearReport(stored: StoredReport): void {
+  receiveReport(stored: StoredReport): void {
     if (stored.put > (this.#reports.get(stored.report.id)?.put ?? 0)) this.#reports.set(stored.report.id, stored);
   }
 
@@ -42,11 +42,11 @@ export class SimWriters {
       'router',
       () => store.snapshot(),
       snapshot => {
-        this.hearState(snapshot.revision, snapshot.state);
-        for (const stored of snapshot.reports) this.hearReport(stored);
+        this.receiveState(snapshot.revision, snapshot.state);
+        for (const stored of snapshot.reports) this.receiveReport(stored);
       },
     );
-    if (this.#state !== null) this.#lost.look(this.#state, new Map([...this.#reports].map(([id, { report }]) => [id, report])));
+    if (this.#state !== null) this.#resolver.resolve(this.#state, new Map([...this.#reports].map(([id, { report }]) => [id, report])));
     events.after(300, () => this.#refresh());
   }
 
@@ -61,30 +61,30 @@ export class SimWriters {
   /** S9: the router sends writes only to the confirmed primary of an established term, and forwards a response only within the same term. */
   #throughRouter(): void {
     const rule = this.#state?.rule;
-    if (!rule?.established || (this.#state && drainingIntent(this.#state))) return;
+    if (!rule?.established || (this.#state && findDrainingIntent(this.#state))) return;
     if (this.#reports.get(rule.primary)?.report.openTerm !== rule.term) return;
     const server = this.#world.servers.get(rule.primary)!;
-    const guarded = rule.acks > 0;
-    const sent = this.#commit(server, guarded, record => this.#state?.rule?.term === rule.term && this.#lost.answered(record));
-    if (sent !== null) this.#lost.sent(sent, server, rule.term, guarded);
+    const isSyncCommit = rule.acks > 0;
+    const sent = this.#commit(server, isSyncCommit, record => this.#state?.rule?.term === rule.term && this.#resolver.onResponse(record));
+    if (sent !== null) this.#resolver.sent(sent, server, rule.term, isSyncCommit);
   }
 
   #direct(server: SimPostgres): void {
-    this.#commit(server, server.waitsFor.acks > 0, () => true);
+    this.#commit(server, server.commitQuorum.acks > 0, () => true);
   }
 
   /** Returns null if the server accepts no writes now. */
-  #commit(server: SimPostgres, guarded: boolean, passOn: (record: WalRecord) => boolean): WalRecord | null {
+  #commit(server: SimPostgres, isSyncCommit: boolean, shouldForward: (record: SimWalRecord) => boolean): SimWalRecord | null {
     const world = this.#world;
-    let told = false;
+    let isAcknowledged = false;
     const acknowledged = (): void => {
-      if (told || !passOn(record)) return;
-      told = true;
-      world.checks.acknowledge(record, server, guarded);
+      if (isAcknowledged || !shouldForward(record)) return;
+      isAcknowledged = true;
+      world.checks.acknowledge(record, server, isSyncCommit);
       this.longestOutageMs = Math.max(this.longestOutageMs, world.now - this.lastAcknowledgedMs);
       this.lastAcknowledgedMs = world.now;
     };
-    if (!server.leads || !server.commit(acknowledged)) return null;
+    if (!server.isPrimary || !server.commit(acknowledged)) return null;
     const record = server.wal.at(-1)!;
     if (world.random.chance(0.05)) world.events.after(400, () => this.#cancel(server, record.index, acknowledged));
     return record;

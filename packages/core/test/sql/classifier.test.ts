@@ -2,11 +2,11 @@ import { beforeAll, describe, expect, it } from 'vitest';
 import {
   describeReason,
   type FunctionCall,
-  groupWrites,
-  HARMLESS,
-  NO_FACTS,
-  type Outcome,
-  showsRowsOnly,
+  groupMayWrite,
+  NO_EFFECTS,
+  NO_DATABASE_FACTS,
+  type TransitiveEffects,
+  onlyReadsCommittedRows,
   SqlClassifier,
   type SqlParser,
   StatementCache,
@@ -44,8 +44,8 @@ describe('SqlClassifier', () => {
         },
       },
     });
-    expect(broken.classifyText('select 1').unit).toMatchObject({ demand: 'primary', reason: { code: 'unparsable' } });
-    expect(broken.classifyText(`select ${'a + '.repeat(30_000)} a`).unit).toMatchObject({
+    expect(broken.classifyText('select 1').parsed).toMatchObject({ demand: 'primary', reason: { code: 'unparsable' } });
+    expect(broken.classifyText(`select ${'a + '.repeat(30_000)} a`).parsed).toMatchObject({
       demand: 'primary',
       reason: { code: 'too-long' },
     });
@@ -55,30 +55,30 @@ describe('SqlClassifier', () => {
   it('handles the deepest trees that the parser produces', () => {
     const classifier = new SqlClassifier({ parser });
     for (const depth of [100, 1000, 20_000]) {
-      const { unit } = classifier.classifyText(`select ${'a + '.repeat(depth)}nextval('s')`);
-      expect(unit.demand).toBe('primary');
+      const { parsed } = classifier.classifyText(`select ${'a + '.repeat(depth)}nextval('s')`);
+      expect(parsed.demand).toBe('primary');
     }
-    expect(classifier.classifyText('select 1').unit.demand).toBe('replica');
+    expect(classifier.classifyText('select 1').parsed.demand).toBe('replica');
   });
 
   it('reclassifies when the function facts change', () => {
-    const known = new Map<string, Outcome>();
-    const facts = { ...NO_FACTS, function: ({ name }: FunctionCall): Outcome | null => known.get(name) ?? null };
+    const known = new Map<string, TransitiveEffects>();
+    const facts = { ...NO_DATABASE_FACTS, function: ({ name }: FunctionCall): TransitiveEffects | null => known.get(name) ?? null };
     const classifier = new SqlClassifier({ parser, facts });
     const statement = classifier.classifyText('select f(1), g(2), lower(a)');
-    expect(statement.unit).toMatchObject({ demand: 'primary', reason: { code: 'function-unknown', detail: 'f' } });
-    expect(statement.unit.unknownFunctions.map(call => call.name)).toEqual(['f', 'g']);
-    expect(statement.unit.functions.map(call => call.name)).toEqual(['f', 'g', 'lower']);
-    known.set('f', HARMLESS).set('g', HARMLESS);
-    classifier.functionsChanged();
-    expect(classifier.classifyText('select f(1), g(2), lower(a)').unit).toMatchObject({
+    expect(statement.parsed).toMatchObject({ demand: 'primary', reason: { code: 'function-unknown', detail: 'f' } });
+    expect(statement.parsed.unknownFunctions.map(call => call.name)).toEqual(['f', 'g']);
+    expect(statement.parsed.functions.map(call => call.name)).toEqual(['f', 'g', 'lower']);
+    known.set('f', NO_EFFECTS).set('g', NO_EFFECTS);
+    classifier.invalidate();
+    expect(classifier.classifyText('select f(1), g(2), lower(a)').parsed).toMatchObject({
       demand: 'replica',
       unknownFunctions: [],
       plainRead: true,
     });
-    known.set('g', { harm: 'app.g() → INSERT', leaves: 'nothing' });
-    classifier.functionsChanged();
-    expect(classifier.classifyText('select f(1), g(2), lower(a)').unit).toMatchObject({
+    known.set('g', { primaryReason: 'app.g() → INSERT', sideEffects: 'nothing' });
+    classifier.invalidate();
+    expect(classifier.classifyText('select f(1), g(2), lower(a)').parsed).toMatchObject({
       demand: 'primary',
       reason: { code: 'function-leads', detail: 'app.g() → INSERT' },
     });
@@ -87,16 +87,16 @@ describe('SqlClassifier', () => {
   it('remembers that a replica refused a statement until the catalog changes', () => {
     const classifier = new SqlClassifier({ parser });
     const statement = classifier.classifyText('select * from view_that_writes');
-    classifier.learnRefusedReadOnly(statement);
+    classifier.recordReadOnlyRefusal(statement);
     const again = classifier.classifyText('select * from view_that_writes where true');
-    expect(again.unit.demand).toBe('replica');
-    expect(classifier.classifyText('select * from view_that_writes').unit).toMatchObject({
+    expect(again.parsed.demand).toBe('replica');
+    expect(classifier.classifyText('select * from view_that_writes').parsed).toMatchObject({
       demand: 'primary',
       reason: { code: 'refused-read-only' },
       plainRead: false,
     });
-    classifier.functionsChanged();
-    expect(classifier.classifyText('select * from view_that_writes').unit.demand).toBe('replica');
+    classifier.invalidate();
+    expect(classifier.classifyText('select * from view_that_writes').parsed.demand).toBe('replica');
   });
 
   it.each([
@@ -112,35 +112,35 @@ describe('SqlClassifier', () => {
     ['/* understudy:primary */ select 1', false],
     ['/* understudy:replica */ select unknown_function()', false],
   ])('plainRead of %s is %s', (sql, expected) => {
-    expect(new SqlClassifier({ parser }).classifyText(sql).unit.plainRead).toBe(expected);
+    expect(new SqlClassifier({ parser }).classifyText(sql).parsed.plainRead).toBe(expected);
   });
 
   it('describes reasons in words', () => {
-    const { reason } = new SqlClassifier({ parser }).classifyText("select nextval('s')").unit;
+    const { reason } = new SqlClassifier({ parser }).classifyText("select nextval('s')").parsed;
     expect(describeReason(reason)).toBe('calls a function that writes: nextval');
     expect(describeReason({ code: 'insert', detail: '' })).toBe('INSERT writes');
   });
 });
 
 describe('StatementCache', () => {
-  const UNIT = {
+  const PARSED_READ = {
     demand: 'replica',
     reason: { code: 'read', detail: '' },
     statements: [],
     effects: [],
-    effectsOf: [],
+    effectsByStatement: [],
     functions: [],
     unknownFunctions: [],
     unknownRelations: [],
-    leaves: 'nothing',
-    asksTime: false,
+    sideEffects: 'nothing',
+    dependsOnTime: false,
   } as const;
   const entry = (name: string, hash: number) => ({
     fingerprint: new TextEncoder().encode(name),
     hash,
-    unit: { ...UNIT, hints: { route: null, consistency: null }, plainRead: true },
+    parsed: { ...PARSED_READ, hints: { route: null, consistency: null }, plainRead: true },
     factsGeneration: 0,
-    learned: { refusedReadOnly: false, meanMs: 0, meanBytes: 0, runs: 0 },
+    runStats: { refusedReadOnly: false, meanMs: 0, meanBytes: 0, runs: 0 },
   });
   const find = (cache: StatementCache, name: string, hash: number) => {
     const bytes = new TextEncoder().encode(name);
@@ -205,17 +205,17 @@ describe('queries that count as writes', () => {
   });
 
   it.each(['/* understudy:replica */ select f(); insert into t values (1)', 'declare c cursor with hold for select f()'])('%s', sql =>
-    expect(groupWrites(classifier.classifyText(sql).unit)).toBe(true),
+    expect(groupMayWrite(classifier.classifyText(sql).parsed)).toBe(true),
   );
 
   it('a read that a replica has refused', () => {
     const statement = classifier.classifyText('select * from view_that_writes');
-    classifier.learnRefusedReadOnly(statement);
-    expect(groupWrites(statement.unit)).toBe(true);
+    classifier.recordReadOnlyRefusal(statement);
+    expect(groupMayWrite(statement.parsed)).toBe(true);
   });
 
   it('a replica hint does not exempt a statement from transaction replay', () => {
-    const { unit } = classifier.classifyText('/* understudy:replica */ select f()');
-    expect(showsRowsOnly({ ...unit, leaves: 'nothing' })).toBe(false);
+    const { parsed } = classifier.classifyText('/* understudy:replica */ select f()');
+    expect(onlyReadsCommittedRows({ ...parsed, sideEffects: 'nothing' })).toBe(false);
   });
 });

@@ -1,12 +1,12 @@
 import { beforeAll, describe, expect, it } from 'vitest';
 import {
-  mayRunOnReplica,
-  NO_MODES,
+  canRunTransactionOnReplica,
+  NO_TRANSACTION_MODES,
   type RouterCommand,
   SqlClassifier,
   type SqlParser,
   type Statement,
-  type Unit,
+  type ParsedQuery,
 } from '../../src/sql/index.ts';
 import { loadParser } from './parser.ts';
 
@@ -15,8 +15,8 @@ beforeAll(async () => {
   parser = await loadParser();
 });
 
-const unit = (sql: string): Unit => new SqlClassifier({ parser }).classifyText(sql).unit;
-const modes = (part: object): object => ({ ...NO_MODES, ...part });
+const unit = (sql: string): ParsedQuery => new SqlClassifier({ parser }).classifyText(sql).parsed;
+const modes = (part: object): object => ({ ...NO_TRANSACTION_MODES, ...part });
 
 describe('effects on the session', () => {
   it.each([
@@ -112,7 +112,7 @@ describe('transaction control', () => {
   };
 
   it.each([
-    ['begin', { kind: 'begin', modes: NO_MODES, tag: 'BEGIN' }],
+    ['begin', { kind: 'begin', modes: NO_TRANSACTION_MODES, tag: 'BEGIN' }],
     ['start transaction read only', { kind: 'begin', modes: modes({ readOnly: true }), tag: 'START TRANSACTION' }],
     ['begin read only read write', { kind: 'begin', modes: modes({ readOnly: false }), tag: 'BEGIN' }],
     [
@@ -132,15 +132,15 @@ describe('transaction control', () => {
   });
 
   it('allows only read-only, non-serializable transactions on a replica', () => {
-    const begin = (sql: string, defaults = NO_MODES): boolean =>
-      mayRunOnReplica((control(sql) as { modes: typeof NO_MODES }).modes, defaults);
+    const begin = (sql: string, defaults = NO_TRANSACTION_MODES): boolean =>
+      canRunTransactionOnReplica((control(sql) as { modes: typeof NO_TRANSACTION_MODES }).modes, defaults);
     expect(begin('begin')).toBe(false);
     expect(begin('begin read only')).toBe(true);
     expect(begin('begin isolation level repeatable read read only')).toBe(true);
     expect(begin('begin isolation level serializable read only deferrable')).toBe(false);
-    expect(begin('begin', { ...NO_MODES, readOnly: true })).toBe(true);
-    expect(begin('begin read write', { ...NO_MODES, readOnly: true })).toBe(false);
-    expect(begin('begin read only', { ...NO_MODES, isolation: 'serializable' })).toBe(false);
+    expect(begin('begin', { ...NO_TRANSACTION_MODES, readOnly: true })).toBe(true);
+    expect(begin('begin read write', { ...NO_TRANSACTION_MODES, readOnly: true })).toBe(false);
+    expect(begin('begin read only', { ...NO_TRANSACTION_MODES, isolation: 'serializable' })).toBe(false);
   });
 });
 

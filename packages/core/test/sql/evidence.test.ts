@@ -1,7 +1,7 @@
 import { beforeAll, describe, expect, it } from 'vitest';
-import { DatabaseEvidence, describeReason, rowsQuery, SqlClassifier, type SqlParser } from '../../src/sql/index.ts';
-import type { Catalog } from '../../src/sql/evidence/questions.ts';
-import { readSource } from '../../src/sql/evidence/source-code.ts';
+import { CatalogSnapshot, describeReason, toOffsettableQuery, SqlClassifier, type SqlParser } from '../../src/sql/index.ts';
+import type { CatalogRows } from '../../src/sql/evidence/questions.ts';
+import { analyzeFunctionSource } from '../../src/sql/evidence/source-code.ts';
 import { loadParser } from './parser.ts';
 
 let parser: SqlParser;
@@ -9,7 +9,7 @@ beforeAll(async () => {
   parser = await loadParser();
 });
 
-const NOTHING: Catalog = {
+const EMPTY_CATALOG: CatalogRows = {
   fingerprint: '',
   relations: [],
   functions: [],
@@ -21,11 +21,11 @@ const NOTHING: Catalog = {
   sources: new Map(),
 };
 
-const plpgsql = (source: string) => readSource(source, 'plpgsql');
+const plpgsql = (source: string) => analyzeFunctionSource(source, 'plpgsql');
 
 /** The catalog of a sample shop database, with tables, views and functions. */
-const SHOP: Catalog = {
-  ...NOTHING,
+const SHOP: CatalogRows = {
+  ...EMPTY_CATALOG,
   relations: [
     ['shop', '', ['item', 'log', 'ticket', 'shelf', 'tenant_item', 'parted', 'counted', 'deep', 'locks'].join('\u0001')],
     ['shop', 'sequence', 'item_id_seq'],
@@ -74,13 +74,13 @@ const SHOP: Catalog = {
   ],
   builtins: [['w20', 'pg_advisory_lock']],
   sources: new Map([
-    [1, readSource("insert into shop.log values ('x') returning 1", 'sql')],
+    [1, analyzeFunctionSource("insert into shop.log values ('x') returning 1", 'sql')],
     [2, plpgsql('begin return (select max(p) from shop.item i where i.id = $1.id); end')],
     [3, plpgsql("begin perform set_config('shop.tenant', (select 1), false); return 1; end")],
     [4, plpgsql("begin return current_setting('shop.tenant', true); end")],
     [6, plpgsql('begin return shop.round_trip(1) + shop.who(); end')],
     [8, plpgsql('begin update shop.item set p = p * 2; return 1; end')],
-    [9, readSource('select shop.note($1) is not null', 'sql')],
+    [9, analyzeFunctionSource('select shop.note($1) is not null', 'sql')],
   ]),
 };
 
@@ -121,9 +121,9 @@ describe('the transitive effects of a statement', () => {
     ['copy tenant_item to stdout', 'relation-leads', 'shop.tenant_item → shop.tenant() → sets shop.tenant'],
     ['explain select * from ticket', 'explain-write', ''],
   ])('%s: %s %s', (sql, code, detail) => {
-    const { unit } = new SqlClassifier({ parser, facts: new DatabaseEvidence(SHOP) }).classifyText(sql);
-    expect(unit.reason).toEqual({ code, detail });
-    expect(unit.demand).toBe(['read', 'read-catalog', 'copy-out'].includes(code) ? 'replica' : 'primary');
+    const { parsed } = new SqlClassifier({ parser, facts: new CatalogSnapshot(SHOP) }).classifyText(sql);
+    expect(parsed.reason).toEqual({ code, detail });
+    expect(parsed.demand).toBe(['read', 'read-catalog', 'copy-out'].includes(code) ? 'replica' : 'primary');
   });
 
   it.each([
@@ -147,7 +147,7 @@ describe('the transitive effects of a statement', () => {
     ['create index on item (a)', 'state'],
     ['in no grammar', 'state'],
   ])('%s has the side effect %s', (sql, leaves) => {
-    expect(new SqlClassifier({ parser, facts: new DatabaseEvidence(SHOP) }).classifyText(sql).unit.leaves).toBe(leaves);
+    expect(new SqlClassifier({ parser, facts: new CatalogSnapshot(SHOP) }).classifyText(sql).parsed.sideEffects).toBe(leaves);
   });
 
   it.each([
@@ -161,26 +161,26 @@ describe('the transitive effects of a statement', () => {
     ['copy (select * from offer) to stdout', true],
     ['select who()', false],
   ])('the result of %s depends on the time: %s', (sql, asksTime) => {
-    const facts = new DatabaseEvidence({
+    const facts = new CatalogSnapshot({
       ...SHOP,
       relations: [...SHOP.relations, ['shop', '', 'offer\u0001best_offer']],
       functions: [...SHOP.functions, [10, 'shop', 'is_due', 'source', '1', false, 'sql', false]],
       labels: [...SHOP.labels, [21, 'shop', 'offer'], [22, 'shop', 'best_offer']],
       edges: [...SHOP.edges, ['r22', 'r21']],
       builtins: [['r21', 'the time']],
-      sources: new Map([...SHOP.sources, [10, readSource('select made < current_timestamp from shop.item where id = $1', 'sql')]]),
+      sources: new Map([...SHOP.sources, [10, analyzeFunctionSource('select made < current_timestamp from shop.item where id = $1', 'sql')]]),
     });
-    expect(new SqlClassifier({ parser, facts }).classifyText(sql).unit.asksTime).toBe(asksTime);
+    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.dependsOnTime).toBe(asksTime);
   });
 
   it('lists the custom settings that code sets', () => {
-    expect([...new DatabaseEvidence(SHOP).settings]).toEqual(['shop.tenant']);
+    expect([...new CatalogSnapshot(SHOP).settings]).toEqual(['shop.tenant']);
   });
 
   it('treats variables that outlive the call as an unknown side effect', () => {
     const functions = [...SHOP.functions, [30, 'shop', 'remember', 'keeping', '1', false, 'plperl', false] as const];
-    const facts = new DatabaseEvidence({ ...SHOP, functions });
-    expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").unit.leaves).toBe('unknown');
+    const facts = new CatalogSnapshot({ ...SHOP, functions });
+    expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").parsed.sideEffects).toBe('unknown');
   });
 
   it.each([
@@ -192,13 +192,13 @@ describe('the transitive effects of a statement', () => {
     ["select $1 >= 'today'::date", false, true],
   ])('detects session-dependent plans: %s, immutable: %s', (source, isImmutable, keepsPast) => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'sql', isImmutable] as const];
-    const catalog = { ...SHOP, functions, sources: new Map([[30, readSource(source, 'sql')]]) };
-    expect(new DatabaseEvidence(catalog).keepsPast).toBe(keepsPast);
+    const catalog = { ...SHOP, functions, sources: new Map([[30, analyzeFunctionSource(source, 'sql')]]) };
+    expect(new CatalogSnapshot(catalog).hasSessionDependentPlans).toBe(keepsPast);
   });
 
   it('applies implicit casts to every statement', () => {
-    const facts = new DatabaseEvidence({ ...SHOP, edges: [['*', 'f1']] });
-    const { reason } = new SqlClassifier({ parser, facts }).classifyText('select 1').unit;
+    const facts = new CatalogSnapshot({ ...SHOP, edges: [['*', 'f1']] });
+    const { reason } = new SqlClassifier({ parser, facts }).classifyText('select 1').parsed;
     expect(describeReason(reason)).toBe('may use a cast that leads to something only the primary can do: shop.note() → INSERT');
   });
 });
@@ -243,8 +243,8 @@ describe('function source analysis', () => {
     ["begin q := 'select setseed(0.5)'; execute q; end", 'EXECUTE', 'unknown'],
     ["begin execute 'select 1'; raise 'do not reset temp files'; end", 'EXECUTE', 'nothing'],
     ['begin perform setseed(0.5); end', 'setseed()', 'unknown'],
-  ])('%s', (source, harm, leaves) => {
-    expect(readSource(source, 'plpgsql')).toMatchObject({ harm, leaves });
+  ])('%s', (source, primaryReason, sideEffects) => {
+    expect(analyzeFunctionSource(source, 'plpgsql')).toMatchObject({ primaryReason, sideEffects });
   });
 
   it.each([
@@ -254,8 +254,8 @@ describe('function source analysis', () => {
     ["execute format('select %s from t', what)", true],
     ["execute 'select ' || what", true],
     ["execute 'select ' || quote_ident(name) || '()'", true],
-  ])('%s may call any function: %s', (statement, callsAnything) => {
-    expect(readSource(`begin ${statement}; end`, 'plpgsql')).toMatchObject({ usesAnything: true, callsAnything });
+  ])('%s may call any function: %s', (statement, mayCallAnyFunction) => {
+    expect(analyzeFunctionSource(`begin ${statement}; end`, 'plpgsql')).toMatchObject({ mayUseAnyRelation: true, mayCallAnyFunction });
   });
 
   it('collects the names in all fragments of dynamic SQL', () => {
@@ -266,13 +266,13 @@ describe('function source analysis', () => {
   });
 
   it('truncates identifiers as PostgreSQL does', () => {
-    const { calls } = readSource(`begin perform ${'n'.repeat(70)}(); perform "${'é'.repeat(32)}"(); end`, 'plpgsql');
+    const { calls } = analyzeFunctionSource(`begin perform ${'n'.repeat(70)}(); perform "${'é'.repeat(32)}"(); end`, 'plpgsql');
     expect([...calls]).toEqual(['n'.repeat(63), 'é'.repeat(31)]);
   });
 
   it('detects a WITH HOLD cursor, which only a SQL function can declare', () => {
     const source = 'declare c no scroll cursor with hold for select 1';
-    expect([readSource(source, 'sql').leaves, readSource(source, 'plpgsql').leaves]).toEqual(['state', 'transaction']);
+    expect([analyzeFunctionSource(source, 'sql').sideEffects, analyzeFunctionSource(source, 'plpgsql').sideEffects]).toEqual(['state', 'transaction']);
   });
 });
 
@@ -283,14 +283,14 @@ it.each([
   ['copy shop."to" (a, b) to stdout', 'SELECT FROM ONLY shop."to"'],
   ['copy binary item to stdout', 'SELECT FROM ONLY item'],
 ])('rewrites %s as %s', (sql, query) => {
-  expect(Buffer.concat(rowsQuery(Buffer.from(sql))).toString()).toBe(query);
+  expect(Buffer.concat(toOffsettableQuery(Buffer.from(sql))).toString()).toBe(query);
 });
 
 describe('dynamic SQL', () => {
   it('does not mistake the text of a RAISE message for a command', () => {
     const executing = "execute format('select 1 from %I', t);";
-    expect(plpgsql(`begin raise notice 'it is empty; do not ask again'; ${executing} end`).leaves).toBe('nothing');
-    expect(plpgsql(`begin raise notice 'x'; q := 'select 1; reset all'; ${executing} end`).leaves).toBe('unknown');
+    expect(plpgsql(`begin raise notice 'it is empty; do not ask again'; ${executing} end`).sideEffects).toBe('nothing');
+    expect(plpgsql(`begin raise notice 'x'; q := 'select 1; reset all'; ${executing} end`).sideEffects).toBe('unknown');
   });
 });
 
@@ -298,6 +298,6 @@ describe('code that sets a role for its transaction', () => {
   it('does not make the plans of the whole database session-dependent', () => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'plpgsql', false] as const];
     const sources = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
-    expect(new DatabaseEvidence({ ...SHOP, functions, sources })).toMatchObject({ keepsPast: false, leavesPlans: true });
+    expect(new CatalogSnapshot({ ...SHOP, functions, sources })).toMatchObject({ hasSessionDependentPlans: false, leavesPrivatePlans: true });
   });
 });

@@ -2,15 +2,15 @@ import fc from 'fast-check';
 import { beforeAll, describe, expect, it } from 'vitest';
 import {
   Fingerprinter,
-  fingerprint,
-  isScannable,
+  fingerprintSql,
+  canScanSqlBytes,
   MAX_FINGERPRINT_BYTES,
   MAX_SCAN_BYTES,
   NO_HINTS,
   type SqlParser,
-  type Unit,
+  type ParsedQuery,
 } from '../../src/sql/index.ts';
-import { unitOf } from '../../src/sql/unit.ts';
+import { buildParsedQuery } from '../../src/sql/unit.ts';
 import { FACTS, loadParser, OVERRIDES } from './parser.ts';
 import { STATEMENTS } from './statements.ts';
 
@@ -48,7 +48,7 @@ describe('fingerprint', () => {
     ['the value of set_config', ["select set_config('a', 'secret', true)", "select set_config('a', 'other', true)"]],
     ['what EXPLAIN explains', ['explain (analyze) select 1', 'explain (analyze) select 2']],
   ])('merges %s', (_, texts) => {
-    expect(new Set(texts.map(fingerprint)).size).toBe(1);
+    expect(new Set(texts.map(fingerprintSql)).size).toBe(1);
   });
 
   it.each([
@@ -71,7 +71,7 @@ describe('fingerprint', () => {
     ['a list that goes on', 'select f(1, 2)', 'select f(1, 2 + g())'],
     ['statements', 'select 1', 'select 1; select 1'],
   ])('keeps %s apart', (_, one, other) => {
-    expect(fingerprint(one)).not.toBe(fingerprint(other));
+    expect(fingerprintSql(one)).not.toBe(fingerprintSql(other));
   });
 
   it('is the same for a string and its bytes, and for a part of a larger buffer', () => {
@@ -79,35 +79,35 @@ describe('fingerprint', () => {
     const bytes = utf8.encode(`XX${sql}YY`);
     const part = new Fingerprinter();
     part.scan(bytes, 2, bytes.length - 2);
-    expect(part.text()).toBe(fingerprint(sql));
-    expect(fingerprint(utf8.encode(sql))).toBe(fingerprint(sql));
-    expect(fingerprint(sql)).toBe(`select '',"表",été from t where a = 1`);
+    expect(part.text()).toBe(fingerprintSql(sql));
+    expect(fingerprintSql(utf8.encode(sql))).toBe(fingerprintSql(sql));
+    expect(fingerprintSql(sql)).toBe(`select '',"表",été from t where a = 1`);
   });
 
   it('collapses a bulk insert to a few bytes', () => {
     const rows = Array.from({ length: 5000 }, (_, i) => `(${i}, 'name ${i}', null)`).join(', ');
-    expect(fingerprint(`insert into t values ${rows}`)).toBe('insert into t values(1)');
+    expect(fingerprintSql(`insert into t values ${rows}`)).toBe('insert into t values(1)');
   });
 
   it('returns null for texts over its limits', () => {
-    expect(fingerprint(`select '${'x'.repeat(MAX_SCAN_BYTES)}'`)).toBeNull();
-    expect(fingerprint(utf8.encode(`select '${'x'.repeat(MAX_SCAN_BYTES)}'`))).toBeNull();
-    expect(fingerprint(`select ${'a+'.repeat(MAX_FINGERPRINT_BYTES / 2)}a`)).toBeNull();
-    expect(fingerprint(`select '${'x'.repeat(MAX_SCAN_BYTES - 100)}'`)).toBe("select ''");
+    expect(fingerprintSql(`select '${'x'.repeat(MAX_SCAN_BYTES)}'`)).toBeNull();
+    expect(fingerprintSql(utf8.encode(`select '${'x'.repeat(MAX_SCAN_BYTES)}'`))).toBeNull();
+    expect(fingerprintSql(`select ${'a+'.repeat(MAX_FINGERPRINT_BYTES / 2)}a`)).toBeNull();
+    expect(fingerprintSql(`select '${'x'.repeat(MAX_SCAN_BYTES - 100)}'`)).toBe("select ''");
   });
 
   it('requires an ASCII-safe encoding and standard_conforming_strings', () => {
-    expect(['UTF8', 'LATIN1', 'EUC_JP', 'SQL_ASCII', 'SJIS', 'Shift_JIS_2004', 'big5', 'GBK'].map(name => isScannable(name, 'on'))).toEqual(
+    expect(['UTF8', 'LATIN1', 'EUC_JP', 'SQL_ASCII', 'SJIS', 'Shift_JIS_2004', 'big5', 'GBK'].map(name => canScanSqlBytes(name, 'on'))).toEqual(
       [true, true, true, true, false, false, false, false],
     );
-    expect(isScannable('UTF8', 'off')).toBe(false);
+    expect(canScanSqlBytes('UTF8', 'off')).toBe(false);
   });
 
   it('accepts arbitrary bytes', () => {
     const soup = fc.array(fc.constantFrom(...`'"$-/*;()[],.:\\abeExXuU&nN019_ \n\u00ff{}`), { maxLength: 60 }).map(chars => chars.join(''));
     fc.assert(
       fc.property(fc.oneof(soup, fc.uint8Array({ maxLength: 80 }), fc.string({ unit: 'binary', maxLength: 40 })), text => {
-        const once = fingerprint(text);
+        const once = fingerprintSql(text);
         expect(once).not.toBeNull();
       }),
       { seed: SEED, numRuns: 5000 },
@@ -157,31 +157,31 @@ describe('fingerprinting preserves classification', () => {
   });
 
   /** Classifies the original text without fingerprinting it. Returns null if it does not parse. */
-  function classOf(sql: string): Unit | null {
+  function classifyDirectly(sql: string): ParsedQuery | null {
     try {
-      return unitOf(sql === '' ? {} : parser.parse(sql), NO_HINTS, { facts: FACTS, overrides: OVERRIDES });
+      return buildParsedQuery(sql === '' ? {} : parser.parse(sql), NO_HINTS, { facts: FACTS, overrides: OVERRIDES });
     } catch {
       return null;
     }
   }
 
   it.each(TABLE)('classifies a text and its fingerprint alike: %s', sql => {
-    const folded = fingerprint(sql) as string;
-    expect(fingerprint(folded)).toBe(folded);
+    const folded = fingerprintSql(sql) as string;
+    expect(fingerprintSql(folded)).toBe(folded);
     // `select 1into t` is valid up to PostgreSQL 14, so the fingerprint accepts more than the current grammar.
-    if (classOf(sql) !== null || sql.includes('1into'))
-      expect(classOf(folded)).toEqual(classOf(sql) ?? classOf(sql.replace('1into', '1 into')));
+    if (classifyDirectly(sql) !== null || sql.includes('1into'))
+      expect(classifyDirectly(folded)).toEqual(classifyDirectly(sql) ?? classifyDirectly(sql.replace('1into', '1 into')));
   });
 
   it('gives all variants of a template the same fingerprint and classification', () => {
     fc.assert(
       fc.property(fc.constantFrom(...TEMPLATES), VARIANT, VARIANT, (template, one, other) => {
         const [a, b] = [fill(template, one), fill(template, other)];
-        expect(fingerprint(a)).toBe(fingerprint(b));
-        const unit = classOf(a);
+        expect(fingerprintSql(a)).toBe(fingerprintSql(b));
+        const unit = classifyDirectly(a);
         expect(unit).not.toBeNull();
-        expect(classOf(b)).toEqual(unit);
-        expect(classOf(fingerprint(a) as string)).toEqual(unit);
+        expect(classifyDirectly(b)).toEqual(unit);
+        expect(classifyDirectly(fingerprintSql(a) as string)).toEqual(unit);
       }),
       { seed: SEED, numRuns: 2000 },
     );
@@ -216,9 +216,9 @@ describe('fingerprinting preserves classification', () => {
         fc.constantFrom(' ', '', '\n', ', ', '; ', ' union '),
         (parts, glue) => {
           const sql = parts.join(glue);
-          const unit = classOf(sql);
-          const folded = fingerprint(sql) as string;
-          if (unit !== null) expect({ sql, unit: classOf(folded) }).toEqual({ sql, unit });
+          const unit = classifyDirectly(sql);
+          const folded = fingerprintSql(sql) as string;
+          if (unit !== null) expect({ sql, unit: classifyDirectly(folded) }).toEqual({ sql, unit });
         },
       ),
       { seed: SEED, numRuns: 3000 },

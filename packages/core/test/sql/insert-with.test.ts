@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest';
-import { insertWith } from '../../src/sql/index.ts';
+import { rewriteInsertWithValues } from '../../src/sql/index.ts';
 
 const id = (...values: string[]) => ({ name: 'id', values });
 const rewritten = (sql: string, ...columns: ReturnType<typeof id>[]): string | null => {
-  const found = insertWith(new TextEncoder().encode(sql), columns);
+  const found = rewriteInsertWithValues(new TextEncoder().encode(sql), columns);
   return found === null ? null : new TextDecoder().decode(found);
 };
 

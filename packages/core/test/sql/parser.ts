@@ -1,7 +1,7 @@
 // Loads PostgreSQL's real parser, and provides sample catalog facts for the SQL tests.
 
 import { createRequire } from 'node:module';
-import { type DatabaseFacts, NO_FACTS, type Outcome, type ParseTree, type SqlParser } from '../../src/sql/index.ts';
+import { type DatabaseFacts, NO_DATABASE_FACTS, type TransitiveEffects, type ParseTree, type SqlParser } from '../../src/sql/index.ts';
 
 interface LibPgQuery {
   loadModule(): Promise<void>;
@@ -17,12 +17,12 @@ export async function loadParser(): Promise<SqlParser> {
   return { parse: sql => library.parseSync(sql) };
 }
 
-const writes = (name: string): Outcome => ({ harm: name, leaves: 'nothing' });
-const HARMLESS = { harm: null, leaves: 'nothing' } as const;
+const writes = (name: string): TransitiveEffects => ({ primaryReason: name, sideEffects: 'nothing' });
+const HARMLESS = { primaryReason: null, sideEffects: 'nothing' } as const;
 
 /** The facts of a database with a few user-defined functions. */
 export const FACTS: DatabaseFacts = {
-  ...NO_FACTS,
+  ...NO_DATABASE_FACTS,
   function({ schema, name }) {
     if (name.startsWith('known_')) return name === 'known_volatile' ? writes(schema === null ? name : `${schema}.${name}`) : HARMLESS;
     if (name === 'crypt') return HARMLESS;

@@ -1,28 +1,28 @@
 import { describe, expect, test } from 'vitest';
 import {
-  beginStatements,
-  fitsReplicaTransaction,
-  loneControl,
-  loneTransactionModes,
-  mayRunOnReplica,
-  mergeModes,
-  NO_MODES,
+  buildBeginStatements,
+  isReplicaSafeInTransaction,
+  getSoleTransactionControl,
+  getSoleSetTransactionModes,
+  canRunTransactionOnReplica,
+  mergeTransactionModes,
+  NO_TRANSACTION_MODES,
   SqlClassifier,
-  transactionDefaults,
+  getDefaultTransactionModes,
   type TransactionModes,
-  type Unit,
+  type ParsedQuery,
 } from '../../src/sql/index.ts';
 import { loadParser } from './parser.ts';
 
 const classifier = new SqlClassifier({ parser: await loadParser() });
-const unit = (sql: string): Unit => classifier.classifyText(sql).unit;
+const unit = (sql: string): ParsedQuery => classifier.classifyText(sql).parsed;
 
 /** Returns the transaction's modes after the router has processed these queries in order. */
 function modesAfter(...texts: readonly string[]): TransactionModes {
   return texts.reduce((modes, sql) => {
-    const control = loneControl(unit(sql));
-    return mergeModes(modes, control?.kind === 'begin' ? control.modes : (loneTransactionModes(unit(sql)) ?? NO_MODES));
-  }, NO_MODES);
+    const control = getSoleTransactionControl(unit(sql));
+    return mergeTransactionModes(modes, control?.kind === 'begin' ? control.modes : (getSoleSetTransactionModes(unit(sql)) ?? NO_TRANSACTION_MODES));
+  }, NO_TRANSACTION_MODES);
 }
 
 describe('a transaction that a replica can run', () => {
@@ -34,7 +34,7 @@ describe('a transaction that a replica can run', () => {
     ['BEGIN', 'SET TRANSACTION READ ONLY'],
     ['BEGIN READ WRITE', 'SET transaction_read_only = on'],
   ])('%s %s', (...texts) => {
-    expect(mayRunOnReplica(modesAfter(...texts))).toBe(true);
+    expect(canRunTransactionOnReplica(modesAfter(...texts))).toBe(true);
   });
 
   test.each([
@@ -44,12 +44,12 @@ describe('a transaction that a replica can run', () => {
     ['BEGIN READ ONLY', 'SET TRANSACTION READ WRITE'],
     ['BEGIN READ ONLY', 'SET TRANSACTION ISOLATION LEVEL SERIALIZABLE'],
   ])('not %s %s', (...texts) => {
-    expect(mayRunOnReplica(modesAfter(...texts))).toBe(false);
+    expect(canRunTransactionOnReplica(modesAfter(...texts))).toBe(false);
   });
 
   test('uses the session defaults for unspecified modes', () => {
     const may = (begin: string, defaults: Record<string, string>): boolean =>
-      mayRunOnReplica(modesAfter(begin), transactionDefaults(new Map(Object.entries(defaults))));
+      canRunTransactionOnReplica(modesAfter(begin), getDefaultTransactionModes(new Map(Object.entries(defaults))));
     const readOnly = { default_transaction_read_only: 'on' };
     expect([may('BEGIN', readOnly), may('BEGIN READ WRITE', readOnly)]).toEqual([true, false]);
     expect(may('BEGIN', { ...readOnly, default_transaction_isolation: 'serializable' })).toBe(false);
@@ -62,13 +62,13 @@ test.each([
   ['START TRANSACTION READ ONLY', 'BEGIN READ ONLY'],
   ['BEGIN ISOLATION LEVEL SERIALIZABLE, READ WRITE, NOT DEFERRABLE', 'BEGIN ISOLATION LEVEL SERIALIZABLE, READ WRITE, NOT DEFERRABLE'],
 ])('%s begins with %s', (text, statement) => {
-  expect(beginStatements(modesAfter(text), NO_MODES)).toEqual([statement]);
+  expect(buildBeginStatements(modesAfter(text), NO_TRANSACTION_MODES)).toEqual([statement]);
 });
 
 test('reproduces inherited modes with AND CHAIN', () => {
   const [inherited, modes] = [modesAfter('BEGIN READ ONLY'), modesAfter('BEGIN READ WRITE, DEFERRABLE')];
-  expect(beginStatements(inherited, inherited)).toEqual(['BEGIN READ ONLY', 'ROLLBACK AND CHAIN']);
-  expect(beginStatements(modes, inherited)).toEqual(['BEGIN READ ONLY', 'ROLLBACK AND CHAIN', 'SET TRANSACTION READ WRITE, DEFERRABLE']);
+  expect(buildBeginStatements(inherited, inherited)).toEqual(['BEGIN READ ONLY', 'ROLLBACK AND CHAIN']);
+  expect(buildBeginStatements(modes, inherited)).toEqual(['BEGIN READ ONLY', 'ROLLBACK AND CHAIN', 'SET TRANSACTION READ WRITE, DEFERRABLE']);
 });
 
 describe('within a read-only transaction on a replica', () => {
@@ -84,7 +84,7 @@ describe('within a read-only transaction on a replica', () => {
     'FETCH 10 FROM c',
     'COPY t TO STDOUT',
   ])('%s can run', sql => {
-    expect(fitsReplicaTransaction(unit(sql))).toBe(true);
+    expect(isReplicaSafeInTransaction(unit(sql))).toBe(true);
   });
 
   test.each([
@@ -104,6 +104,6 @@ describe('within a read-only transaction on a replica', () => {
     'SELECT 1; SELECT pg_export_snapshot()',
     'this is no SQL',
   ])('%s needs the primary', sql => {
-    expect(fitsReplicaTransaction(unit(sql))).toBe(false);
+    expect(isReplicaSafeInTransaction(unit(sql))).toBe(false);
   });
 });

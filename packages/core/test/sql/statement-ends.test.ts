@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest';
-import { statementEnds } from '../../src/sql/statement-ends.ts';
+import { findStatementEnds } from '../../src/sql/statement-ends.ts';
 
 it.each([
   '',
@@ -11,5 +11,5 @@ it.each([
 ])('statements end at the marks: %s', marked => {
   const parts = marked.split('^');
   const ends = parts.slice(1).map((_, i) => Buffer.byteLength(parts.slice(0, i + 1).join('')));
-  expect(statementEnds(Buffer.from(parts.join('')))).toEqual(ends);
+  expect(findStatementEnds(Buffer.from(parts.join('')))).toEqual(ends);
 });

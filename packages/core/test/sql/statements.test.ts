@@ -11,7 +11,7 @@ interface Row {
   readonly kinds: string;
 }
 
-function rowOf(line: string): Row {
+function parseRow(line: string): Row {
   const bar = line.indexOf('|');
   const [demand = '', reason = '', kinds = ''] = line.slice(0, bar).split(' ');
   const [code = '', ...detail] = reason.split(':');
@@ -20,7 +20,7 @@ function rowOf(line: string): Row {
 
 const ROWS = STATEMENTS.split('\n')
   .filter(line => line !== '' && !line.startsWith('#'))
-  .map(rowOf);
+  .map(parseRow);
 
 describe('the table of statements', () => {
   let parser: SqlParser;
@@ -34,12 +34,12 @@ describe('the table of statements', () => {
   });
 
   it.each(ROWS)('$demand, $code: $sql', ({ sql, demand, code, detail, kinds }) => {
-    const { unit } = new SqlClassifier({ parser, facts: FACTS, overrides: OVERRIDES }).classifyText(sql);
-    expect({ demand: unit.demand, code: unit.reason.code, kinds: unit.statements.map(one => one.kind).join('+') }).toEqual({
+    const { parsed } = new SqlClassifier({ parser, facts: FACTS, overrides: OVERRIDES }).classifyText(sql);
+    expect({ demand: parsed.demand, code: parsed.reason.code, kinds: parsed.statements.map(one => one.kind).join('+') }).toEqual({
       demand,
       code,
       kinds,
     });
-    if (detail !== undefined) expect(unit.reason.detail).toBe(detail);
+    if (detail !== undefined) expect(parsed.reason.detail).toBe(detail);
   });
 });

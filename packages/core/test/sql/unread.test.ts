@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { leftByUnread } from '../../src/sql/unread.ts';
+import { estimateUnparsedSideEffects } from '../../src/sql/unread.ts';
 
 test.each([
   ["SET a.b = 'x'; insert into t values (1)", 'unknown'],
@@ -13,5 +13,5 @@ test.each([
   ['select 1', 'state'],
 ])('%s', (text, leaves) => {
   const bytes = new TextEncoder().encode(`..${text}..`);
-  expect(leftByUnread(bytes, 2, bytes.length - 2)).toBe(leaves);
+  expect(estimateUnparsedSideEffects(bytes, 2, bytes.length - 2)).toBe(leaves);
 });

@@ -2,16 +2,16 @@
 
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type {
-  ErrorAnswer,
-  HistoryAnswer,
-  LoadAnswer,
-  PlanAnswer,
-  SamplesAnswer,
+  ErrorResponse,
+  HistoryResponse,
+  LoadResponse,
+  PlanResponse,
+  SamplesResponse,
   StatementSample,
   StatusDocument,
   TourDocument,
 } from '../../../server/src/api/types.ts';
-import { type Operation, planPathOf, requestOf } from './operation.ts';
+import { type DashboardOperation, toPlanPath, toApiRequest } from './operation.ts';
 import { type SseMessage, SseParser } from './sse.ts';
 
 /** A failed request, with the code and message from the API's error catalogue. */
@@ -37,102 +37,102 @@ export interface OperationOutcome {
 }
 
 /** Timeout for read requests. Operations have none, and wait as long as the API does. */
-const ANSWER_MAX_MS = 5000;
+const REQUEST_TIMEOUT_MS = 5000;
 /** The server sends something at least every 15 s, so a stream that is idle for this long is considered dead. */
-const SILENCE_MAX_MS = 40_000;
+const STREAM_IDLE_TIMEOUT_MS = 40_000;
 /** Number of past events to request when the page opens. */
-const EVENTS_BEFORE = 1000;
+const INITIAL_EVENT_COUNT = 1000;
 
 export async function fetchStatus(): Promise<StatusDocument> {
-  return (await ask('status')) as StatusDocument;
+  return (await getJson('status')) as StatusDocument;
 }
 
-export async function fetchLoad(): Promise<LoadAnswer> {
-  return (await ask('load')) as LoadAnswer;
+export async function fetchLoad(): Promise<LoadResponse> {
+  return (await getJson('load')) as LoadResponse;
 }
 
-export async function fetchHistory(): Promise<HistoryAnswer> {
-  return (await ask('history')) as HistoryAnswer;
+export async function fetchHistory(): Promise<HistoryResponse> {
+  return (await getJson('history')) as HistoryResponse;
 }
 
-export async function fetchSamples(): Promise<SamplesAnswer> {
-  return (await ask('samples')) as SamplesAnswer;
+export async function fetchSamples(): Promise<SamplesResponse> {
+  return (await getJson('samples')) as SamplesResponse;
 }
 
-export async function fetchPlan(operation: Operation): Promise<PlanAnswer> {
-  return (await ask(planPathOf(operation))) as PlanAnswer;
+export async function fetchPlan(operation: DashboardOperation): Promise<PlanResponse> {
+  return (await getJson(toPlanPath(operation))) as PlanResponse;
 }
 
-export async function perform(operation: Operation, token: string): Promise<OperationOutcome> {
-  const { method, path, body } = requestOf(operation);
+export async function performOperation(operation: DashboardOperation, token: string): Promise<OperationOutcome> {
+  const { method, path, body } = toApiRequest(operation);
   const headers = { authorization: `Bearer ${token}`, 'content-type': 'application/json' };
-  return (await answerOf(await send(path, { method, headers, body: JSON.stringify(body) }))) as OperationOutcome;
+  return (await parseResponse(await send(path, { method, headers, body: JSON.stringify(body) }))) as OperationOutcome;
 }
 
 /** Streams the events after `afterId`, or starts with the latest ones if it is null. Throws when the connection ends. */
-export async function readEvents(afterId: number | null, onEvents: (events: readonly ClusterEvent[]) => void): Promise<never> {
-  const silence = new AbortController();
+export async function streamEvents(afterId: number | null, onEvents: (events: readonly ClusterEvent[]) => void): Promise<never> {
+  const abort = new AbortController();
   const headers: Record<string, string> = { accept: 'text/event-stream' };
   if (afterId !== null) headers['last-event-id'] = String(afterId);
-  return await readStream(`events?limit=${EVENTS_BEFORE}`, headers, silence, messages => {
+  return await readStream(`events?limit=${INITIAL_EVENT_COUNT}`, headers, abort, messages => {
     const events = messages.filter(message => message.id !== null);
     if (events.length > 0) onEvents(events.map(message => JSON.parse(message.data) as ClusterEvent));
   });
 }
 
 /** Streams samples of routed statements. Throws when the signal aborts or the connection ends. */
-export async function readStatements(token: string, signal: AbortSignal, onSample: (sample: StatementSample) => void): Promise<never> {
-  const silence = new AbortController();
-  signal.addEventListener('abort', () => silence.abort(), { once: true });
+export async function streamStatements(token: string, signal: AbortSignal, onSample: (sample: StatementSample) => void): Promise<never> {
+  const abort = new AbortController();
+  signal.addEventListener('abort', () => abort.abort(), { once: true });
   const headers = { accept: 'text/event-stream', authorization: `Bearer ${token}` };
-  return await readStream('statements', headers, silence, messages => {
+  return await readStream('statements', headers, abort, messages => {
     for (const { data } of messages) onSample(JSON.parse(data) as StatementSample);
   });
 }
 
 export async function fetchTour(): Promise<TourDocument> {
-  return (await ask('tour')) as TourDocument;
+  return (await getJson('tour')) as TourDocument;
 }
 
 /** Starts the tour, plays a chapter, or stops the tour. Resolves when that has finished. */
-export async function askTour(method: 'POST' | 'DELETE', path: string, token: string): Promise<void> {
-  await answerOf(await send(path, { method, headers: { authorization: `Bearer ${token}` } }));
+export async function sendTourRequest(method: 'POST' | 'DELETE', path: string, token: string): Promise<void> {
+  await parseResponse(await send(path, { method, headers: { authorization: `Bearer ${token}` } }));
 }
 
 async function readStream(
   path: string,
   headers: Readonly<Record<string, string>>,
-  silence: AbortController,
+  abort: AbortController,
   onMessages: (messages: readonly SseMessage[]) => void,
 ): Promise<never> {
-  const response = await send(path, { headers, signal: silence.signal });
-  if (!response.ok || response.body === null) await answerOf(response);
+  const response = await send(path, { headers, signal: abort.signal });
+  if (!response.ok || response.body === null) await parseResponse(response);
   const [parser, decoder, reader] = [new SseParser(), new TextDecoder(), response.body!.getReader()];
   for (;;) {
-    const timer = setTimeout(() => silence.abort(), SILENCE_MAX_MS);
+    const timer = setTimeout(() => abort.abort(), STREAM_IDLE_TIMEOUT_MS);
     const { done, value } = await reader.read().finally(() => clearTimeout(timer));
     if (done) throw new ApiError(0, 'stream-ended', 'the stream ended', '');
     onMessages(parser.push(decoder.decode(value, { stream: true })));
   }
 }
 
-async function ask(path: string): Promise<unknown> {
-  return await answerOf(await send(path, { signal: AbortSignal.timeout(ANSWER_MAX_MS) }));
+async function getJson(path: string): Promise<unknown> {
+  return await parseResponse(await send(path, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }));
 }
 
 async function send(path: string, init: RequestInit): Promise<Response> {
   try {
     return await fetch(path, init);
   } catch (error) {
-    const why = error instanceof DOMException && error.name === 'TimeoutError' ? 'no answer in time' : 'no connection';
-    throw new ApiError(0, 'no-contact', why, 'Is the cluster running? See `understudy status`.');
+    const reason = error instanceof DOMException && error.name === 'TimeoutError' ? 'no answer in time' : 'no connection';
+    throw new ApiError(0, 'no-contact', reason, 'Is the cluster running? See `understudy status`.');
   }
 }
 
-async function answerOf(response: Response): Promise<unknown> {
-  const answer: unknown = await response.json().catch(() => null);
-  if (response.ok) return answer;
-  const { error } = (answer ?? {}) as Partial<ErrorAnswer>;
+async function parseResponse(response: Response): Promise<unknown> {
+  const payload: unknown = await response.json().catch(() => null);
+  if (response.ok) return payload;
+  const { error } = (payload ?? {}) as Partial<ErrorResponse>;
   throw new ApiError(
     response.status,
     error?.code ?? 'http',

@@ -1,7 +1,7 @@
 // The operations that the dashboard offers, and their mapping to HTTP requests.
 
 /** An operation that the user can request from the dashboard. */
-export type Operation =
+export type DashboardOperation =
   | { readonly kind: 'switchover'; readonly to: string }
   | { readonly kind: 'failover'; readonly acceptDataLoss: boolean }
   | { readonly kind: 'add-replica' }
@@ -16,7 +16,7 @@ export interface ApiRequest {
   readonly body: Readonly<Record<string, unknown>>;
 }
 
-export function requestOf(operation: Operation): ApiRequest {
+export function toApiRequest(operation: DashboardOperation): ApiRequest {
   switch (operation.kind) {
     case 'switchover':
       return { method: 'POST', path: 'switchover', body: { to: operation.to } };
@@ -35,7 +35,7 @@ export function requestOf(operation: Operation): ApiRequest {
 }
 
 /** Returns the path of the dry run for an operation. */
-export function planPathOf(operation: Operation): string {
+export function toPlanPath(operation: DashboardOperation): string {
   switch (operation.kind) {
     case 'switchover':
       return `plan?kind=switchover&member=${encodeURIComponent(operation.to)}`;

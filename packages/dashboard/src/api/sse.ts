@@ -8,22 +8,22 @@ export interface SseMessage {
 }
 
 /** In characters. A longer message indicates a bug in the sender and ends the stream. */
-const MESSAGE_MAX = 1_000_000;
+const MAX_MESSAGE_LENGTH = 1_000_000;
 
 /** Parses a stream from chunks of any size. The browser's EventSource is not used, because it cannot start at an earlier event and does not report why a connection failed. */
 export class SseParser {
-  #rest = '';
+  #buffer = '';
 
   /** Returns the messages that this chunk completes. Throws `RangeError` if a message is too long. */
   push(text: string): readonly SseMessage[] {
-    const blocks = (this.#rest + text).replaceAll('\r\n', '\n').split('\n\n');
-    this.#rest = blocks.pop() ?? '';
-    if (this.#rest.length > MESSAGE_MAX) throw new RangeError('a message of the event stream is too long');
-    return blocks.map(messageOf).filter(message => message !== null);
+    const blocks = (this.#buffer + text).replaceAll('\r\n', '\n').split('\n\n');
+    this.#buffer = blocks.pop() ?? '';
+    if (this.#buffer.length > MAX_MESSAGE_LENGTH) throw new RangeError('a message of the event stream is too long');
+    return blocks.map(parseMessage).filter(message => message !== null);
   }
 }
 
-function messageOf(block: string): SseMessage | null {
+function parseMessage(block: string): SseMessage | null {
   let id: string | null = null;
   let event = 'message';
   const data: string[] = [];

@@ -3,7 +3,7 @@
 const KEY = 'understudy.token';
 
 /** Returns the token, which lasts until the tab is closed. Null means that the page is read-only. */
-export function storedToken(): string | null {
+export function loadToken(): string | null {
   return sessionStorage.getItem(KEY);
 }
 
@@ -13,7 +13,7 @@ export function storeToken(token: string | null): void {
 }
 
 /** Moves the token from the URL fragment (`#token=…`) into storage, so that it is not visible, kept in the history, or copied with a link. Returns null if the URL has none. */
-export function takeTokenFromAddress(): string | null {
+export function takeTokenFromUrl(): string | null {
   const token = new URLSearchParams(location.hash.slice(1)).get('token');
   if (token === null || token === '') return null;
   history.replaceState(null, '', location.pathname + location.search);

@@ -4,10 +4,10 @@ import type { ClusterEvent, EventKind, TermRecord } from '@understudy/core/clust
 
 /** The phases of a change of primary, in order. */
 const PHASES = ['detect', 'recruit', 'choose', 'promote', 'establish', 'switch'] as const;
-export type PhaseName = (typeof PHASES)[number];
+export type ElectionPhaseName = (typeof PHASES)[number];
 
-export interface Phase {
-  readonly name: PhaseName;
+export interface ElectionPhase {
+  readonly name: ElectionPhaseName;
   readonly ms: number;
 }
 
@@ -21,7 +21,7 @@ export interface Election {
   /** Wall clock times of the first sign of a failure, and of the last milestone reached. */
   readonly startedAtMs: number;
   readonly endedAtMs: number;
-  readonly phases: readonly Phase[];
+  readonly phases: readonly ElectionPhase[];
   /** The event messages that explain why the election started (`reason`) and why this member won (`choice`). */
   readonly reason: string;
   readonly choice: string | null;
@@ -31,41 +31,41 @@ export interface Election {
 }
 
 /** The end time of each completed phase. */
-type Milestones = Readonly<Partial<Record<PhaseName, number>>>;
+type Milestones = Readonly<Partial<Record<ElectionPhaseName, number>>>;
 
 /** A failure longer than this before an election is not considered its cause. */
-const NOTICE_MAX_MS = 120_000;
+const MAX_DETECTION_MS = 120_000;
 /** Maximum number of elections to show. */
 const ELECTIONS_MAX = 50;
 
-const TROUBLES: ReadonlySet<EventKind> = new Set([
+const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set([
   'server-exited',
   'server-unresponsive',
   'server-failing',
   'agent-exited',
   'server-fenced',
 ]);
-const REQUESTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
+const REQUEST_EVENTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
 
 /** Returns all known changes of primary, newest first. The events provide more phases, and the history reaches further back. */
-export function electionsOf(events: readonly ClusterEvent[], history: readonly TermRecord[] = []): readonly Election[] {
-  const heard = heardElections(events, history);
-  const recorded = new Map(history.map((record, i) => [record.term, recordedElection(record, history[i - 1]?.primary ?? null)]));
-  const terms = [...new Set([...heard.keys(), ...recorded.keys()])].sort((a, b) => b - a).slice(0, ELECTIONS_MAX);
-  return terms.map(term => fuller(heard.get(term), recorded.get(term))).filter(election => election !== undefined);
+export function buildElections(events: readonly ClusterEvent[], history: readonly TermRecord[] = []): readonly Election[] {
+  const fromEvents = electionsFromEvents(events, history);
+  const recorded = new Map(history.map((record, i) => [record.term, electionFromRecord(record, history[i - 1]?.primary ?? null)]));
+  const terms = [...new Set([...fromEvents.keys(), ...recorded.keys()])].sort((a, b) => b - a).slice(0, ELECTIONS_MAX);
+  return terms.map(term => pickMoreComplete(fromEvents.get(term), recorded.get(term))).filter(election => election !== undefined);
 }
 
 /** Returns the time from the first sign of a failure to the last milestone. */
-export function totalMsOf(election: Election): number {
+export function electionDurationMs(election: Election): number {
   return election.phases.reduce((sum, phase) => sum + phase.ms, 0);
 }
 
-function fuller(heard: Election | undefined, recorded: Election | undefined): Election | undefined {
-  if (heard?.outcome !== 'complete' && recorded?.outcome === 'complete') return recorded;
-  return heard ?? recorded;
+function pickMoreComplete(fromEvents: Election | undefined, recorded: Election | undefined): Election | undefined {
+  if (fromEvents?.outcome !== 'complete' && recorded?.outcome === 'complete') return recorded;
+  return fromEvents ?? recorded;
 }
 
-function heardElections(events: readonly ClusterEvent[], history: readonly TermRecord[]): ReadonlyMap<number, Election> {
+function electionsFromEvents(events: readonly ClusterEvent[], history: readonly TermRecord[]): ReadonlyMap<number, Election> {
   const elections = new Map<number, Election>();
   let primary: string | null = null;
   const starts = events.filter(event => event.kind === 'term-raised');
@@ -73,28 +73,28 @@ function heardElections(events: readonly ClusterEvent[], history: readonly TermR
   for (const start of starts) {
     if (start.term === null || elections.has(start.term)) continue;
     const before = history.findLast(record => record.term < start.term!)?.primary ?? null;
-    const election = heardElection(events, start, start.term, primary ?? before, start.term < highest);
+    const election = electionFromEvents(events, start, start.term, primary ?? before, start.term < highest);
     elections.set(start.term, election);
     if (election.to !== null) primary = election.to;
   }
   return elections;
 }
 
-function heardElection(
+function electionFromEvents(
   events: readonly ClusterEvent[],
   start: ClusterEvent,
   term: number,
   from: string | null,
-  overtaken: boolean,
+  isSuperseded: boolean,
 ): Election {
-  const first = (kind: EventKind): ClusterEvent | undefined => events.find(event => event.kind === kind && termOf(event) === term);
+  const first = (kind: EventKind): ClusterEvent | undefined => events.find(event => event.kind === kind && eventTerm(event) === term);
   const elected = first('primary-elected');
   const established = first('primary-established');
-  const promised = events.findLast(e => e.kind === 'promised' && termOf(e) === term && elected !== undefined && e.id < elected.id);
+  const promised = events.findLast(e => e.kind === 'promised' && eventTerm(e) === term && elected !== undefined && e.id < elected.id);
   // A router that held statements reports releasing them. One that held none only reports the switch.
   const switched =
     first('router-switched') ?? events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
-  const sign = signOf(events, start, from);
+  const origin = findCause(events, start, from);
   const milestones = dropUndefined({
     detect: start.atMs,
     recruit: promised?.atMs,
@@ -106,11 +106,11 @@ function heardElection(
   const lost = first('data-lost')?.inputs['lostBytes'];
   return {
     term,
-    cause: sign.cause,
-    outcome: established ? 'complete' : overtaken ? 'superseded' : 'under-way',
+    cause: origin.cause,
+    outcome: established ? 'complete' : isSuperseded ? 'superseded' : 'under-way',
     from,
     to: elected?.member ?? null,
-    ...timed(sign.atMs, milestones),
+    ...computePhases(origin.atMs, milestones),
     reason: start.message,
     choice: elected?.message ?? null,
     lostBytes: typeof lost === 'number' ? lost : 0,
@@ -119,26 +119,26 @@ function heardElection(
 }
 
 /** Returns the term that an event belongs to. A member that promises a term is still in the previous one. */
-function termOf(event: ClusterEvent): number | null {
+function eventTerm(event: ClusterEvent): number | null {
   const { askedTerm } = event.inputs;
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
 }
 
 /** Finds what started the election: an operator's request, or the primary's first failure since the previous election. */
-function signOf(events: readonly ClusterEvent[], start: ClusterEvent, primary: string | null): { cause: Election['cause']; atMs: number } {
-  const settled = events.findLast(e => e.id < start.id && (e.kind === 'primary-established' || e.kind === 'primary-confirmed'))?.id ?? -1;
-  const recent = events.filter(e => e.id > settled && e.id < start.id && start.atMs - e.atMs <= NOTICE_MAX_MS);
-  const request = recent.find(event => REQUESTS.has(event.kind));
-  const trouble = recent.find(event => TROUBLES.has(event.kind) && (primary === null || event.member === primary));
+function findCause(events: readonly ClusterEvent[], start: ClusterEvent, primary: string | null): { cause: Election['cause']; atMs: number } {
+  const lastEstablishedId = events.findLast(e => e.id < start.id && (e.kind === 'primary-established' || e.kind === 'primary-confirmed'))?.id ?? -1;
+  const recent = events.filter(e => e.id > lastEstablishedId && e.id < start.id && start.atMs - e.atMs <= MAX_DETECTION_MS);
+  const request = recent.find(event => REQUEST_EVENTS.has(event.kind));
+  const failure = recent.find(event => FAILURE_EVENTS.has(event.kind) && (primary === null || event.member === primary));
   const { trigger, noticedMs } = start.inputs;
   if (trigger === 'bootstrap') return { cause: 'first', atMs: start.atMs };
   const cause = trigger === 'switchover' || (trigger === undefined && request?.kind === 'switchover-requested') ? 'switchover' : 'failover';
   if (request) return { cause, atMs: request.atMs };
   const noticedAtMs = start.atMs - (typeof noticedMs === 'number' ? noticedMs : 0);
-  return { cause, atMs: Math.min(noticedAtMs, trouble?.atMs ?? noticedAtMs) };
+  return { cause, atMs: Math.min(noticedAtMs, failure?.atMs ?? noticedAtMs) };
 }
 
-function recordedElection(record: TermRecord, from: string | null): Election {
+function electionFromRecord(record: TermRecord, from: string | null): Election {
   const milestones = dropUndefined({
     detect: record.raisedAtMs,
     choose: record.electedAtMs,
@@ -151,7 +151,7 @@ function recordedElection(record: TermRecord, from: string | null): Election {
     outcome: record.establishedAtMs === null ? 'under-way' : 'complete',
     from,
     to: record.primary,
-    ...timed(record.raisedAtMs - (record.detectMs ?? 0), milestones),
+    ...computePhases(record.raisedAtMs - (record.detectMs ?? 0), milestones),
     reason: record.reason,
     choice: null,
     lostBytes: record.lostBytes,
@@ -160,8 +160,8 @@ function recordedElection(record: TermRecord, from: string | null): Election {
 }
 
 /** Converts milestones into phase durations. Members' clocks may differ slightly, so durations are clamped at zero. */
-function timed(startedAtMs: number, milestones: Milestones): Pick<Election, 'startedAtMs' | 'endedAtMs' | 'phases'> {
-  const phases: Phase[] = [];
+function computePhases(startedAtMs: number, milestones: Milestones): Pick<Election, 'startedAtMs' | 'endedAtMs' | 'phases'> {
+  const phases: ElectionPhase[] = [];
   let reachedMs = startedAtMs;
   for (const name of PHASES) {
     const atMs = milestones[name];
@@ -172,6 +172,6 @@ function timed(startedAtMs: number, milestones: Milestones): Pick<Election, 'sta
   return { startedAtMs, endedAtMs: reachedMs, phases };
 }
 
-function dropUndefined(milestones: { readonly [name in PhaseName]?: number | undefined }): Milestones {
+function dropUndefined(milestones: { readonly [name in ElectionPhaseName]?: number | undefined }): Milestones {
   return Object.fromEntries(Object.entries(milestones).filter(([, atMs]) => atMs !== undefined));
 }

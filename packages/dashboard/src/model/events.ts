@@ -1,15 +1,15 @@
 // Stores, classifies and filters the cluster's events for the event list.
 
 import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
-import type { Tone } from './notices.ts';
+import type { NoticeTone } from './notices.ts';
 
 /** Maximum number of events that the page keeps. */
 export const EVENTS_MAX = 1000;
 
 /** Appends the incoming events, skipping IDs that were already seen and dropping the oldest beyond the limit. */
-export function withEvents(events: readonly ClusterEvent[], news: readonly ClusterEvent[]): readonly ClusterEvent[] {
+export function appendEvents(events: readonly ClusterEvent[], incoming: readonly ClusterEvent[]): readonly ClusterEvent[] {
   const last = events.at(-1)?.id ?? -1;
-  const fresh = news.filter(event => event.id > last);
+  const fresh = incoming.filter(event => event.id > last);
   return fresh.length === 0 ? events : [...events, ...fresh].slice(-EVENTS_MAX);
 }
 
@@ -46,11 +46,11 @@ const GROUPS: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
   resumed: 'operator',
 };
 
-function groupOf(kind: EventKind): Exclude<EventGroup, 'all'> {
+function eventGroup(kind: EventKind): Exclude<EventGroup, 'all'> {
   return GROUPS[kind] ?? 'members';
 }
 
-const TONES: Partial<Record<EventKind, Tone>> = {
+const TONES: Partial<Record<EventKind, NoticeTone>> = {
   'server-exited': 'danger',
   'server-unresponsive': 'danger',
   'server-failing': 'danger',
@@ -72,7 +72,7 @@ const TONES: Partial<Record<EventKind, Tone>> = {
   'cluster-stopping': 'warning',
 };
 
-export function toneOf(kind: EventKind): Tone {
+export function eventTone(kind: EventKind): NoticeTone {
   return TONES[kind] ?? 'note';
 }
 
@@ -89,7 +89,7 @@ export function filterEvents(events: readonly ClusterEvent[], filter: EventFilte
 }
 
 function matches(event: ClusterEvent, group: EventGroup, words: readonly string[]): boolean {
-  if (group !== 'all' && groupOf(event.kind) !== group) return false;
+  if (group !== 'all' && eventGroup(event.kind) !== group) return false;
   const text = `${event.kind} ${event.member ?? ''} ${event.term === null ? '' : `term ${event.term}`} ${event.message}`.toLowerCase();
   return words.every(word => text.includes(word));
 }

@@ -10,7 +10,7 @@ export function formatBytes(bytes: number): string {
     value /= 1024;
     unit += 1;
   }
-  return `${short(value)} ${BYTE_UNITS[unit]}`;
+  return `${formatShortNumber(value)} ${BYTE_UNITS[unit]}`;
 }
 
 /** Formats a duration: `7 ms`, `1.25 s`, `2 min 5 s`, `3 h 20 min`. */
@@ -38,7 +38,7 @@ export function formatCount(count: number): string {
 }
 
 /** Formats a fraction between 0 and 1 as a percentage, and never rounds up to 100 %. */
-export function formatShare(share: number): string {
+export function formatPercent(share: number): string {
   if (share > 0.99 && share < 1) return `${(Math.floor(share * 1000) / 10).toFixed(1)} %`;
   return `${Math.round(share * 100)} %`;
 }
@@ -57,10 +57,10 @@ export function formatList(names: readonly string[]): string {
 }
 
 /** `1 replica`, `2 replicas`. */
-export function plural(count: number, noun: string): string {
+export function pluralize(count: number, noun: string): string {
   return `${formatCount(count)} ${noun}${count === 1 ? '' : 's'}`;
 }
 
-function short(value: number): string {
+function formatShortNumber(value: number): string {
   return value < 10 && !Number.isInteger(value) ? value.toFixed(1) : String(Math.round(value));
 }

@@ -4,41 +4,41 @@ import type { MemberStatus } from '../../../server/src/api/types.ts';
 
 /** The stages that WAL passes on its way to a replica. */
 const STAGES = ['sent', 'written', 'flushed', 'replayed'] as const;
-export type StageName = (typeof STAGES)[number];
+export type ReplicationStageName = (typeof STAGES)[number];
 
 /** How far a stage is behind the primary. Null means unknown. */
-export interface Stage {
-  readonly name: StageName;
+export interface ReplicationStage {
+  readonly name: ReplicationStageName;
   readonly bytes: number | null;
   readonly ms: number | null;
 }
 
 /** A replica with more lag than either threshold is highlighted. */
-const LAG_NOTABLE_BYTES = 16_777_216;
-const LAG_NOTABLE_MS = 1000;
+const LAG_WARNING_BYTES = 16_777_216;
+const LAG_WARNING_MS = 1000;
 
 const LSN_TEXT = /^([0-9A-F]{1,8})\/([0-9A-F]{1,8})$/i;
 
 /** Parses an LSN in PostgreSQL's text format. Returns null if the text is not an LSN. */
-export function lsnOf(text: string | null): bigint | null {
+export function parseOptionalLsn(text: string | null): bigint | null {
   const match = text === null ? null : LSN_TEXT.exec(text);
   return match ? (BigInt(`0x${match[1]}`) << 32n) | BigInt(`0x${match[2]}`) : null;
 }
 
 /** Returns the lag of each stage as the primary reports it. Falls back to the replica's own receive and replay LSNs. */
-export function stagesOf(primary: MemberStatus | undefined, replica: MemberStatus): readonly Stage[] {
+export function computeStageLags(primary: MemberStatus | undefined, replica: MemberStatus): readonly ReplicationStage[] {
   const { lagStages } = replica;
   if (lagStages) return STAGES.map(name => ({ name, bytes: lagStages[name]?.bytes ?? null, ms: lagStages[name]?.ms ?? null }));
-  const [head, received, replayed] = [lsnOf(primary?.receiveLsn ?? null), lsnOf(replica.receiveLsn), lsnOf(replica.replayLsn)];
-  const own = { sent: null, written: distance(head, received), flushed: null, replayed: distance(head, replayed) };
-  return STAGES.map(name => ({ name, bytes: own[name], ms: null }));
+  const [head, received, replayed] = [parseOptionalLsn(primary?.receiveLsn ?? null), parseOptionalLsn(replica.receiveLsn), parseOptionalLsn(replica.replayLsn)];
+  const fromReplica = { sent: null, written: distance(head, received), flushed: null, replayed: distance(head, replayed) };
+  return STAGES.map(name => ({ name, bytes: fromReplica[name], ms: null }));
 }
 
 /** Returns the stage at which the most WAL is queued, or null if the replica is not lagging. */
-export function slowStageOf(stages: readonly Stage[], member: MemberStatus): StageName | null {
+export function findSlowestStage(stages: readonly ReplicationStage[], member: MemberStatus): ReplicationStageName | null {
   if (!isLagging(member)) return null;
   let before = 0;
-  let slow: { name: StageName; waiting: number } | null = null;
+  let slow: { name: ReplicationStageName; waiting: number } | null = null;
   for (const { name, bytes } of stages) {
     if (bytes === null) continue;
     if (bytes - before > (slow?.waiting ?? 0)) slow = { name, waiting: bytes - before };
@@ -49,8 +49,8 @@ export function slowStageOf(stages: readonly Stage[], member: MemberStatus): Sta
 
 /** True if the lag exceeds a threshold. For a delayed replica, only lag beyond its configured delay counts. */
 export function isLagging({ lagBytes, lagMs, applyDelayMs }: MemberStatus): boolean {
-  if (applyDelayMs !== undefined) return (lagMs ?? 0) > applyDelayMs + LAG_NOTABLE_MS;
-  return (lagBytes ?? 0) > LAG_NOTABLE_BYTES || (lagMs ?? 0) > LAG_NOTABLE_MS;
+  if (applyDelayMs !== undefined) return (lagMs ?? 0) > applyDelayMs + LAG_WARNING_MS;
+  return (lagBytes ?? 0) > LAG_WARNING_BYTES || (lagMs ?? 0) > LAG_WARNING_MS;
 }
 
 function distance(ahead: bigint | null, behind: bigint | null): number | null {

@@ -1,46 +1,46 @@
 // Derives the notices of the health banner from the cluster's status.
 
-import type { StatusDocument, Warning } from '../../../server/src/api/types.ts';
-import { formatClock, plural } from './format.ts';
+import type { StatusDocument, ResourceWarning } from '../../../server/src/api/types.ts';
+import { formatClock, pluralize } from './format.ts';
 
-export type Tone = 'good' | 'note' | 'warning' | 'danger';
+export type NoticeTone = 'good' | 'note' | 'warning' | 'danger';
 
 /** A message that the operator must not overlook. */
-export interface Notice {
-  readonly tone: Tone;
+export interface HealthNotice {
+  readonly tone: NoticeTone;
   readonly title: string;
   readonly text: string;
 }
 
 /** The state of the page's connection to the supervisor. */
-export type Contact =
+export type ConnectionState =
   | { readonly kind: 'connecting' }
   | { readonly kind: 'live' }
   | { readonly kind: 'lost'; readonly sinceMs: number; readonly why: string };
 
 /** Returns at least one notice, the most severe first. The first one is the headline. */
-export function noticesOf(
+export function buildNotices(
   status: StatusDocument | null,
-  contact: Contact,
-  warnings: readonly Warning[] = [],
-): readonly [Notice, ...Notice[]] {
-  const lost = lostContact(contact, status !== null);
+  contact: ConnectionState,
+  warnings: readonly ResourceWarning[] = [],
+): readonly [HealthNotice, ...HealthNotice[]] {
+  const lost = lostContactNotice(contact, status !== null);
   if (status === null) return [lost ?? { tone: 'note', title: 'Connecting', text: 'Asking the supervisor for the state of the cluster.' }];
   const others = [
     lost,
-    withoutPrimary(status),
-    ...alarms(status),
-    withoutProtection(status),
-    archiveFails(status),
-    paused(status),
-    verdict(status),
+    noPrimaryNotice(status),
+    ...alarmNotices(status),
+    unprotectedNotice(status),
+    archiveFailureNotice(status),
+    pausedNotice(status),
+    degradedNotice(status),
   ];
   const [first, ...rest] = others.filter(notice => notice !== null);
   // Warnings are about future problems, so they are never the headline.
   return [first ?? { tone: 'good', title: 'Healthy', text: status.summary }, ...rest, ...warnings.map(toNotice)];
 }
 
-const TITLES: Readonly<Record<Warning['code'], string>> = {
+const TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'disk-fills': 'The disk is almost full.',
   'sessions-near-limit': 'Few connections are left',
   'long-transaction': 'A long transaction',
@@ -53,13 +53,13 @@ const TITLES: Readonly<Record<Warning['code'], string>> = {
   'backup-old': 'No recent base backup.',
 };
 
-function toNotice({ code, member, message }: Warning): Notice {
+function toNotice({ code, member, message }: ResourceWarning): HealthNotice {
   return { tone: 'warning', title: member === null ? TITLES[code] : `${TITLES[code]} on ${member}.`, text: message };
 }
 
-function lostContact(contact: Contact, known: boolean): Notice | null {
+function lostContactNotice(contact: ConnectionState, hasStatus: boolean): HealthNotice | null {
   if (contact.kind !== 'lost') return null;
-  const last = known ? ' This is the last known state.' : '';
+  const last = hasStatus ? ' This is the last known state.' : '';
   return {
     tone: 'danger',
     title: 'No contact',
@@ -67,22 +67,22 @@ function lostContact(contact: Contact, known: boolean): Notice | null {
   };
 }
 
-function withoutPrimary(status: StatusDocument): Notice | null {
+function noPrimaryNotice(status: StatusDocument): HealthNotice | null {
   if (status.verdict !== 'no-primary') return null;
-  const held = status.router.held > 0 ? ` ${plural(status.router.held, 'statement')} held until there is one.` : '';
-  return { tone: 'danger', title: 'No primary', text: `${sentence(status.summary.replace(/^No primary: /, ''), status)}${held}` };
+  const held = status.router.held > 0 ? ` ${pluralize(status.router.held, 'statement')} held until there is one.` : '';
+  return { tone: 'danger', title: 'No primary', text: `${capitalize(status.summary.replace(/^No primary: /, ''), status)}${held}` };
 }
 
 /** Capitalizes the text unless it starts with a member's name. */
-function sentence(text: string, { members }: StatusDocument): string {
+function capitalize(text: string, { members }: StatusDocument): string {
   return members.some(member => text.startsWith(`${member.id} `)) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-function alarms(status: StatusDocument): readonly Notice[] {
+function alarmNotices(status: StatusDocument): readonly HealthNotice[] {
   return status.alarms.map(alarm => ({ tone: 'danger', title: `${alarm.member} needs a decision`, text: alarm.message }));
 }
 
-function withoutProtection(status: StatusDocument): Notice | null {
+function unprotectedNotice(status: StatusDocument): HealthNotice | null {
   if (status.durability.protected || status.verdict === 'no-primary') return null;
   if (status.durability.mode === 'async') {
     return {
@@ -101,7 +101,7 @@ function withoutProtection(status: StatusDocument): Notice | null {
   };
 }
 
-function archiveFails({ archive }: StatusDocument): Notice | null {
+function archiveFailureNotice({ archive }: StatusDocument): HealthNotice | null {
   if (archive?.state !== 'failing') return null;
   return {
     tone: 'warning',
@@ -110,11 +110,11 @@ function archiveFails({ archive }: StatusDocument): Notice | null {
   };
 }
 
-function paused(status: StatusDocument): Notice | null {
+function pausedNotice(status: StatusDocument): HealthNotice | null {
   if (!status.paused) return null;
   return { tone: 'warning', title: 'Paused', text: 'No automatic action is taken: a primary that is lost now is not replaced.' };
 }
 
-function verdict(status: StatusDocument): Notice | null {
+function degradedNotice(status: StatusDocument): HealthNotice | null {
   return status.verdict === 'degraded' ? { tone: 'warning', title: 'Degraded', text: status.summary } : null;
 }

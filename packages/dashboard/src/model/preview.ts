@@ -1,10 +1,10 @@
 // Builds the content of the dialog that confirms an operation.
 
-import type { PlanAnswer } from '../../../server/src/api/types.ts';
-import type { Operation } from '../api/operation.ts';
+import type { PlanResponse } from '../../../server/src/api/types.ts';
+import type { DashboardOperation } from '../api/operation.ts';
 
 /** The texts that the confirmation dialog shows. */
-export interface Preview {
+export interface OperationPreview {
   readonly title: string;
   readonly steps: readonly string[];
   /** Why the operation would be refused, and what to do about it. Null if it is allowed. */
@@ -14,11 +14,11 @@ export interface Preview {
 }
 
 /** Combines the operation's labels with the API's dry run. `plan` is null until that has arrived. */
-export function previewOf(operation: Operation, plan: PlanAnswer | null): Preview {
-  return { ...wordsOf(operation), steps: plan?.steps ?? [], refusal: plan?.refusal ?? null };
+export function buildPreview(operation: DashboardOperation, plan: PlanResponse | null): OperationPreview {
+  return { ...dialogLabels(operation), steps: plan?.steps ?? [], refusal: plan?.refusal ?? null };
 }
 
-function wordsOf(operation: Operation): Pick<Preview, 'title' | 'confirm' | 'tone'> {
+function dialogLabels(operation: DashboardOperation): Pick<OperationPreview, 'title' | 'confirm' | 'tone'> {
   switch (operation.kind) {
     case 'switchover':
       return { title: `Make ${operation.to} the primary`, confirm: 'Switch over', tone: 'plain' };

@@ -1,10 +1,10 @@
 // Summarizes the cluster's resource usage for the capacity panel.
 
-import type { LoadAnswer, MemberLoad } from '../../../server/src/api/types.ts';
+import type { LoadResponse, MemberLoad } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration } from './format.ts';
 
 /** A resource that can run out or expire. */
-export interface Supply {
+export interface ResourceUsage {
   readonly name: string;
   readonly text: string;
   /** The used fraction from 0 to 1, or null if the resource has no fixed limit. */
@@ -12,28 +12,28 @@ export interface Supply {
 }
 
 /** PostgreSQL stops accepting writes shortly before this transaction ID age. */
-const TRANSACTION_IDS = 2 ** 31;
+const XID_WRAPAROUND_LIMIT = 2 ** 31;
 const DAY_MS = 86_400_000;
 
 /** Returns one entry per resource. Each shows the worst member, since one is enough to stop the cluster. */
-export function suppliesOf({ disk, members, certificates, etcd }: LoadAnswer, nowMs: number): readonly Supply[] {
-  const supplies: Supply[] = [];
-  const add = (name: string, text: string, used: number | null = null): void => void supplies.push({ name, text, used });
+export function summarizeResources({ disk, members, certificates, etcd }: LoadResponse, nowMs: number): readonly ResourceUsage[] {
+  const resources: ResourceUsage[] = [];
+  const add = (name: string, text: string, used: number | null = null): void => void resources.push({ name, text, used });
   if (disk) add('Disk', `${formatBytes(disk.freeBytes)} free of ${formatBytes(disk.sizeBytes)}`, 1 - disk.freeBytes / disk.sizeBytes);
-  const busiest = worst(members, ({ sessions, sessionsLimit }) => sessions / sessionsLimit);
+  const busiest = maxBy(members, ({ sessions, sessionsLimit }) => sessions / sessionsLimit);
   if (busiest) {
     const { id, sessions, sessionsLimit } = busiest;
     add('Connections', `${sessions} of ${sessionsLimit} on ${id}`, sessions / sessionsLimit);
   }
-  const oldest = worst(members, ({ transactionIdAge }) => transactionIdAge);
+  const oldest = maxBy(members, ({ transactionIdAge }) => transactionIdAge);
   if (oldest) {
-    const used = oldest.transactionIdAge / TRANSACTION_IDS;
+    const used = oldest.transactionIdAge / XID_WRAPAROUND_LIMIT;
     add('Transaction IDs', used < 0.01 ? 'less than 1 % used' : `${Math.round(used * 100)} % used`, used);
   }
-  const data = worst(members, ({ databaseBytes }) => databaseBytes);
-  const wal = worst(members, ({ walBytes }) => walBytes);
+  const data = maxBy(members, ({ databaseBytes }) => databaseBytes);
+  const wal = maxBy(members, ({ walBytes }) => walBytes);
   if (data && wal) add('Data and WAL', `${formatBytes(data.databaseBytes)} and ${formatBytes(wal.walBytes)}`);
-  const longest = worst(members, ({ longestTransactionMs }) => longestTransactionMs);
+  const longest = maxBy(members, ({ longestTransactionMs }) => longestTransactionMs);
   const blocked = members.reduce((sum, member) => sum + member.blocked, 0);
   if (longest)
     add(
@@ -44,9 +44,9 @@ export function suppliesOf({ disk, members, certificates, etcd }: LoadAnswer, no
   const first = certificates.toSorted((a, b) => a.endsAtMs - b.endsAtMs)[0];
   if (first) add('Certificates', `good for ${Math.max(0, Math.floor((first.endsAtMs - nowMs) / DAY_MS))} days`);
   if (etcd.length > 0) add('etcd', `${etcd.filter(({ role }) => role !== 'none').length} of ${etcd.length} nodes work`);
-  return supplies;
+  return resources;
 }
 
-function worst(members: readonly MemberLoad[], measure: (member: MemberLoad) => number): MemberLoad | undefined {
+function maxBy(members: readonly MemberLoad[], measure: (member: MemberLoad) => number): MemberLoad | undefined {
   return members.toSorted((a, b) => measure(b) - measure(a))[0];
 }

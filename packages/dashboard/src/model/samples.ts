@@ -3,12 +3,12 @@
 import type { StatusDocument, StatusSample } from '../../../server/src/api/types.ts';
 
 /** The part of one status document that the charts need, with the rates derived from it. */
-export interface Sample extends StatusSample {
-  readonly rates: Rates | null;
+export interface ChartSample extends StatusSample {
+  readonly rates: StatementRates | null;
 }
 
 /** Statements per second. */
-export interface Rates {
+export interface StatementRates {
   readonly writes: number;
   readonly reads: Readonly<Record<string, number>>;
   readonly readsTotal: number;
@@ -26,16 +26,16 @@ const RATE_SPAN_MS = 1900;
 const RATE_GAP_MAX_MS = 10_000;
 
 /** Appends a sample, and drops those that are too old or exceed the limit. */
-export function withSample(samples: readonly Sample[], status: StatusDocument, atMs: number): readonly Sample[] {
-  const next = sampleOf(samples, status, atMs);
+export function appendSample(samples: readonly ChartSample[], status: StatusDocument, atMs: number): readonly ChartSample[] {
+  const next = toSample(samples, status, atMs);
   const kept = samples.filter(sample => sample.atMs >= atMs - SAMPLE_WINDOW_MS && sample.atMs < atMs);
   return [...kept.slice(-(SAMPLES_MAX - 1)), next];
 }
 
-function sampleOf(earlier: readonly Sample[], status: StatusDocument, atMs: number): Sample {
+function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs: number): ChartSample {
   const { router } = status;
   const lag = Object.fromEntries(status.members.filter(m => m.role === 'replica').map(m => [m.id, { bytes: m.lagBytes, ms: m.lagMs }]));
-  const bare: Sample = {
+  const unrated: ChartSample = {
     atMs,
     primary: status.primary,
     routerPid: router.pid,
@@ -44,47 +44,47 @@ function sampleOf(earlier: readonly Sample[], status: StatusDocument, atMs: numb
     lag,
     rates: null,
   };
-  return rated(earlier, bare);
+  return withRates(earlier, unrated);
 }
 
 /** Prepends the server's samples from before the page was opened. */
-export function withPast(samples: readonly Sample[], past: readonly StatusSample[]): readonly Sample[] {
+export function prependHistory(samples: readonly ChartSample[], past: readonly StatusSample[]): readonly ChartSample[] {
   const since = samples[0]?.atMs ?? Number.POSITIVE_INFINITY;
-  const earlier: Sample[] = [];
-  for (const sample of past) if (sample.atMs < since) earlier.push(rated(earlier, { ...sample, rates: null }));
+  const earlier: ChartSample[] = [];
+  for (const sample of past) if (sample.atMs < since) earlier.push(withRates(earlier, { ...sample, rates: null }));
   return [...earlier, ...samples].slice(-SAMPLES_MAX);
 }
 
-function rated(earlier: readonly Sample[], bare: Sample): Sample {
-  const base = earlier.findLast(sample => sample.atMs <= bare.atMs - RATE_SPAN_MS);
-  return base ? { ...bare, rates: ratesBetween(base, bare) } : bare;
+function withRates(earlier: readonly ChartSample[], unrated: ChartSample): ChartSample {
+  const base = earlier.findLast(sample => sample.atMs <= unrated.atMs - RATE_SPAN_MS);
+  return base ? { ...unrated, rates: ratesBetween(base, unrated) } : unrated;
 }
 
 /** Computes rates from two samples' counters. Returns null if the samples are too close or too far apart, or if the router was restarted. */
-function ratesBetween(from: Sample, to: Sample): Rates | null {
+function ratesBetween(from: ChartSample, to: ChartSample): StatementRates | null {
   const elapsedMs = to.atMs - from.atMs;
   const restarted = from.routerPid !== to.routerPid || to.writes < from.writes;
   if (elapsedMs < RATE_SPAN_MS || elapsedMs > RATE_GAP_MAX_MS || restarted) return null;
   const perSecond = (after: number, before: number): number => (Math.max(0, after - before) * 1000) / elapsedMs;
   const reads = Object.fromEntries(Object.entries(to.reads).map(([id, count]) => [id, perSecond(count, from.reads[id] ?? 0)]));
   const onReplicas = from.primary === to.primary ? replicaShare(reads, to.primary) : null;
-  return { writes: perSecond(to.writes, from.writes), reads, readsTotal: sumOf(reads), onReplicas };
+  return { writes: perSecond(to.writes, from.writes), reads, readsTotal: sumValues(reads), onReplicas };
 }
 
 function replicaShare(reads: Readonly<Record<string, number>>, primary: string | null): number | null {
-  const total = sumOf(reads);
+  const total = sumValues(reads);
   return total === 0 ? null : 1 - (primary === null ? 0 : (reads[primary] ?? 0)) / total;
 }
 
-function sumOf(rates: Readonly<Record<string, number>>): number {
+function sumValues(rates: Readonly<Record<string, number>>): number {
   return Object.values(rates).reduce((sum, rate) => sum + rate, 0);
 }
 
 /** Returns aligned columns for uPlot: the times in seconds, then one series per name. */
-export function columnsOf(
-  samples: readonly Sample[],
+export function toChartColumns(
+  samples: readonly ChartSample[],
   names: readonly string[],
-  valueOf: (sample: Sample, name: string) => number | null,
+  valueOf: (sample: ChartSample, name: string) => number | null,
 ): (number | null)[][] {
   return [samples.map(sample => sample.atMs / 1000), ...names.map(name => samples.map(sample => valueOf(sample, name)))];
 }

@@ -3,7 +3,7 @@
 import type { RoutedStatement, StatementSample } from '../../../server/src/api/types.ts';
 
 /** Statistics for all statements with the same text, ignoring literals, since the user started watching. */
-export interface Shape {
+export interface StatementStats {
   readonly text: string;
   readonly kind: RoutedStatement['kind'];
   /** Estimated total, extrapolated from the sample. */
@@ -16,18 +16,18 @@ export interface Shape {
   readonly reasons: Readonly<Record<string, string>>;
 }
 
-export type ShapeOrder = 'slowest' | 'busiest';
+export type StatementStatsOrder = 'slowest' | 'busiest';
 
 /** The least frequent entries are dropped beyond this limit. */
-const KEPT_MAX = 500;
+const MAX_ENTRIES = 500;
 
 /** Adds a sample to the statistics. A busy router reports only some of its statements, so each is weighted accordingly. */
-export function withShapes(known: ReadonlyMap<string, Shape>, { statements, seen }: StatementSample): ReadonlyMap<string, Shape> {
-  const shapes = new Map(known);
+export function aggregateStatements(previous: ReadonlyMap<string, StatementStats>, { statements, seen }: StatementSample): ReadonlyMap<string, StatementStats> {
+  const stats = new Map(previous);
   const weight = statements.length === 0 ? 0 : Math.max(1, seen / statements.length);
   for (const { text, kind, member, reason, runMs } of statements) {
-    const { count = 0, sumMs = 0, maxMs = 0, members = [], reasons } = shapes.get(text) ?? {};
-    shapes.set(text, {
+    const { count = 0, sumMs = 0, maxMs = 0, members = [], reasons } = stats.get(text) ?? {};
+    stats.set(text, {
       text,
       kind,
       count: count + weight,
@@ -37,12 +37,12 @@ export function withShapes(known: ReadonlyMap<string, Shape>, { statements, seen
       reasons: { ...reasons, [member]: reason },
     });
   }
-  if (shapes.size <= KEPT_MAX) return shapes;
-  return new Map([...shapes].sort(([, a], [, b]) => b.count - a.count).slice(0, KEPT_MAX));
+  if (stats.size <= MAX_ENTRIES) return stats;
+  return new Map([...stats].sort(([, a], [, b]) => b.count - a.count).slice(0, MAX_ENTRIES));
 }
 
 /** Sorts in descending order of mean duration (`slowest`) or count (`busiest`). */
-export function sortedShapes(shapes: Iterable<Shape>, order: ShapeOrder): readonly Shape[] {
-  const measure = ({ count, sumMs }: Shape): number => (order === 'slowest' ? sumMs / count : count);
-  return [...shapes].sort((a, b) => measure(b) - measure(a));
+export function sortStatementStats(stats: Iterable<StatementStats>, order: StatementStatsOrder): readonly StatementStats[] {
+  const measure = ({ count, sumMs }: StatementStats): number => (order === 'slowest' ? sumMs / count : count);
+  return [...stats].sort((a, b) => measure(b) - measure(a));
 }

@@ -3,7 +3,7 @@
 import type { RoutedStatement, StatementSample } from '../../../server/src/api/types.ts';
 
 /** A statement in the live list. */
-export interface ShownStatement extends RoutedStatement {
+export interface StatementListItem extends RoutedStatement {
   /** A unique, increasing key for rendering. */
   readonly key: number;
   readonly atMs: number;
@@ -15,23 +15,23 @@ export interface StatementFilter {
 }
 
 /** Number of statements kept for filtering. A busy router fills this within seconds. */
-const KEPT_MAX = 400;
+const MAX_STATEMENTS = 400;
 
 /** Adds a sample's statements to the list, which is ordered newest first. */
-export function withStatements(kept: readonly ShownStatement[], { atMs, statements }: StatementSample): readonly ShownStatement[] {
+export function prependStatements(kept: readonly StatementListItem[], { atMs, statements }: StatementSample): readonly StatementListItem[] {
   const next = (kept[0]?.key ?? 0) + 1;
-  const news = statements.map((statement, i) => ({ ...statement, key: next + i, atMs }));
-  return [...news.reverse(), ...kept].slice(0, KEPT_MAX);
+  const incoming = statements.map((statement, i) => ({ ...statement, key: next + i, atMs }));
+  return [...incoming.reverse(), ...kept].slice(0, MAX_STATEMENTS);
 }
 
 /** Every word of the filter must occur in the statement's text, member or reason. */
-export function filterStatements(statements: readonly ShownStatement[], filter: StatementFilter): readonly ShownStatement[] {
-  return statements.filter(({ kind, text, member, reason }) => fits(filter, kind, `${text} ${member} ${reason}`));
+export function filterStatements(statements: readonly StatementListItem[], filter: StatementFilter): readonly StatementListItem[] {
+  return statements.filter(({ kind, text, member, reason }) => matchesStatementFilter(filter, kind, `${text} ${member} ${reason}`));
 }
 
-export function fits({ kind, text }: StatementFilter, found: RoutedStatement['kind'], words: string): boolean {
-  if (kind !== 'all' && kind !== found) return false;
-  const haystack = words.toLowerCase();
+export function matchesStatementFilter({ kind, text }: StatementFilter, statementKind: RoutedStatement['kind'], searchText: string): boolean {
+  if (kind !== 'all' && kind !== statementKind) return false;
+  const haystack = searchText.toLowerCase();
   return text
     .toLowerCase()
     .split(/\s+/)

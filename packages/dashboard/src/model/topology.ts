@@ -21,7 +21,7 @@ export interface Point {
 }
 
 /** Members are side by side if they fit. Otherwise they are stacked, with the arrows in the margins. */
-export interface Layout {
+export interface DiagramLayout {
   readonly kind: 'columns' | 'stack';
   readonly width: number;
   readonly height: number;
@@ -38,22 +38,22 @@ const FAN_HEIGHT = 72;
 const WAL_HEIGHT = 56;
 const WAL_DEPTH = 32;
 /** Offset of an unusual WAL arrow from the shared path, so that both stay visible. */
-const APART_OFFSET = 9;
+const SEPARATE_PATH_OFFSET = 9;
 const STACK = { left: 26, right: 22, fan: 40, gap: 34, maxWidth: 560 } as const;
 
 /** True if a card is too narrow for text labels on all its buttons. */
-export function isCompact(card: Rect): boolean {
+export function isCompactCard(card: Rect): boolean {
   return card.width < CARD_WIDTH.compact;
 }
 
-export function layoutOf(width: number, count: number): Layout {
+export function computeLayout(width: number, count: number): DiagramLayout {
   const columns = (width - COLUMN_GAP * (count - 1)) / Math.max(1, count);
   return columns >= CARD_WIDTH.min && width >= 560
     ? columnsLayout(width, count, Math.min(columns, CARD_WIDTH.max))
     : stackLayout(width, count);
 }
 
-function columnsLayout(width: number, count: number, cardWidth: number): Layout {
+function columnsLayout(width: number, count: number, cardWidth: number): DiagramLayout {
   const used = count * cardWidth + (count - 1) * COLUMN_GAP;
   const routerWidth = Math.min(width, ROUTER.maxWidth);
   const top = ROUTER.height + FAN_HEIGHT;
@@ -67,7 +67,7 @@ function columnsLayout(width: number, count: number, cardWidth: number): Layout 
   return { kind: 'columns', width, height: top + CARD_HEIGHT + WAL_HEIGHT, router, cards };
 }
 
-function stackLayout(width: number, count: number): Layout {
+function stackLayout(width: number, count: number): DiagramLayout {
   const used = Math.min(width, STACK.maxWidth);
   const left = (width - used) / 2;
   const top = ROUTER.stackHeight + STACK.fan;
@@ -78,7 +78,7 @@ function stackLayout(width: number, count: number): Layout {
 }
 
 /** Returns the arrow from the router to a member, for writes or reads. */
-export function statementArrow(layout: Layout, index: number, carries: 'writes' | 'reads'): Arrow {
+export function statementArrow(layout: DiagramLayout, index: number, carries: 'writes' | 'reads'): Arrow {
   const card = layout.cards[index]!;
   const { router } = layout;
   if (layout.kind === 'stack') {
@@ -96,10 +96,10 @@ export function statementArrow(layout: Layout, index: number, carries: 'writes' 
 }
 
 /** Returns the arrow from a replica's upstream to the replica. Healthy streams from the primary share one path (`common`). Cascading, cloning and unhealthy ones are drawn beside it (`apart`). */
-export function walArrow(layout: Layout, source: number, replica: number, way: 'common' | 'apart'): Arrow {
+export function walArrow(layout: DiagramLayout, source: number, replica: number, route: 'common' | 'apart'): Arrow {
   const from = layout.cards[source]!;
   const to = layout.cards[replica]!;
-  const offset = way === 'apart' ? APART_OFFSET : 0;
+  const offset = route === 'apart' ? SEPARATE_PATH_OFFSET : 0;
   return layout.kind === 'stack' ? walInMargin(from, to, offset) : walBelow(from, to, offset);
 }
 

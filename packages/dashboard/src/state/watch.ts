@@ -1,39 +1,39 @@
 // The state of the statements panel, fed by the stream of statement samples.
 
 import { type Signal, signal } from '@preact/signals';
-import { readStatements } from '../api/client.ts';
-import { type Shape, type ShapeOrder, withShapes } from '../model/shapes.ts';
-import { type ShownStatement, type StatementFilter, withStatements } from '../model/statements.ts';
+import { streamStatements } from '../api/client.ts';
+import { type StatementStats, type StatementStatsOrder, aggregateStatements } from '../model/shapes.ts';
+import { type StatementListItem, type StatementFilter, prependStatements } from '../model/statements.ts';
 
 /** The recently routed statements, collected while the user is watching. */
-export const statements: Signal<readonly ShownStatement[]> = signal<readonly ShownStatement[]>([]);
+export const recentStatements: Signal<readonly StatementListItem[]> = signal<readonly StatementListItem[]>([]);
 export const statementFilter: Signal<StatementFilter> = signal<StatementFilter>({ kind: 'all', text: '' });
 /** Statistics by statement text since the user started watching. */
-export const shapes: Signal<ReadonlyMap<string, Shape>> = signal<ReadonlyMap<string, Shape>>(new Map());
-export const statementView: Signal<'each' | ShapeOrder> = signal<'each' | ShapeOrder>('each');
+export const statementStats: Signal<ReadonlyMap<string, StatementStats>> = signal<ReadonlyMap<string, StatementStats>>(new Map());
+export const statementView: Signal<'each' | StatementStatsOrder> = signal<'each' | StatementStatsOrder>('each');
 /** Null while not watching. `seen` counts all statements since the start, and `why` is the error that ended the stream. */
-export const watching: Signal<{ readonly seen: number; readonly why: string | null } | null> = signal(null);
+export const statementWatch: Signal<{ readonly seen: number; readonly why: string | null } | null> = signal(null);
 
-let stop: AbortController | null = null;
+let activeStream: AbortController | null = null;
 
 export function watchStatements(token: string): void {
-  stop?.abort();
-  const mine = new AbortController();
-  stop = mine;
-  watching.value = { seen: 0, why: null };
-  shapes.value = new Map();
-  readStatements(token, mine.signal, sample => {
-    statements.value = withStatements(statements.value, sample);
-    shapes.value = withShapes(shapes.value, sample);
-    watching.value = { seen: (watching.value?.seen ?? 0) + sample.seen, why: null };
+  activeStream?.abort();
+  const controller = new AbortController();
+  activeStream = controller;
+  statementWatch.value = { seen: 0, why: null };
+  statementStats.value = new Map();
+  streamStatements(token, controller.signal, sample => {
+    recentStatements.value = prependStatements(recentStatements.value, sample);
+    statementStats.value = aggregateStatements(statementStats.value, sample);
+    statementWatch.value = { seen: (statementWatch.value?.seen ?? 0) + sample.seen, why: null };
   }).catch((error: unknown) => {
-    if (!mine.signal.aborted)
-      watching.value = { seen: watching.value?.seen ?? 0, why: error instanceof Error ? error.message : String(error) };
+    if (!controller.signal.aborted)
+      statementWatch.value = { seen: statementWatch.value?.seen ?? 0, why: error instanceof Error ? error.message : String(error) };
   });
 }
 
 export function unwatchStatements(): void {
-  stop?.abort();
-  stop = null;
-  watching.value = null;
+  activeStream?.abort();
+  activeStream = null;
+  statementWatch.value = null;
 }

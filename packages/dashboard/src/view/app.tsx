@@ -4,38 +4,38 @@ import type { JSX } from 'preact';
 import { status } from '../state/store.ts';
 import { LagChart, TrafficChart } from './charts.tsx';
 import { Dialogs } from './dialogs.tsx';
-import { Elections } from './elections.tsx';
-import { Events } from './events.tsx';
-import { Header } from './header.tsx';
-import { Room } from './room.tsx';
-import { Statements } from './statements.tsx';
-import { Topology } from './topology.tsx';
-import { Tour } from './tour.tsx';
-import { Verdict } from './verdict.tsx';
+import { ElectionsPanel } from './elections.tsx';
+import { EventsPanel } from './events.tsx';
+import { PageHeader } from './header.tsx';
+import { CapacityPanel } from './room.tsx';
+import { StatementsPanel } from './statements.tsx';
+import { TopologyPanel } from './topology.tsx';
+import { TourPanel } from './tour.tsx';
+import { HealthBanner } from './verdict.tsx';
 
 /** With up to this many members, the diagram fits beside the event column. */
-const BESIDE_MAX = 4;
+const MAX_MEMBERS_SIDE_BY_SIDE = 4;
 
 export function App(): JSX.Element {
   return (
     <>
-      <Header />
+      <PageHeader />
       <div class="wide">
-        <Tour />
+        <TourPanel />
       </div>
-      <main class={(status.value?.members.length ?? 0) > BESIDE_MAX ? 'many' : undefined}>
-        <Verdict />
-        <Topology />
+      <main class={(status.value?.members.length ?? 0) > MAX_MEMBERS_SIDE_BY_SIDE ? 'many' : undefined}>
+        <HealthBanner />
+        <TopologyPanel />
         <LagChart />
         <TrafficChart />
         <div class="beside">
-          <Elections />
-          <Room />
-          <Events />
+          <ElectionsPanel />
+          <CapacityPanel />
+          <EventsPanel />
         </div>
       </main>
       <div class="wide">
-        <Statements />
+        <StatementsPanel />
       </div>
       <Dialogs />
     </>

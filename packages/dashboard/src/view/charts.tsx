@@ -3,9 +3,9 @@
 import type { JSX } from 'preact';
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration, formatRate } from '../model/format.ts';
-import { columnsOf, type Sample } from '../model/samples.ts';
+import { toChartColumns, type ChartSample } from '../model/samples.ts';
 import { samples, status } from '../state/store.ts';
-import { type Line, LineChart } from './line-chart.tsx';
+import { type ChartSeries, LineChart } from './line-chart.tsx';
 
 /** In CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold. */
 const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
@@ -14,8 +14,8 @@ const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
 const MEMBER_COLORS = 8;
 
 const LAG_UNITS = {
-  time: { label: 'Time', atLeast: 20, format: formatDuration, of: (sample: Sample, id: string) => sample.lag[id]?.ms ?? null },
-  bytes: { label: 'Bytes', atLeast: 64 * 1024, format: formatBytes, of: (sample: Sample, id: string) => sample.lag[id]?.bytes ?? null },
+  time: { label: 'Time', atLeast: 20, format: formatDuration, of: (sample: ChartSample, id: string) => sample.lag[id]?.ms ?? null },
+  bytes: { label: 'Bytes', atLeast: 64 * 1024, format: formatBytes, of: (sample: ChartSample, id: string) => sample.lag[id]?.bytes ?? null },
 } as const;
 type LagUnit = keyof typeof LAG_UNITS;
 
@@ -26,7 +26,7 @@ export function LagChart(): JSX.Element {
   const ids = memberIds();
   const lines = ids.map((id, i) => ({ name: id, color: `--member-${i % MEMBER_COLORS}` })).filter(line => hasLag(line.name));
   const names = lines.map(line => line.name);
-  const columns = useMemo(() => columnsOf(samples.value, names, of), [samples.value, names.join(), unit]);
+  const columns = useMemo(() => toChartColumns(samples.value, names, of), [samples.value, names.join(), unit]);
   return (
     <section class="panel" aria-labelledby="lag-title">
       <header class="panel-head">
@@ -66,13 +66,13 @@ function UnitSwitch({ unit, onChange }: { readonly unit: LagUnit; readonly onCha
   );
 }
 
-const READS: readonly Line[] = [{ name: 'reads/s', color: '--reads' }];
-const WRITES: readonly Line[] = [{ name: 'writes/s', color: '--writes' }];
+const READS: readonly ChartSeries[] = [{ name: 'reads/s', color: '--reads' }];
+const WRITES: readonly ChartSeries[] = [{ name: 'writes/s', color: '--writes' }];
 
 /** Plots the statements per second that pass through the router. */
 export function TrafficChart(): JSX.Element {
-  const reads = useMemo(() => columnsOf(samples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null), [samples.value]);
-  const writes = useMemo(() => columnsOf(samples.value, ['writes'], ({ rates }) => rates?.writes ?? null), [samples.value]);
+  const reads = useMemo(() => toChartColumns(samples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null), [samples.value]);
+  const writes = useMemo(() => toChartColumns(samples.value, ['writes'], ({ rates }) => rates?.writes ?? null), [samples.value]);
   return (
     <section class="panel" aria-labelledby="traffic-title">
       <header class="panel-head">

@@ -2,16 +2,16 @@
 
 import type { JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
-import type { PlanAnswer, StatusDocument } from '../../../server/src/api/types.ts';
-import { ApiError, fetchPlan, perform } from '../api/client.ts';
-import type { Operation } from '../api/operation.ts';
+import type { PlanResponse, StatusDocument } from '../../../server/src/api/types.ts';
+import { ApiError, fetchPlan, performOperation } from '../api/client.ts';
+import type { DashboardOperation } from '../api/operation.ts';
 import { storeToken } from '../api/token.ts';
 import { formatDuration } from '../model/format.ts';
-import { type Preview, previewOf } from '../model/preview.ts';
+import { type OperationPreview, buildPreview } from '../model/preview.ts';
 import { closeDialog, dialog, token } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
-import { Prose } from './prose.tsx';
+import { MessageText } from './prose.tsx';
 
 /** The progress of the operation. */
 type Progress =
@@ -21,23 +21,23 @@ type Progress =
   | { readonly kind: 'failed'; readonly message: string; readonly action: string };
 
 /** Shows the operation's plan, runs the operation on confirmation, and shows its result. */
-export function ConfirmDialog({ operation, status }: { readonly operation: Operation; readonly status: StatusDocument }): JSX.Element {
+export function ConfirmDialog({ operation, status }: { readonly operation: DashboardOperation; readonly status: StatusDocument }): JSX.Element {
   const plan = usePlan(operation, status);
   const [progress, setProgress] = useState<Progress>({ kind: 'asked' });
-  const preview = previewOf(operation, plan === 'unknown' ? null : plan);
+  const preview = buildPreview(operation, plan === 'unknown' ? null : plan);
   const start = async (): Promise<void> => {
     setProgress({ kind: 'running' });
-    const next = await performed(operation);
+    const next = await runOperation(operation);
     if (next) setProgress(next);
   };
   return (
     <Modal title={preview.title} onClose={closeDialog}>
       {progress.kind === 'asked' || progress.kind === 'running' ? (
-        <WhatWillHappen preview={preview} />
+        <PlanSteps preview={preview} />
       ) : (
-        <WhatHappened progress={progress} />
+        <OperationResultMessage progress={progress} />
       )}
-      {preview.refusal && plan !== 'unknown' && plan.refusal?.code === 'would-lose-data' && progress.kind === 'asked' && <AcceptLoss />}
+      {preview.refusal && plan !== 'unknown' && plan.refusal?.code === 'would-lose-data' && progress.kind === 'asked' && <AcceptDataLossButton />}
       <div class="dialog-actions">
         <button type="button" class="button" onClick={closeDialog} autofocus>
           {progress.kind === 'asked' ? 'Cancel' : 'Close'}
@@ -59,8 +59,8 @@ export function ConfirmDialog({ operation, status }: { readonly operation: Opera
 }
 
 /** Fetches the dry run, and again whenever the cluster changes. Returns `unknown` while it is loading or unavailable. */
-function usePlan(operation: Operation, status: StatusDocument): PlanAnswer | 'unknown' {
-  const [plan, setPlan] = useState<PlanAnswer | 'unknown'>('unknown');
+function usePlan(operation: DashboardOperation, status: StatusDocument): PlanResponse | 'unknown' {
+  const [plan, setPlan] = useState<PlanResponse | 'unknown'>('unknown');
   const { primary, term, verdict, paused, members } = status;
   const state = JSON.stringify([
     primary,
@@ -70,23 +70,23 @@ function usePlan(operation: Operation, status: StatusDocument): PlanAnswer | 'un
     members.map(member => [member.id, member.role, member.state, member.inCohort]),
   ]);
   useEffect(() => {
-    const asked = { current: true };
+    const isActive = { current: true };
     fetchPlan(operation)
       .catch(() => 'unknown' as const)
-      .then(answer => asked.current && setPlan(answer))
+      .then(response => isActive.current && setPlan(response))
       .catch(() => null);
     return () => {
-      asked.current = false;
+      isActive.current = false;
     };
   }, [state]);
   return plan;
 }
 
 /** Returns null if the token was rejected, in which case the unlock dialog opens. */
-async function performed(operation: Operation): Promise<Progress | null> {
+async function runOperation(operation: DashboardOperation): Promise<Progress | null> {
   const startedAt = performance.now();
   try {
-    const { message } = await perform(operation, token.value ?? '');
+    const { message } = await performOperation(operation, token.value ?? '');
     return { kind: 'done', message, tookMs: performance.now() - startedAt };
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
@@ -98,15 +98,15 @@ async function performed(operation: Operation): Promise<Progress | null> {
   }
 }
 
-function WhatWillHappen({ preview }: { readonly preview: Preview }): JSX.Element {
+function PlanSteps({ preview }: { readonly preview: OperationPreview }): JSX.Element {
   if (preview.refusal) {
     return (
       <div class="callout tone-warning" role="status">
         <p>
-          <Icon name="warning" /> <strong>This would be refused.</strong> <Prose text={preview.refusal.message} />
+          <Icon name="warning" /> <strong>This would be refused.</strong> <MessageText text={preview.refusal.message} />
         </p>
         <p>
-          <Prose text={preview.refusal.action} />
+          <MessageText text={preview.refusal.action} />
         </p>
       </div>
     );
@@ -120,7 +120,7 @@ function WhatWillHappen({ preview }: { readonly preview: Preview }): JSX.Element
   );
 }
 
-function WhatHappened({ progress }: { readonly progress: Extract<Progress, { kind: 'done' | 'failed' }> }): JSX.Element {
+function OperationResultMessage({ progress }: { readonly progress: Extract<Progress, { kind: 'done' | 'failed' }> }): JSX.Element {
   if (progress.kind === 'done') {
     return (
       <p class="callout tone-good" role="status">
@@ -131,17 +131,17 @@ function WhatHappened({ progress }: { readonly progress: Extract<Progress, { kin
   return (
     <div class="callout tone-danger" role="alert">
       <p>
-        <Icon name="warning" /> <Prose text={progress.message} />
+        <Icon name="warning" /> <MessageText text={progress.message} />
       </p>
       <p>
-        <Prose text={progress.action} />
+        <MessageText text={progress.action} />
       </p>
     </div>
   );
 }
 
 /** Accepting data loss always takes a separate, explicit decision by the operator. */
-function AcceptLoss(): JSX.Element {
+function AcceptDataLossButton(): JSX.Element {
   return (
     <button
       type="button"

@@ -7,16 +7,16 @@ import { UnlockDialog } from './unlock-dialog.tsx';
 /** Renders the open dialog, if any. */
 export function Dialogs(): JSX.Element | null {
   const open = dialog.value;
-  const known = status.value;
+  const cluster = status.value;
   switch (open.kind) {
     case 'none':
       return null;
     case 'unlock':
       return <UnlockDialog next={open.next} why={open.why} />;
     case 'confirm':
-      return known && <ConfirmDialog key={JSON.stringify(open.operation)} operation={open.operation} status={known} />;
+      return cluster && <ConfirmDialog key={JSON.stringify(open.operation)} operation={open.operation} status={cluster} />;
     case 'member':
-      return known && <MemberDialog id={open.id} status={known} />;
+      return cluster && <MemberDialog id={open.id} status={cluster} />;
     default:
       return open satisfies never;
   }

@@ -1,12 +1,12 @@
 // The panel that lists recent changes of primary.
 
 import type { JSX } from 'preact';
-import { type Election, type Phase, type PhaseName, totalMsOf } from '../model/elections.ts';
+import { type Election, type ElectionPhase, type ElectionPhaseName, electionDurationMs } from '../model/elections.ts';
 import { formatBytes, formatClock, formatDuration } from '../model/format.ts';
 import { elections } from '../state/store.ts';
 
 /** The label and description of each phase. */
-const PHASE_WORDS: Readonly<Record<PhaseName, readonly [label: string, meaning: string]>> = {
+const PHASE_LABELS: Readonly<Record<ElectionPhaseName, readonly [label: string, meaning: string]>> = {
   detect: ['Detect', 'from the first sign of trouble until an election starts'],
   recruit: ['Recruit', 'members promise to take no more WAL from the old primary'],
   choose: ['Choose', 'the most advanced of them is elected'],
@@ -15,12 +15,12 @@ const PHASE_WORDS: Readonly<Record<PhaseName, readonly [label: string, meaning: 
   switch: ['Switch', 'the router sends writes there'],
 };
 
-const SHOWN = 8;
+const MAX_SHOWN = 8;
 
 /** Lists the changes of primary, with their phases drawn to scale. */
-export function Elections(): JSX.Element {
-  const shown = elections.value.slice(0, SHOWN);
-  const longestMs = Math.max(1, ...shown.map(totalMsOf));
+export function ElectionsPanel(): JSX.Element {
+  const shown = elections.value.slice(0, MAX_SHOWN);
+  const longestMs = Math.max(1, ...shown.map(electionDurationMs));
   return (
     <section class="panel elections" aria-labelledby="elections-title">
       <header class="panel-head">
@@ -46,12 +46,12 @@ interface ElectionEntryProps {
 }
 
 function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Element {
-  const totalMs = totalMsOf(election);
+  const totalMs = electionDurationMs(election);
   return (
     <li class={`election outcome-${election.outcome}`}>
       <div class="election-head">
         <h3>
-          {titleOf(election)} <span class="term">term {election.term}</span>
+          {electionTitle(election)} <span class="term">term {election.term}</span>
         </h3>
         <strong class="total">
           {election.cause === 'first' ? '' : election.outcome === 'complete' ? formatDuration(totalMs) : election.outcome.replace('-', ' ')}
@@ -73,7 +73,7 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
   );
 }
 
-function titleOf({ cause, from, to }: Election): string {
+function electionTitle({ cause, from, to }: Election): string {
   if (cause === 'first') return `${to} leads`;
   const name = cause === 'switchover' ? 'Switchover' : 'Failover';
   if (from !== null && from === to) return `${name}: ${to} stays`;
@@ -83,7 +83,7 @@ function titleOf({ cause, from, to }: Election): string {
 /** Shows the phases as a bar, scaled to the slowest election, and as numbers. */
 function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Element {
   const { phases } = election;
-  const width = `${Math.max(4, (totalMsOf(election) / longestMs) * 100)}%`;
+  const width = `${Math.max(4, (electionDurationMs(election) / longestMs) * 100)}%`;
   return (
     <>
       <div class="bar" style={{ width }} aria-hidden="true">
@@ -92,16 +92,16 @@ function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Elem
             key={phase.name}
             class={`phase-${phase.name}`}
             style={{ flexGrow: String(Math.max(phase.ms, 0.001)) }}
-            title={describe(phase)}
+            title={describePhase(phase)}
           />
         ))}
         {election.outcome === 'under-way' && <i class="phase-open" />}
       </div>
       <ul class={isNewest ? 'phases phases-full' : 'phases'}>
         {phases.map(phase => (
-          <li key={phase.name} title={PHASE_WORDS[phase.name][1]}>
+          <li key={phase.name} title={PHASE_LABELS[phase.name][1]}>
             <i class={`phase-${phase.name}`} />
-            {labelOf(phase.name, election)} <b>{formatDuration(phase.ms)}</b>
+            {phaseLabel(phase.name, election)} <b>{formatDuration(phase.ms)}</b>
           </li>
         ))}
       </ul>
@@ -110,10 +110,10 @@ function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Elem
 }
 
 /** A switchover has no detection phase. In that time, sessions are drained and the primary shuts down. */
-function labelOf(name: PhaseName, { cause }: Election): string {
-  return name === 'detect' && cause === 'switchover' ? 'Drain' : PHASE_WORDS[name][0];
+function phaseLabel(name: ElectionPhaseName, { cause }: Election): string {
+  return name === 'detect' && cause === 'switchover' ? 'Drain' : PHASE_LABELS[name][0];
 }
 
-function describe({ name, ms }: Phase): string {
-  return `${PHASE_WORDS[name][0]} ${formatDuration(ms)}: ${PHASE_WORDS[name][1]}`;
+function describePhase({ name, ms }: ElectionPhase): string {
+  return `${PHASE_LABELS[name][0]} ${formatDuration(ms)}: ${PHASE_LABELS[name][1]}`;
 }

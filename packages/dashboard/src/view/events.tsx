@@ -2,8 +2,8 @@
 
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
-import { EVENT_GROUPS, type EventGroup, filterEvents, toneOf } from '../model/events.ts';
-import { formatClock, plural } from '../model/format.ts';
+import { EVENT_GROUPS, type EventGroup, filterEvents, eventTone } from '../model/events.ts';
+import { formatClock, pluralize } from '../model/format.ts';
 import { eventFilter, events } from '../state/store.ts';
 
 /** Maximum number of rows. The filter still searches all retained events. */
@@ -18,17 +18,17 @@ const GROUP_LABELS: Readonly<Record<EventGroup, string>> = {
 };
 
 /** Lists the cluster's events, newest first. */
-export function Events(): JSX.Element {
+export function EventsPanel(): JSX.Element {
   const filter = eventFilter.value;
-  const found = filterEvents(events.value, filter);
+  const matching = filterEvents(events.value, filter);
   return (
     <section class="panel events" aria-labelledby="events-title">
       <header class="panel-head">
         <h2 id="events-title">Events</h2>
         <span class="aside" role="status">
-          {found.length === events.value.length
-            ? plural(found.length, 'event')
-            : `${found.length} of ${plural(events.value.length, 'event')}`}
+          {matching.length === events.value.length
+            ? pluralize(matching.length, 'event')
+            : `${matching.length} of ${pluralize(events.value.length, 'event')}`}
         </span>
       </header>
       <div class="filter">
@@ -53,10 +53,10 @@ export function Events(): JSX.Element {
         </div>
       </div>
       <ol class="event-list" tabIndex={0} aria-label="Events, newest first">
-        {found.slice(0, SHOWN_MAX).map(event => (
+        {matching.slice(0, SHOWN_MAX).map(event => (
           <EventEntry key={event.id} event={event} />
         ))}
-        {found.length === 0 && (
+        {matching.length === 0 && (
           <li class="empty">{events.value.length === 0 ? 'Nothing has happened yet.' : 'No events match the filter.'}</li>
         )}
       </ol>
@@ -67,7 +67,7 @@ export function Events(): JSX.Element {
 export function EventEntry({ event }: { readonly event: ClusterEvent }): JSX.Element {
   const inputs = Object.entries(event.inputs);
   return (
-    <li class={`event tone-${toneOf(event.kind)}`}>
+    <li class={`event tone-${eventTone(event.kind)}`}>
       <time dateTime={new Date(event.atMs).toISOString()}>{formatClock(event.atMs, 'milliseconds')}</time>
       <span class="kind">{event.kind}</span>
       <span class="who">

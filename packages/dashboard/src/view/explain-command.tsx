@@ -1,11 +1,11 @@
 // Shows the EXPLAIN command for a sampled statement.
 
 import type { JSX } from 'preact';
-import { explainCommand } from '../model/explain.ts';
+import { buildExplainCommand } from '../model/explain.ts';
 
 /** One click selects the whole command, which works even where the page has no clipboard access. */
 export function ExplainCommand({ text }: { readonly text: string }): JSX.Element | null {
-  const command = explainCommand(text);
+  const command = buildExplainCommand(text);
   if (command === null) return null;
   return (
     <p class="explain-command">

@@ -1,6 +1,6 @@
 // Tooltips that explain glossary terms.
 
-import { explained, type Word, WORDS } from '@understudy/core/cluster';
+import { splitAtGlossaryTerms, type GlossaryKey, GLOSSARY } from '@understudy/core/cluster';
 import type { JSX, TargetedEvent } from 'preact';
 import { useId, useRef } from 'preact/hooks';
 
@@ -9,38 +9,38 @@ const MARGIN = 8;
 const WIDTH = 260;
 
 /** A term that shows its definition on hover, touch or keyboard focus. */
-export function Explain({ word, children }: { readonly word: Word; readonly children: string }): JSX.Element {
+export function GlossaryTerm({ word, children }: { readonly word: GlossaryKey; readonly children: string }): JSX.Element {
   const id = useId();
   const tip = useRef<HTMLSpanElement>(null);
   // Position the tooltip relative to the window, because cards clip their overflow.
-  const place = ({ currentTarget }: TargetedEvent<HTMLElement>): void => {
+  const positionTooltip = ({ currentTarget }: TargetedEvent<HTMLElement>): void => {
     const { left, bottom } = currentTarget.getBoundingClientRect();
     tip.current!.style.left = `${Math.max(MARGIN, Math.min(left, window.innerWidth - WIDTH - MARGIN))}px`;
     tip.current!.style.top = `${bottom}px`;
   };
   return (
     <span class="word">
-      <button type="button" class="word-name" aria-describedby={id} onPointerEnter={place} onFocus={place}>
+      <button type="button" class="word-name" aria-describedby={id} onPointerEnter={positionTooltip} onFocus={positionTooltip}>
         {children}
       </button>
       <span role="tooltip" id={id} ref={tip} style={{ width: `${WIDTH}px` }}>
-        {WORDS[word]}
+        {GLOSSARY[word]}
       </span>
     </span>
   );
 }
 
 /** Renders a text with a tooltip on the first occurrence of each glossary term. */
-export function Explained({ text }: { readonly text: string }): JSX.Element {
+export function TextWithGlossary({ text }: { readonly text: string }): JSX.Element {
   return (
     <>
-      {explained(text).map((part, i) =>
+      {splitAtGlossaryTerms(text).map((part, i) =>
         part.word === null ? (
           part.text
         ) : (
-          <Explain key={`${i} ${part.word}`} word={part.word}>
+          <GlossaryTerm key={`${i} ${part.word}`} word={part.word}>
             {part.text}
-          </Explain>
+          </GlossaryTerm>
         ),
       )}
     </>

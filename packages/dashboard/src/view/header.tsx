@@ -2,12 +2,12 @@
 
 import type { JSX } from 'preact';
 import { storeToken } from '../api/token.ts';
-import { contact, dialog, request, status, token } from '../state/store.ts';
+import { connectionState, dialog, requestOperation, status, token } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { TourButton } from './tour.tsx';
 
 /** Shows the cluster's name, the connection state, and the cluster-wide actions. */
-export function Header(): JSX.Element {
+export function PageHeader(): JSX.Element {
   return (
     <header class="top">
       <div class="brand">
@@ -18,36 +18,36 @@ export function Header(): JSX.Element {
         <h1>
           Understudy <span class="cluster-name">{status.value?.cluster}</span>
         </h1>
-        <LiveMark />
+        <ConnectionIndicator />
       </div>
       <ClusterActions />
     </header>
   );
 }
 
-function LiveMark(): JSX.Element {
-  const { kind } = contact.value;
-  const words = { connecting: 'connecting', live: 'live', lost: 'no contact' } as const;
+function ConnectionIndicator(): JSX.Element {
+  const { kind } = connectionState.value;
+  const labels = { connecting: 'connecting', live: 'live', lost: 'no contact' } as const;
   return (
     <span class={`live live-${kind}`} role="status">
-      {words[kind]}
+      {labels[kind]}
     </span>
   );
 }
 
 function ClusterActions(): JSX.Element {
   const paused = status.value?.paused ?? false;
-  const absent = status.value === null;
+  const hasNoStatus = status.value === null;
   return (
     <div class="toolbar" role="toolbar" aria-label="Cluster">
       <TourButton />
-      <button type="button" class="button" disabled={absent} onClick={() => request({ kind: 'add-replica' })}>
+      <button type="button" class="button" disabled={hasNoStatus} onClick={() => requestOperation({ kind: 'add-replica' })}>
         <Icon name="plus" /> Add replica
       </button>
-      <button type="button" class="button" disabled={absent} onClick={() => request({ kind: paused ? 'resume' : 'pause' })}>
+      <button type="button" class="button" disabled={hasNoStatus} onClick={() => requestOperation({ kind: paused ? 'resume' : 'pause' })}>
         <Icon name={paused ? 'play' : 'pause'} /> {paused ? 'Resume' : 'Pause'}
       </button>
-      <button type="button" class="button" disabled={absent} onClick={() => request({ kind: 'failover', acceptDataLoss: false })}>
+      <button type="button" class="button" disabled={hasNoStatus} onClick={() => requestOperation({ kind: 'failover', acceptDataLoss: false })}>
         <Icon name="bolt" /> Failover
       </button>
       <LockButton />

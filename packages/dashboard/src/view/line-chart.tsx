@@ -10,14 +10,14 @@ import { useColorScheme } from './use-color-scheme.ts';
 import { useWidth } from './use-width.ts';
 
 /** One series of a chart. `color` names a CSS custom property, so that each colour scheme can define its own value. */
-export interface Line {
+export interface ChartSeries {
   readonly name: string;
   readonly color: string;
 }
 
 interface LineChartProps {
   readonly title: string;
-  readonly lines: readonly Line[];
+  readonly lines: readonly ChartSeries[];
   /** The times in seconds, followed by the values of each series. */
   readonly columns: readonly (readonly (number | null)[])[];
   /** The y axis extends at least this far, so that noise near zero looks flat. */
@@ -37,21 +37,21 @@ export function LineChart(props: LineChartProps): JSX.Element {
   const { title, lines, columns, format, height } = props;
   const [element, width] = useWidth<HTMLDivElement>();
   const chart = useRef<UPlot | null>(null);
-  const [pointed, setPointed] = useState<number | null>(null);
+  const [hoveredIndex, setHoveredIndex] = useState<number | null>(null);
   const scheme = useColorScheme();
-  const shape = `${scheme} ${props.binary ?? false} ${props.atLeast} ${lines.map(line => `${line.name}:${line.color}`).join()}`;
+  const configKey = `${scheme} ${props.binary ?? false} ${props.atLeast} ${lines.map(line => `${line.name}:${line.color}`).join()}`;
   useEffect(() => {
     if (width === 0) return undefined;
-    const made = new UPlot(optionsOf(props, width, element.current!, setPointed), columns as UPlot.AlignedData, element.current!);
-    chart.current = made;
-    return () => made.destroy();
-  }, [shape, width > 0]);
+    const instance = new UPlot(buildPlotOptions(props, width, element.current!, setHoveredIndex), columns as UPlot.AlignedData, element.current!);
+    chart.current = instance;
+    return () => instance.destroy();
+  }, [configKey, width > 0]);
   useEffect(() => chart.current?.setSize({ width, height }), [width]);
   useEffect(() => chart.current?.setData(columns as UPlot.AlignedData), [columns]);
   const last = (columns[0]?.length ?? 0) - 1;
-  const shown = pointed !== null && pointed <= last ? pointed : last;
+  const shown = hoveredIndex !== null && hoveredIndex <= last ? hoveredIndex : last;
   const values = lines.map(({ name, color }, i) => ({ name, color, value: columns[i + 1]?.[shown] ?? null }));
-  const words = values.map(({ name, value }) => `${name} ${value === null ? 'not known' : format(value)}`).join(', ');
+  const summary = values.map(({ name, value }) => `${name} ${value === null ? 'not known' : format(value)}`).join(', ');
   return (
     <figure class="chart">
       <figcaption class="legend">
@@ -61,14 +61,14 @@ export function LineChart(props: LineChartProps): JSX.Element {
             {name} <b>{value === null ? '–' : format(value)}</b>
           </span>
         ))}
-        <time>{pointed === null ? 'now' : formatClock((columns[0]?.[shown] ?? 0) * 1000)}</time>
+        <time>{hoveredIndex === null ? 'now' : formatClock((columns[0]?.[shown] ?? 0) * 1000)}</time>
       </figcaption>
-      <div ref={element} class="plot" style={{ height: `${height}px` }} role="img" aria-label={`${title}: ${words}`} />
+      <div ref={element} class="plot" style={{ height: `${height}px` }} role="img" aria-label={`${title}: ${summary}`} />
     </figure>
   );
 }
 
-function optionsOf(props: LineChartProps, width: number, element: HTMLElement, onPoint: (index: number | null) => void): UPlot.Options {
+function buildPlotOptions(props: LineChartProps, width: number, element: HTMLElement, onHover: (index: number | null) => void): UPlot.Options {
   const css = getComputedStyle(element);
   const color = (name: string): string => css.getPropertyValue(name).trim();
   const axis = {
@@ -106,6 +106,6 @@ function optionsOf(props: LineChartProps, width: number, element: HTMLElement, o
       {},
       ...props.lines.map(line => ({ label: line.name, stroke: color(line.color), width: 1.75, points: { show: false }, spanGaps: false })),
     ],
-    hooks: { setCursor: [plot => onPoint(plot.cursor.left !== undefined && plot.cursor.left >= 0 ? (plot.cursor.idx ?? null) : null)] },
+    hooks: { setCursor: [plot => onHover(plot.cursor.left !== undefined && plot.cursor.left >= 0 ? (plot.cursor.idx ?? null) : null)] },
   };
 }

@@ -1,16 +1,16 @@
 // The card that shows one member in the topology diagram.
 
-import type { Word } from '@understudy/core/cluster';
+import type { GlossaryKey } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration, formatList } from '../model/format.ts';
-import { isLagging, slowStageOf, type Stage, stagesOf } from '../model/lag.ts';
-import { sourceOf, standingOf } from '../model/standing.ts';
-import { isCompact, type Rect } from '../model/topology.ts';
-import { dialog, request } from '../state/store.ts';
-import { Explain } from './explained.tsx';
+import { isLagging, findSlowestStage, type ReplicationStage, computeStageLags } from '../model/lag.ts';
+import { findUpstream, describeReplicaConfig } from '../model/standing.ts';
+import { isCompactCard, type Rect } from '../model/topology.ts';
+import { dialog, requestOperation } from '../state/store.ts';
+import { GlossaryTerm } from './explained.tsx';
 import { Icon } from './icons.tsx';
-import { placed } from './place.ts';
+import { positionStyle } from './place.ts';
 
 interface MemberCardProps {
   readonly rect: Rect;
@@ -20,11 +20,11 @@ interface MemberCardProps {
 
 /** Shows one PostgreSQL server: its role, WAL position and lag, and the available actions. */
 export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Element {
-  const leads = member.id === status.primary;
+  const isPrimary = member.id === status.primary;
   return (
     <article
-      class={`card member role-${leads ? 'primary' : member.role} state-${member.state}`}
-      style={placed(rect)}
+      class={`card member role-${isPrimary ? 'primary' : member.role} state-${member.state}`}
+      style={positionStyle(rect)}
       aria-label={`Member ${member.id}`}
     >
       <header>
@@ -34,14 +34,14 @@ export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Eleme
           </button>
         </h3>
         <span class="role">
-          {leads ? 'primary' : member.standbyLeader ? 'standby leader' : member.role === 'none' ? 'no role' : member.role}
+          {isPrimary ? 'primary' : member.standbyLeader ? 'standby leader' : member.role === 'none' ? 'no role' : member.role}
         </span>
         <span class="state">{member.state}</span>
       </header>
-      <dl class="rows">{leads ? <PrimaryRows member={member} status={status} /> : <ReplicaRows member={member} />}</dl>
-      {!leads && <Stages member={member} status={status} />}
-      <CohortMark member={member} status={status} leads={leads} />
-      <footer>{!leads && <Actions id={member.id} isCompact={isCompact(rect)} />}</footer>
+      <dl class="rows">{isPrimary ? <PrimaryRows member={member} status={status} /> : <ReplicaRows member={member} />}</dl>
+      {!isPrimary && <Stages member={member} status={status} />}
+      <CohortBadge member={member} status={status} isPrimary={isPrimary} />
+      <footer>{!isPrimary && <Actions id={member.id} isCompact={isCompactCard(rect)} />}</footer>
     </article>
   );
 }
@@ -49,7 +49,7 @@ export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Eleme
 function Actions({ id, isCompact }: { readonly id: string; readonly isCompact: boolean }): JSX.Element {
   return (
     <>
-      <button type="button" class="button" onClick={() => request({ kind: 'switchover', to: id })}>
+      <button type="button" class="button" onClick={() => requestOperation({ kind: 'switchover', to: id })}>
         {!isCompact && <Icon name="swap" />} Make primary
       </button>
       <button
@@ -57,7 +57,7 @@ function Actions({ id, isCompact }: { readonly id: string; readonly isCompact: b
         class="button button-remove"
         aria-label={`Remove ${id}`}
         title={`Remove ${id}`}
-        onClick={() => request({ kind: 'remove-replica', id })}
+        onClick={() => requestOperation({ kind: 'remove-replica', id })}
       >
         <Icon name="trash" /> {isCompact ? '' : 'Remove'}
       </button>
@@ -66,7 +66,7 @@ function Actions({ id, isCompact }: { readonly id: string; readonly isCompact: b
 }
 
 function PrimaryRows({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
-  const others = status.members.filter(other => other.id !== member.id && sourceOf(other, status) === member.id);
+  const others = status.members.filter(other => other.id !== member.id && findUpstream(other, status) === member.id);
   const streaming = others.filter(other => other.role === 'replica' && other.state === 'running' && other.detail === null);
   return (
     <>
@@ -104,12 +104,12 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
 /** Shows how far each replication stage is behind the primary, and highlights the bottleneck. */
 function Stages({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
-  const stages = stagesOf(primary, member);
-  const slow = slowStageOf(stages, member);
+  const stages = computeStageLags(primary, member);
+  const slow = findSlowestStage(stages, member);
   return (
     <dl class="stages" aria-label="Lag by stage">
       {stages.map(stage => (
-        <div key={stage.name} class={stage.name === slow ? 'slow' : undefined} title={stageInWords(stage)}>
+        <div key={stage.name} class={stage.name === slow ? 'slow' : undefined} title={describeStage(stage)}>
           <dt>{stage.name}</dt>
           <dd>{stage.bytes === null ? '–' : stage.bytes === 0 ? 'all' : `${formatBytes(stage.bytes)} behind`}</dd>
         </div>
@@ -118,7 +118,7 @@ function Stages({ member, status }: { readonly member: MemberStatus; readonly st
   );
 }
 
-function stageInWords({ name, bytes, ms }: Stage): string {
+function describeStage({ name, bytes, ms }: ReplicationStage): string {
   if (bytes === null) return `How much WAL is not ${name} is not known`;
   return `${formatBytes(bytes)} of the primary's WAL ${ms === null ? 'are' : `and ${formatDuration(ms)} are`} not ${name} yet`;
 }
@@ -131,24 +131,24 @@ function Position({ member, isExplained = false }: { readonly member: MemberStat
       {member.timeline !== null && (
         <span class="timeline">
           {' '}
-          {isExplained ? <Explain word="timeline">TL</Explain> : 'TL'} {member.timeline}
+          {isExplained ? <GlossaryTerm word="timeline">TL</GlossaryTerm> : 'TL'} {member.timeline}
         </span>
       )}
     </>
   );
 }
 
-function CohortMark({
+function CohortBadge({
   member,
   status,
-  leads,
+  isPrimary,
 }: {
   readonly member: MemberStatus;
   readonly status: StatusDocument;
-  readonly leads: boolean;
+  readonly isPrimary: boolean;
 }): JSX.Element {
   const { mode, acks, cohort } = status.durability;
-  if (leads)
+  if (isPrimary)
     return (
       <p class="cohort">
         {acks > 0
@@ -156,23 +156,23 @@ function CohortMark({
           : 'A commit waits for no replica.'}
       </p>
     );
-  const standing = standingOf(member);
-  if (standing !== null)
+  const configuration = describeReplicaConfig(member);
+  if (configuration !== null)
     return (
       <p class="cohort standing" title="By choice; no commit waits for it">
-        {standing}
+        {configuration}
       </p>
     );
   if (mode === 'async') return <p class="cohort">Commits do not wait for it.</p>;
   if (!member.inCohort)
     return (
       <p class="cohort cohort-out" title="Its acknowledgement does not count for commits">
-        Not in the <Explain word="cohort">cohort</Explain>
+        Not in the <GlossaryTerm word="cohort">cohort</GlossaryTerm>
       </p>
     );
   return (
     <p class="cohort cohort-in" title="Its acknowledgement counts for commits">
-      <Icon name="check" /> In the <Explain word="cohort">cohort</Explain>
+      <Icon name="check" /> In the <GlossaryTerm word="cohort">cohort</GlossaryTerm>
     </p>
   );
 }
@@ -180,7 +180,7 @@ function CohortMark({
 interface RowProps {
   readonly name: string;
   /** Glossary term that explains the row's name. Omitted if the name needs no explanation. */
-  readonly word?: Word;
+  readonly word?: GlossaryKey;
   readonly tint?: 'lagging' | undefined;
   readonly children: JSX.Element | string | number;
 }
@@ -188,7 +188,7 @@ interface RowProps {
 function Row({ name, word, tint, children }: RowProps): JSX.Element {
   return (
     <div class={tint}>
-      <dt>{word === undefined ? name : <Explain word={word}>{name}</Explain>}</dt>
+      <dt>{word === undefined ? name : <GlossaryTerm word={word}>{name}</GlossaryTerm>}</dt>
       <dd>{children}</dd>
     </div>
   );

@@ -3,8 +3,8 @@
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
-import { stagesOf } from '../model/lag.ts';
-import { standingOf } from '../model/standing.ts';
+import { computeStageLags } from '../model/lag.ts';
+import { describeReplicaConfig } from '../model/standing.ts';
 import { closeDialog, events } from '../state/store.ts';
 import { EventEntry } from './events.tsx';
 import { Modal } from './modal.tsx';
@@ -36,11 +36,11 @@ export function MemberDialog({ id, status }: { readonly id: string; readonly sta
 
 function Details({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
-  const stages = member.id === status.primary ? [] : stagesOf(primary, member);
+  const stages = member.id === status.primary ? [] : computeStageLags(primary, member);
   const rows: readonly (readonly [string, string | number | null])[] = [
     ['Role', member.role],
     ['State', member.detail === null ? member.state : `${member.state} (${member.detail})`],
-    ...(standingOf(member) === null ? [] : [['By choice', standingOf(member)] as const]),
+    ...(describeReplicaConfig(member) === null ? [] : [['By choice', describeReplicaConfig(member)] as const]),
     ['Address', `${member.host}:${member.port}`],
     ['Timeline', member.timeline],
     ['WAL received to', member.receiveLsn],

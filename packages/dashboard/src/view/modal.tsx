@@ -13,19 +13,19 @@ interface ModalProps {
 export function Modal({ title, onClose, children }: ModalProps): JSX.Element {
   const element = useRef<HTMLDialogElement>(null);
   useEffect(() => {
-    const opened = element.current!;
-    opened.showModal();
-    return () => opened.close();
+    const dialogElement = element.current!;
+    dialogElement.showModal();
+    return () => dialogElement.close();
   }, []);
   // The close event fires asynchronously. If another dialog has replaced this one by then, that one must stay open.
-  const closed = (): void => {
+  const handleClose = (): void => {
     if (element.current) onClose();
   };
   const closeOutside = (event: MouseEvent): void => {
     if (event.target === element.current) onClose();
   };
   return (
-    <dialog ref={element} aria-labelledby="dialog-title" onClose={closed} onClick={closeOutside}>
+    <dialog ref={element} aria-labelledby="dialog-title" onClose={handleClose} onClick={closeOutside}>
       <div class="dialog-body">
         <h2 id="dialog-title">{title}</h2>
         {children}

@@ -3,7 +3,7 @@
 import type { JSX } from 'preact';
 
 /** Renders a message and formats the parts between backticks as code. */
-export function Prose({ text }: { readonly text: string }): JSX.Element {
+export function MessageText({ text }: { readonly text: string }): JSX.Element {
   return (
     <>
       {text.split('`').map((part, i) => {

@@ -1,23 +1,23 @@
 // The panel that shows resource usage: disk space, connections, transaction IDs and so on.
 
 import type { JSX } from 'preact';
-import { suppliesOf } from '../model/room.ts';
-import { load } from '../state/store.ts';
+import { summarizeResources } from '../model/room.ts';
+import { resourceLoad } from '../state/store.ts';
 
 /** Above this usage, a gauge has the warning colour. */
-const TIGHT = 0.9;
+const WARNING_THRESHOLD = 0.9;
 
 /** Lists the resources that can run out, with their current usage. */
-export function Room(): JSX.Element {
-  const supplies = load.value === null ? [] : suppliesOf(load.value, Date.now());
+export function CapacityPanel(): JSX.Element {
+  const resources = resourceLoad.value === null ? [] : summarizeResources(resourceLoad.value, Date.now());
   return (
     <section class="panel room" aria-labelledby="room-title">
       <header class="panel-head">
         <h2 id="room-title">Room left</h2>
       </header>
       <dl class="supplies">
-        {supplies.map(({ name, text, used }) => (
-          <div key={name} class={used !== null && used > TIGHT ? 'tight' : undefined}>
+        {resources.map(({ name, text, used }) => (
+          <div key={name} class={used !== null && used > WARNING_THRESHOLD ? 'tight' : undefined}>
             <dt>{name}</dt>
             <dd>{text}</dd>
             {used !== null && (

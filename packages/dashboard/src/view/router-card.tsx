@@ -3,11 +3,11 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import type { StatusDocument } from '../../../server/src/api/types.ts';
-import { formatCount, formatRate, formatShare } from '../model/format.ts';
-import type { Rates } from '../model/samples.ts';
+import { formatCount, formatRate, formatPercent } from '../model/format.ts';
+import type { StatementRates } from '../model/samples.ts';
 import type { Rect } from '../model/topology.ts';
 import { Icon } from './icons.tsx';
-import { placed } from './place.ts';
+import { positionStyle } from './place.ts';
 
 /** Shows the router's address, its clients, its statement rates and the number of held statements. */
 export function RouterCard({
@@ -17,12 +17,12 @@ export function RouterCard({
 }: {
   readonly rect: Rect;
   readonly status: StatusDocument;
-  readonly rates: Rates | null;
+  readonly rates: StatementRates | null;
 }): JSX.Element {
   const { router, endpoints } = status;
   const share = rates?.onReplicas ?? null;
   return (
-    <article class={`card router${router.held > 0 ? ' holding' : ''}`} style={placed(rect)}>
+    <article class={`card router${router.held > 0 ? ' holding' : ''}`} style={positionStyle(rect)}>
       <header>
         <h3>Router</h3>
         <CopyableAddress address={endpoints.router} />
@@ -35,7 +35,7 @@ export function RouterCard({
         <Figure name="Reads/s" tint="reads">
           {formatRate(rates?.readsTotal ?? null)}
         </Figure>
-        <Figure name="On replicas">{share === null ? '–' : formatShare(share)}</Figure>
+        <Figure name="On replicas">{share === null ? '–' : formatPercent(share)}</Figure>
         <Figure name="Held" tint={router.held > 0 ? 'held' : undefined}>
           {formatCount(router.held)}
         </Figure>

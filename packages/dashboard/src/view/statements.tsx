@@ -2,10 +2,10 @@
 
 import type { JSX } from 'preact';
 import { formatCount, formatDuration } from '../model/format.ts';
-import { type ShapeOrder, sortedShapes } from '../model/shapes.ts';
-import { filterStatements, fits, type ShownStatement, type StatementFilter } from '../model/statements.ts';
+import { type StatementStatsOrder, sortStatementStats } from '../model/shapes.ts';
+import { filterStatements, matchesStatementFilter, type StatementListItem, type StatementFilter } from '../model/statements.ts';
 import { dialog, token } from '../state/store.ts';
-import { shapes, statementFilter, statements, statementView, unwatchStatements, watching, watchStatements } from '../state/watch.ts';
+import { statementStats, statementFilter, recentStatements, statementView, unwatchStatements, statementWatch, watchStatements } from '../state/watch.ts';
 import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
@@ -16,8 +16,8 @@ const KINDS: Readonly<Record<StatementFilter['kind'], string>> = { all: 'All', r
 const VIEWS = { each: 'One by one', slowest: 'Slowest', busiest: 'Most frequent' } as const;
 
 /** Shows which server ran each statement, and why. The router samples statements only while a client is watching. */
-export function Statements(): JSX.Element {
-  const state = watching.value;
+export function StatementsPanel(): JSX.Element {
+  const state = statementWatch.value;
   return (
     <section class="panel statements" aria-labelledby="statements-title">
       <header class="panel-head">
@@ -29,18 +29,18 @@ export function Statements(): JSX.Element {
           <Icon name={state ? 'pause' : 'play'} /> {state ? 'Stop' : 'Watch'}
         </button>
       </header>
-      {state && <Live />}
+      {state && <LiveStatements />}
     </section>
   );
 }
 
 function toggle(): void {
-  if (watching.value) unwatchStatements();
+  if (statementWatch.value) unwatchStatements();
   else if (token.value === null) dialog.value = { kind: 'unlock', next: null, why: null };
   else watchStatements(token.value);
 }
 
-function Live(): JSX.Element {
+function LiveStatements(): JSX.Element {
   const filter = statementFilter.value;
   return (
     <>
@@ -72,31 +72,31 @@ function Live(): JSX.Element {
           ))}
         </div>
       </div>
-      {statementView.value === 'each' ? <Each /> : <Shapes order={statementView.value} />}
+      {statementView.value === 'each' ? <RecentStatements /> : <StatementStatsTable order={statementView.value} />}
     </>
   );
 }
 
-function Each(): JSX.Element {
-  const found = filterStatements(statements.value, statementFilter.value).slice(0, SHOWN_MAX);
+function RecentStatements(): JSX.Element {
+  const matching = filterStatements(recentStatements.value, statementFilter.value).slice(0, SHOWN_MAX);
   return (
-    <List label="Statements, newest first" columns={['Server', 'Statement', 'Why there', 'Waited', 'Took']} isEmpty={found.length === 0}>
-      {found.map(statement => (
-        <Row key={statement.key} statement={statement} />
+    <StatementTable label="Statements, newest first" columns={['Server', 'Statement', 'Why there', 'Waited', 'Took']} isEmpty={matching.length === 0}>
+      {matching.map(statement => (
+        <StatementRow key={statement.key} statement={statement} />
       ))}
-    </List>
+    </StatementTable>
   );
 }
 
 /** Lists the slowest or most frequent statements. Statements that differ only in their literals share a row. */
-function Shapes({ order }: { readonly order: ShapeOrder }): JSX.Element {
+function StatementStatsTable({ order }: { readonly order: StatementStatsOrder }): JSX.Element {
   const filter = statementFilter.value;
-  const found = sortedShapes(shapes.value.values(), order)
-    .filter(({ kind, text, members }) => fits(filter, kind, `${text} ${members.join(' ')}`))
+  const matching = sortStatementStats(statementStats.value.values(), order)
+    .filter(({ kind, text, members }) => matchesStatementFilter(filter, kind, `${text} ${members.join(' ')}`))
     .slice(0, SHOWN_MAX);
   return (
-    <List label={VIEWS[order]} columns={['Servers', 'Statement', 'Seen', 'Slowest', 'Mean']} isEmpty={found.length === 0}>
-      {found.map(({ text, kind, count, sumMs, maxMs, members, reasons }) => (
+    <StatementTable label={VIEWS[order]} columns={['Servers', 'Statement', 'Seen', 'Slowest', 'Mean']} isEmpty={matching.length === 0}>
+      {matching.map(({ text, kind, count, sumMs, maxMs, members, reasons }) => (
         <tr key={text} class={`statement-${kind}`}>
           <td>{members.join(' ')}</td>
           <td>
@@ -117,7 +117,7 @@ function Shapes({ order }: { readonly order: ShapeOrder }): JSX.Element {
           <td>{formatDuration(sumMs / count)}</td>
         </tr>
       ))}
-    </List>
+    </StatementTable>
   );
 }
 
@@ -128,7 +128,7 @@ interface ListProps {
   readonly children: readonly JSX.Element[];
 }
 
-function List({ label, columns, isEmpty, children }: ListProps): JSX.Element {
+function StatementTable({ label, columns, isEmpty, children }: ListProps): JSX.Element {
   return (
     <div class="statement-list" tabIndex={0} role="region" aria-label={label}>
       <table>
@@ -148,7 +148,7 @@ function List({ label, columns, isEmpty, children }: ListProps): JSX.Element {
   );
 }
 
-function Row({ statement }: { readonly statement: ShownStatement }): JSX.Element {
+function StatementRow({ statement }: { readonly statement: StatementListItem }): JSX.Element {
   return (
     <tr class={`statement-${statement.kind}`}>
       <td>{statement.member}</td>

@@ -2,14 +2,14 @@
 
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatBytes, formatDuration, formatRate, plural } from '../model/format.ts';
+import { formatBytes, formatDuration, formatRate, pluralize } from '../model/format.ts';
 import { isLagging } from '../model/lag.ts';
-import type { Rates } from '../model/samples.ts';
-import { sourceOf } from '../model/standing.ts';
-import { type Arrow, type Layout, layoutOf, statementArrow, walArrow } from '../model/topology.ts';
-import { contact, elections, latest, status } from '../state/store.ts';
+import type { StatementRates } from '../model/samples.ts';
+import { findUpstream } from '../model/standing.ts';
+import { type Arrow, type DiagramLayout, computeLayout, statementArrow, walArrow } from '../model/topology.ts';
+import { connectionState, elections, latestSample, status } from '../state/store.ts';
 import { MemberCard } from './member-card.tsx';
-import { placed } from './place.ts';
+import { positionStyle } from './place.ts';
 import { RouterCard } from './router-card.tsx';
 import { useWidth } from './use-width.ts';
 
@@ -27,25 +27,25 @@ interface Flow {
 const MEMBERS_EXPECTED = 3;
 
 /** Draws the router above the members. Members are sorted by name, so they keep their positions when roles change. */
-export function Topology(): JSX.Element {
+export function TopologyPanel(): JSX.Element {
   const [element, width] = useWidth<HTMLDivElement>();
-  const known = status.value;
-  const members = known ? known.members.toSorted((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true })) : [];
-  const layout = layoutOf(width, members.length || MEMBERS_EXPECTED);
-  const flows = known ? flowsOf(known, members, layout, latest.value?.rates ?? null) : [];
+  const cluster = status.value;
+  const members = cluster ? cluster.members.toSorted((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true })) : [];
+  const layout = computeLayout(width, members.length || MEMBERS_EXPECTED);
+  const flows = cluster ? buildFlows(cluster, members, layout, latestSample.value?.rates ?? null) : [];
   return (
     <section class="panel topology" aria-label="Topology">
       <div
         ref={element}
-        class={`canvas canvas-${layout.kind}${contact.value.kind === 'lost' ? ' stale' : ''}`}
+        class={`canvas canvas-${layout.kind}${connectionState.value.kind === 'lost' ? ' stale' : ''}`}
         style={{ height: `${layout.height}px` }}
       >
-        {width > 0 && known && (
+        {width > 0 && cluster && (
           <>
             <Arrows layout={layout} flows={flows} />
-            <RouterCard rect={layout.router} status={known} rates={latest.value?.rates ?? null} />
+            <RouterCard rect={layout.router} status={cluster} rates={latestSample.value?.rates ?? null} />
             {members.map((member, i) => (
-              <MemberCard key={member.id} rect={layout.cards[i]!} member={member} status={known} />
+              <MemberCard key={member.id} rect={layout.cards[i]!} member={member} status={cluster} />
             ))}
             {flows.map(flow => flow.label && <FlowLabel key={flow.key} flow={flow} maxWidth={layout.cards[0]!.width} />)}
           </>
@@ -56,41 +56,41 @@ export function Topology(): JSX.Element {
   );
 }
 
-function flowsOf(known: StatusDocument, members: readonly MemberStatus[], layout: Layout, rates: Rates | null): readonly Flow[] {
-  const primary = members.findIndex(member => member.id === known.primary);
-  const open = known.verdict !== 'no-primary';
-  const lost = known.primary === null ? members.findIndex(member => member.id === elections.value[0]?.from) : -1;
+function buildFlows(cluster: StatusDocument, members: readonly MemberStatus[], layout: DiagramLayout, rates: StatementRates | null): readonly Flow[] {
+  const primary = members.findIndex(member => member.id === cluster.primary);
+  const open = cluster.verdict !== 'no-primary';
+  const lostPrimaryIndex = cluster.primary === null ? members.findIndex(member => member.id === elections.value[0]?.from) : -1;
   return members.flatMap((member, i) => {
-    if (i === lost) return [lostWritesFlow(layout, i, known.router.held)];
+    if (i === lostPrimaryIndex) return [lostWritesFlow(layout, i, cluster.router.held)];
     const isPrimary = i === primary;
     const reads = rates === null ? null : (rates.reads[member.id] ?? 0);
     const flows: Flow[] = [];
     if (isPrimary) flows.push(writesFlow(layout, i, open, rates, reads));
     else if (member.role === 'replica') flows.push(readsFlow(layout, i, member, reads));
-    const source = members.findIndex(({ id }) => id === sourceOf(member, known));
+    const source = members.findIndex(({ id }) => id === findUpstream(member, cluster));
     if (!isPrimary && source >= 0) flows.push(walFlow(layout, source, i, member));
     return flows;
   });
 }
 
-function writesFlow(layout: Layout, index: number, open: boolean, rates: Rates | null, reads: number | null): Flow {
-  const also = reads !== null && reads > 0 ? ` · ${formatRate(reads)} reads/s` : '';
+function writesFlow(layout: DiagramLayout, index: number, open: boolean, rates: StatementRates | null, reads: number | null): Flow {
+  const readsSuffix = reads !== null && reads > 0 ? ` · ${formatRate(reads)} reads/s` : '';
   return {
     key: 'writes',
     kind: 'writes',
     arrow: statementArrow(layout, index, 'writes'),
     state: open ? ((rates?.writes ?? 0) > 0 ? 'flowing' : 'still') : 'broken',
-    label: open ? `${formatRate(rates?.writes ?? null)} writes/s${also}` : 'not open yet',
+    label: open ? `${formatRate(rates?.writes ?? null)} writes/s${readsSuffix}` : 'not open yet',
   };
 }
 
 /** A broken arrow to the former primary, shown while the cluster has no primary. */
-function lostWritesFlow(layout: Layout, index: number, held: number): Flow {
-  const label = held > 0 ? `no writes · ${plural(held, 'statement')} held` : 'no writes';
+function lostWritesFlow(layout: DiagramLayout, index: number, held: number): Flow {
+  const label = held > 0 ? `no writes · ${pluralize(held, 'statement')} held` : 'no writes';
   return { key: 'writes', kind: 'writes', arrow: statementArrow(layout, index, 'writes'), state: 'broken', label };
 }
 
-function readsFlow(layout: Layout, index: number, member: MemberStatus, reads: number | null): Flow {
+function readsFlow(layout: DiagramLayout, index: number, member: MemberStatus, reads: number | null): Flow {
   const running = member.state === 'running';
   return {
     key: `reads-${member.id}`,
@@ -101,14 +101,14 @@ function readsFlow(layout: Layout, index: number, member: MemberStatus, reads: n
   };
 }
 
-function walFlow(layout: Layout, source: number, index: number, member: MemberStatus): Flow {
+function walFlow(layout: DiagramLayout, source: number, index: number, member: MemberStatus): Flow {
   const state = walState(member);
-  const copies = member.state === 'cloning' || member.state === 'rewinding';
-  const isCommon = state === 'flowing' && !copies && member.cascade === undefined;
+  const isCopying = member.state === 'cloning' || member.state === 'rewinding';
+  const isCommon = state === 'flowing' && !isCopying && member.cascade === undefined;
   const arrow = walArrow(layout, source, index, isCommon ? 'common' : 'apart');
   // The stacked layout has no space for a label, and the card shows the same information.
   const label = layout.kind === 'columns' ? walLabel(member) : null;
-  return { key: `wal-${member.id}`, kind: copies ? 'copy' : 'wal', arrow, state, label };
+  return { key: `wal-${member.id}`, kind: isCopying ? 'copy' : 'wal', arrow, state, label };
 }
 
 function walState(member: MemberStatus): Flow['state'] {
@@ -122,7 +122,7 @@ function walLabel(member: MemberStatus): string {
   return member.lagBytes === null ? 'lag not known' : `lag ${formatBytes(member.lagBytes)} · ${formatDuration(member.lagMs ?? 0)}`;
 }
 
-function Arrows({ layout, flows }: { readonly layout: Layout; readonly flows: readonly Flow[] }): JSX.Element {
+function Arrows({ layout, flows }: { readonly layout: DiagramLayout; readonly flows: readonly Flow[] }): JSX.Element {
   return (
     <svg class="arrows" width={layout.width} height={layout.height} aria-hidden="true">
       <defs>
@@ -145,7 +145,7 @@ function Arrows({ layout, flows }: { readonly layout: Layout; readonly flows: re
       </defs>
       {flows.map(flow => (
         <g key={flow.key} class={`flow flow-${flow.kind} flow-${flow.state}`}>
-          <path class="track" d={flow.arrow.path} marker-end={`url(#head-${headOf(flow)})`} />
+          <path class="track" d={flow.arrow.path} marker-end={`url(#head-${arrowheadKind(flow)})`} />
           {flow.state !== 'broken' && flow.state !== 'still' && <path class="pulse" d={flow.arrow.path} />}
         </g>
       ))}
@@ -153,13 +153,13 @@ function Arrows({ layout, flows }: { readonly layout: Layout; readonly flows: re
   );
 }
 
-function headOf(flow: Flow): string {
+function arrowheadKind(flow: Flow): string {
   return flow.state === 'lagging' || flow.state === 'broken' ? flow.state : flow.kind;
 }
 
 function FlowLabel({ flow, maxWidth }: { readonly flow: Flow; readonly maxWidth: number }): JSX.Element {
   return (
-    <span class={`flow-label label-${flow.kind} label-${flow.state}`} style={{ ...placed(flow.arrow.label), maxWidth: `${maxWidth}px` }}>
+    <span class={`flow-label label-${flow.kind} label-${flow.state}`} style={{ ...positionStyle(flow.arrow.label), maxWidth: `${maxWidth}px` }}>
       {flow.label}
     </span>
   );

@@ -2,21 +2,21 @@
 
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
-import type { Operation } from '../api/operation.ts';
+import type { DashboardOperation } from '../api/operation.ts';
 import { storeToken } from '../api/token.ts';
 import { closeDialog, dialog, token } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
 
 /** Asks for the operator's token. The token is not validated until the first operation uses it. */
-export function UnlockDialog({ next, why }: { readonly next: Operation | null; readonly why: string | null }): JSX.Element {
+export function UnlockDialog({ next, why }: { readonly next: DashboardOperation | null; readonly why: string | null }): JSX.Element {
   const [text, setText] = useState('');
   const unlock = (event: Event): void => {
     event.preventDefault();
-    const given = text.trim();
-    if (given === '') return;
-    storeToken(given);
-    token.value = given;
+    const entered = text.trim();
+    if (entered === '') return;
+    storeToken(entered);
+    token.value = entered;
     dialog.value = next ? { kind: 'confirm', operation: next } : { kind: 'none' };
   };
   return (

@@ -2,18 +2,18 @@
 
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import type { JSX } from 'preact';
-import { archiveFact } from '../model/archive.ts';
+import { summarizeArchive } from '../model/archive.ts';
 import { formatClock, formatDuration, formatList } from '../model/format.ts';
-import { type Notice, noticesOf } from '../model/notices.ts';
-import { totalMsOf } from '../model/elections.ts';
-import { contact, elections, load, status } from '../state/store.ts';
-import { Explain } from './explained.tsx';
+import { type HealthNotice, buildNotices } from '../model/notices.ts';
+import { electionDurationMs } from '../model/elections.ts';
+import { connectionState, elections, resourceLoad, status } from '../state/store.ts';
+import { GlossaryTerm } from './explained.tsx';
 import { Icon } from './icons.tsx';
-import { Prose } from './prose.tsx';
+import { MessageText } from './prose.tsx';
 
 /** Shows the most severe notice as a headline, styled by its severity, and the other notices below it. */
-export function Verdict(): JSX.Element {
-  const [headline, ...others] = noticesOf(status.value, contact.value, load.value?.warnings);
+export function HealthBanner(): JSX.Element {
+  const [headline, ...others] = buildNotices(status.value, connectionState.value, resourceLoad.value?.warnings);
   return (
     <section class={`verdict tone-${headline.tone}`} aria-label="State of the cluster">
       <div class="headline" role={headline.tone === 'danger' ? 'alert' : 'status'}>
@@ -22,7 +22,7 @@ export function Verdict(): JSX.Element {
           {headline.title}
         </h2>
         <p>
-          <Prose text={headline.text} />
+          <MessageText text={headline.text} />
         </p>
       </div>
       {others.length > 0 && (
@@ -31,54 +31,54 @@ export function Verdict(): JSX.Element {
             <li key={notice.title} class={`tone-${notice.tone}`}>
               <ToneIcon tone={notice.tone} />
               <span>
-                <strong>{notice.title.replace(/[.]$/, '')}.</strong> <Prose text={notice.text} />
+                <strong>{notice.title.replace(/[.]$/, '')}.</strong> <MessageText text={notice.text} />
               </span>
             </li>
           ))}
         </ul>
       )}
-      <Facts />
+      <KeyFigures />
     </section>
   );
 }
 
-function ToneIcon({ tone }: { readonly tone: Notice['tone'] }): JSX.Element {
+function ToneIcon({ tone }: { readonly tone: HealthNotice['tone'] }): JSX.Element {
   return <Icon name={tone === 'good' ? 'check' : tone === 'note' ? 'info' : 'warning'} />;
 }
 
 /** Shows the primary, when and why it was elected, and how acknowledged commits are protected. */
-function Facts(): JSX.Element {
-  const known = status.value;
+function KeyFigures(): JSX.Element {
+  const cluster = status.value;
   const last = elections.value.find(election => election.outcome === 'complete');
-  const leads = known?.primary && last?.to === known.primary ? last : null;
+  const currentElection = cluster?.primary && last?.to === cluster.primary ? last : null;
   return (
-    <dl class={known?.archive ? 'facts with-archive' : 'facts'}>
+    <dl class={cluster?.archive ? 'facts with-archive' : 'facts'}>
       <div>
         <dt>Primary</dt>
-        <dd>{known ? (known.primary ?? 'none') : '–'}</dd>
-        <dd class="aside" title={leads?.reason}>
-          {leads ? `since ${formatClock(leads.endedAtMs)}` : '\u00a0'}
+        <dd>{cluster ? (cluster.primary ?? 'none') : '–'}</dd>
+        <dd class="aside" title={currentElection?.reason}>
+          {currentElection ? `since ${formatClock(currentElection.endedAtMs)}` : '\u00a0'}
         </dd>
       </div>
       <div>
         <dt>
-          <Explain word="term">Term</Explain>
+          <GlossaryTerm word="term">Term</GlossaryTerm>
         </dt>
-        <dd>{known?.term ?? '–'}</dd>
-        <dd class="aside">{leads && leads.cause !== 'first' ? `${leads.cause} in ${formatDuration(totalMsOf(leads))}` : '\u00a0'}</dd>
+        <dd>{cluster?.term ?? '–'}</dd>
+        <dd class="aside">{currentElection && currentElection.cause !== 'first' ? `${currentElection.cause} in ${formatDuration(electionDurationMs(currentElection))}` : '\u00a0'}</dd>
       </div>
       <div>
         <dt>Acknowledged writes</dt>
-        <dd>{known ? (known.durability.protected ? 'protected' : 'not protected') : '–'}</dd>
-        <dd class="aside">{known ? durabilityInWords(known.durability) : '\u00a0'}</dd>
+        <dd>{cluster ? (cluster.durability.protected ? 'protected' : 'not protected') : '–'}</dd>
+        <dd class="aside">{cluster ? describeDurability(cluster.durability) : '\u00a0'}</dd>
       </div>
-      {known?.archive && <ArchiveFact archive={known.archive} />}
+      {cluster?.archive && <ArchiveSummary archive={cluster.archive} />}
     </dl>
   );
 }
 
-function ArchiveFact({ archive }: { readonly archive: ArchiveStatus }): JSX.Element {
-  const { fact, aside } = archiveFact(archive, Date.now());
+function ArchiveSummary({ archive }: { readonly archive: ArchiveStatus }): JSX.Element {
+  const { fact, aside } = summarizeArchive(archive, Date.now());
   return (
     <div>
       <dt>Restorable</dt>
@@ -90,7 +90,7 @@ function ArchiveFact({ archive }: { readonly archive: ArchiveStatus }): JSX.Elem
   );
 }
 
-function durabilityInWords({
+function describeDurability({
   mode,
   acks,
   cohort,

@@ -5,9 +5,9 @@ import { closeSync, openSync, readFileSync, readSync } from 'node:fs';
 /** One read of a proc(5) file returns at most a page, so a list of this length may be truncated. */
 const MAX_BYTES = 4000;
 /** Field indexes in /proc/PID/stat, counted from the field after the command name. */
-const FIELD = { state: 0, parent: 1, faultsOfReaped: 8 } as const;
+const STAT_FIELD = { state: 0, parent: 1, childMinorFaults: 8 } as const;
 
-type Files = readonly [children: number, stat: number];
+type ProcFiles = readonly [children: number, stat: number];
 
 const buffer = Buffer.allocUnsafeSlow(MAX_BYTES);
 
@@ -16,27 +16,27 @@ const buffer = Buffer.allocUnsafeSlow(MAX_BYTES);
  *
  * A live child appears in the kernel's list of children. A child that has already exited added its page faults to a counter of its parent before it left that list (wait_task_zombie in kernel/exit.c). A check costs two reads and wakes no other process.
  */
-export class ChildList {
-  readonly #files: Files;
+export class ChildProcessSnapshot {
+  readonly #files: ProcFiles;
   readonly #children: string;
   readonly #stat: string;
 
-  private constructor(files: Files) {
+  private constructor(files: ProcFiles) {
     this.#files = files;
-    this.#children = read(files[0]);
-    this.#stat = read(files[1]);
+    this.#children = readProcFile(files[0]);
+    this.#stat = readProcFile(files[1]);
   }
 
   /** Takes a snapshot of process `pid` and its siblings. The caller must close it. Returns null if the parent is not sleeping, or if the system does not provide the data (it is not Linux, hides other users' processes, or does not count page faults). */
-  static around(pid: number): ChildList | null {
+  static forSiblingsOf(pid: number): ChildProcessSnapshot | null {
     const files: number[] = [];
     try {
-      const parent = fieldsOf(readFileSync(`/proc/${pid}/stat`, 'latin1'))[FIELD.parent];
+      const parent = parseStatFields(readFileSync(`/proc/${pid}/stat`, 'latin1'))[STAT_FIELD.parent];
       for (const name of [`task/${parent}/children`, 'stat']) files.push(openSync(`/proc/${parent}/${name}`, 'r'));
-      const list = new ChildList(files as [number, number]);
-      const fields = fieldsOf(list.#stat);
-      const isWhole = list.#children.length < MAX_BYTES && list.pids.includes(pid);
-      if (isWhole && fields[FIELD.state] === 'S' && Number(fields[FIELD.faultsOfReaped]) > 0) return list;
+      const list = new ChildProcessSnapshot(files as [number, number]);
+      const fields = parseStatFields(list.#stat);
+      const isComplete = list.#children.length < MAX_BYTES && list.pids.includes(pid);
+      if (isComplete && fields[STAT_FIELD.state] === 'S' && Number(fields[STAT_FIELD.childMinorFaults]) > 0) return list;
     } catch {
       // Treat any error as "not available".
     }
@@ -52,7 +52,7 @@ export class ChildList {
   isUnchanged(): boolean {
     try {
       // The order matters: a child that leaves the list during the first read is already counted in the second.
-      return read(this.#files[0]) === this.#children && read(this.#files[1]) === this.#stat;
+      return readProcFile(this.#files[0]) === this.#children && readProcFile(this.#files[1]) === this.#stat;
     } catch {
       return false;
     }
@@ -63,7 +63,7 @@ export class ChildList {
   }
 }
 
-const read = (file: number): string => buffer.toString('latin1', 0, readSync(file, buffer, 0, MAX_BYTES, 0));
+const readProcFile = (file: number): string => buffer.toString('latin1', 0, readSync(file, buffer, 0, MAX_BYTES, 0));
 
 /** Splits after the last parenthesis, because the command name may contain any character. */
-const fieldsOf = (stat: string): readonly string[] => stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+const parseStatFields = (stat: string): readonly string[] => stat.slice(stat.lastIndexOf(')') + 2).split(' ');

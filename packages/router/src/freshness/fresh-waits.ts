@@ -2,95 +2,95 @@
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
-import { WaitingList } from '@understudy/core/routing';
+import { WaitQueue } from '@understudy/core/routing';
 
 type Wake = () => void;
 
 /** Reads that wait for a probe of the primary to complete, or for a replica to reach their floor. A new position wakes only the reads that it satisfies. */
-export class FreshWaits {
-  readonly #floors: WaitingList<number, Wake>;
-  readonly #replays: WaitingList<Lsn, Wake>;
-  #shared: { readonly mark: number; readonly over: Promise<void> } | null = null;
+export class ReadWaiters {
+  readonly #probeWaiters: WaitQueue<number, Wake>;
+  readonly #replayWaiters: WaitQueue<Lsn, Wake>;
+  #sharedWait: { readonly probeId: number; readonly done: Promise<void> } | null = null;
   #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
 
   /** @param capacity Maximum number of waiters in each queue. Further reads simply wait for their timeout. */
   constructor(capacity: number) {
-    this.#floors = new WaitingList(capacity);
-    this.#replays = new WaitingList(capacity);
+    this.#probeWaiters = new WaitQueue(capacity);
+    this.#replayWaiters = new WaitQueue(capacity);
   }
 
   /** Number of waiting reads. */
   get size(): number {
-    return this.#floors.size + this.#replays.size;
+    return this.#probeWaiters.size + this.#replayWaiters.size;
   }
 
   /** The lowest position that a read is waiting for, or null if no read waits for a replica. */
   get wantedLsn(): Lsn | null {
-    return this.#replays.first;
+    return this.#replayWaiters.first;
   }
 
   /** Resolves when probe `probeId` has completed, on {@link wakeAll}, or on timeout. */
-  floor(mark: number, timeoutMs: number): Promise<void> {
-    return this.#wait(this.#floors, mark, timeoutMs);
+  waitForProbe(probeId: number, timeoutMs: number): Promise<void> {
+    return this.#wait(this.#probeWaiters, probeId, timeoutMs);
   }
 
   /** Like {@link waitForProbe}, but reads that wait for the same probe share the first read's promise and timeout. The callers must check their condition again afterwards. */
-  floorTogether(mark: number, timeoutMs: number): Promise<void> {
-    if (this.#shared?.mark === mark) return this.#shared.over;
-    const over = this.floor(mark, timeoutMs);
-    this.#shared = { mark, over };
-    void over.then(() => {
-      if (this.#shared?.over === over) this.#shared = null;
+  waitForProbeShared(probeId: number, timeoutMs: number): Promise<void> {
+    if (this.#sharedWait?.probeId === probeId) return this.#sharedWait.done;
+    const done = this.waitForProbe(probeId, timeoutMs);
+    this.#sharedWait = { probeId, done };
+    void done.then(() => {
+      if (this.#sharedWait?.done === done) this.#sharedWait = null;
     });
-    return over;
+    return done;
   }
 
   /** Resolves when any replica has replayed up to `lsn`, on {@link wakeAll}, or on timeout. */
-  replay(lsn: Lsn, timeoutMs: number): Promise<void> {
-    return this.#wait(this.#replays, lsn, timeoutMs);
+  waitForReplay(lsn: Lsn, timeoutMs: number): Promise<void> {
+    return this.#wait(this.#replayWaiters, lsn, timeoutMs);
   }
 
-  onFloor(answered: number): void {
-    wake(this.#floors.advance(answered));
+  onProbeResult(answeredProbeId: number): void {
+    wake(this.#probeWaiters.advance(answeredProbeId));
   }
 
   onReplay(lsn: Lsn): void {
-    wake(this.#replays.advance(lsn));
+    wake(this.#replayWaiters.advance(lsn));
   }
 
   /** Wakes all reads so that they are routed again. Called when the topology changes or the router stops. */
   wakeAll(): void {
-    wake(this.#floors.drain());
-    wake(this.#replays.drain());
+    wake(this.#probeWaiters.drain());
+    wake(this.#replayWaiters.drain());
   }
 
-  #wait<K extends bigint | number>(list: WaitingList<K, Wake>, key: K, timeoutMs: number): Promise<void> {
-    const deadlineMs = performance.now() + timeoutMs;
+  #wait<K extends bigint | number>(list: WaitQueue<K, Wake>, key: K, timeoutMs: number): Promise<void> {
+    const expiresAtMs = performance.now() + timeoutMs;
     return new Promise(resolve => {
-      if (list.add({ key, deadlineMs, value: resolve })) this.#watch(deadlineMs);
+      if (list.add({ key, expiresAtMs, value: resolve })) this.#armTimer(expiresAtMs);
       else setTimeout(resolve, timeoutMs).unref();
     });
   }
 
   /** A single timer, set to the earliest deadline, serves all waiters. */
-  #watch(deadlineMs: number): void {
-    if (this.#timer !== null && this.#timer.atMs <= deadlineMs) return;
+  #armTimer(expiresAtMs: number): void {
+    if (this.#timer !== null && this.#timer.atMs <= expiresAtMs) return;
     if (this.#timer !== null) clearTimeout(this.#timer.handle);
     // Waiting clients keep the process alive through their own connections. A timer that outlives them must not.
-    const handle = setTimeout(() => this.#expire(), Math.max(0, deadlineMs - performance.now())).unref();
-    this.#timer = { atMs: deadlineMs, handle };
+    const handle = setTimeout(() => this.#expire(), Math.max(0, expiresAtMs - performance.now())).unref();
+    this.#timer = { atMs: expiresAtMs, handle };
   }
 
   #expire(): void {
     this.#timer = null;
     const now = performance.now();
-    wake(this.#floors.expire(now));
-    wake(this.#replays.expire(now));
+    wake(this.#probeWaiters.expire(now));
+    wake(this.#replayWaiters.expire(now));
     const next = Math.min(
-      this.#floors.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
-      this.#replays.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
+      this.#probeWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
+      this.#replayWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
     );
-    if (next < Number.POSITIVE_INFINITY) this.#watch(next);
+    if (next < Number.POSITIVE_INFINITY) this.#armTimer(next);
   }
 }
 

@@ -7,133 +7,133 @@
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import {
-  type Choice,
-  choose,
+  type RouteDecision,
+  chooseServer,
   clockBehindMs,
   type ConsistencyLevel,
   currentTimeline,
   DEFAULT_READ_POLICY,
   ejectOutliers,
-  EVENTUAL,
+  EVENTUAL_CONSISTENCY,
   type Floor,
   type Histogram,
-  isCovered,
-  isUsable,
-  LagClock,
-  markNow,
+  isProbeAnswered,
+  isReplicaUsable,
+  LagTracker,
+  nextProbeId,
   mergeFloors,
   newHistogram,
   newRouterCausality,
-  noteCommit,
-  noteCommitElsewhere,
-  noteFloor,
-  notePrimaryRead,
-  noteReplicaRead,
-  observe,
+  recordCommit,
+  recordOtherWorkerCommit,
+  recordPrimaryPosition,
+  recordPrimaryRead,
+  recordReplicaRead,
+  recordDuration,
   observeReplay,
-  type Position,
+  type TimelinePosition,
   primaryAsCandidate,
-  type Probes,
+  type ProbeCounters,
   type ReadPolicy,
-  recordAbandoned,
-  recordFailure,
-  recordFinish,
-  recordStart,
-  type ReadNeed,
+  recordRequestAbandoned,
+  recordReplicaFailure,
+  recordRequestFinish,
+  recordRequestStart,
+  type ReadBarrier,
   type ReadRequest,
   type ReplicaState,
-  replicasOf,
-  requirement,
+  reconcileReplicaStates,
+  computeFreshnessRequirement,
   type RouteReason,
   type RouterCausality,
   type RouterView,
   type RoutableServer,
-  routerView,
-  satisfies,
+  buildRouterView,
+  satisfiesFloor,
   type SessionCausality,
   type Topology,
-  withNeed,
-  writesElsewhere,
+  withReadBarrier,
+  getStandbySource,
 } from '@understudy/core/routing';
-import { FreshWaits } from './fresh-waits.ts';
-import type { Replay } from './monitor.ts';
+import { ReadWaiters } from './fresh-waits.ts';
+import type { ReplayStatus } from './monitor.ts';
 import type { RouterOptions } from '../options.ts';
-import { type PollHost, ReplicaPoll } from './replica-poll.ts';
-import { PrimaryProbe, type ProbeHost, type ProbePurpose } from './primary-probe.ts';
-import type { SharedCommits } from './shared-commits.ts';
+import { type ReplicaPollerHost, ReplicaPoller } from './replica-poll.ts';
+import { PrimaryProber, type PrimaryProberHost, type ProbePurpose } from './primary-probe.ts';
+import type { SharedCommitCounter } from './shared-commits.ts';
 
 /** Polling interval while no read is waiting. */
 const SLOW_POLL_MS = 250;
 /** After this many polls without a read, only every `IDLE_POLL_DIVISOR`th poll runs. That is still often enough for replicas to count as healthy. */
-const POLLS_TO_REST = 20;
-const POLLS_AT_REST = 4;
+const POLLS_UNTIL_IDLE = 20;
+const IDLE_POLL_DIVISOR = 4;
 /** Delay after a commit before the primary is probed even though no read needs it, so that the floor is known if the primary dies. */
-const IDLE_PROBE_MS = 5;
+const POST_COMMIT_PROBE_MS = 5;
 /** A lag bound is only as accurate as the samples of the primary's position, so at least this many are taken per `maxLagMs`. */
 const SAMPLES_PER_BOUND = 4;
 /** Latency outliers are checked every this many slow polls, which is once a second. */
 const POLLS_PER_OUTLIER_CHECK = 4;
 
 /** After a speculative read has missed a commit, reads wait for the probe instead of speculating for this long. */
-const BUSY_MS = 50;
+const SPECULATION_BACKOFF_MS = 50;
 
 /** A read that was sent to a replica before its barrier was resolved. */
-export interface Foreseen {
+export interface SpeculativeRead {
   readonly server: RoutableServer;
   /** The position that the replica was known to have reached when it was chosen. */
-  readonly position: Position;
-  readonly need: ReadNeed;
+  readonly position: TimelinePosition;
+  readonly barrier: ReadBarrier;
 }
 
 /** A routing decision to wait until a server reports its position. */
-type Wait = Extract<Choice, { readonly kind: 'wait-probe' | 'wait-replay' }>;
+type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
 
 /** Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. The primary's floor is probed only when a read needs it or shortly after a commit. */
-export class Freshness implements ProbeHost, PollHost {
+export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
   readonly #causality: RouterCausality = newRouterCausality();
-  readonly #commits: SharedCommits;
-  readonly #waits: FreshWaits;
-  readonly lag: LagClock = new LagClock();
-  readonly floors: ProbeHost['floors'] = { asked: 0, proven: 0 };
-  readonly connectionsTo: ProbeHost['connectionsTo'];
+  readonly #commits: SharedCommitCounter;
+  readonly #waiters: ReadWaiters;
+  readonly lag: LagTracker = new LagTracker();
+  readonly floors: PrimaryProberHost['floors'] = { asked: 0, proven: 0 };
+  readonly connectionsTo: PrimaryProberHost['connectionsTo'];
   #view: RouterView;
-  #primary: PrimaryProbe | null = null;
-  readonly #polls = new Map<MemberId, ReplicaPoll>();
+  #primary: PrimaryProber | null = null;
+  readonly #pollers = new Map<MemberId, ReplicaPoller>();
   #states: ReadonlyMap<MemberId, ReplicaState> = new Map();
-  #sharing: ReplicaState | null = null;
+  #primaryCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #slowTimer: NodeJS.Timeout | null = null;
   #slowPolls = 0;
   /** Number of slow polls since the last read. */
-  #unreadPolls = 0;
+  #pollsSinceLastRead = 0;
   #stopped = false;
   /** Speculative reads are suspended until this time, because writes are in progress. */
-  #busyUntilMs = 0;
+  #noSpeculationUntilMs = 0;
   /** Histograms of wait times, by reason. One read may wait first for its floor and then for a replica. */
   readonly waits: Map<RouteReason, Histogram> = new Map();
   /** The system identifier from pg_control in decimal, to which tokens are bound. Null until a primary has reported it. */
   systemIdentifier: string | null = null;
 
-  constructor(options: RouterOptions, topology: Topology, commits: SharedCommits, connectionsTo: ProbeHost['connectionsTo']) {
+  constructor(options: RouterOptions, topology: Topology, commits: SharedCommitCounter, connectionsTo: PrimaryProberHost['connectionsTo']) {
     this.connectionsTo = connectionsTo;
     this.#options = options;
     this.#commits = commits;
-    this.#policy = policyOf(options);
-    this.#waits = new FreshWaits(options.maxClients);
-    this.#view = this.#viewOf(topology, 'warm');
-    this.#watchServers(topology);
+    this.#policy = toReadPolicy(options);
+    this.#waiters = new ReadWaiters(options.maxClients);
+    this.#view = this.#buildView(topology, 'warm');
+    this.#syncPollers(topology);
   }
 
-  get probes(): Probes {
+  get probes(): ProbeCounters {
     return this.#causality.probes;
   }
 
   /** Starts polling. Resolves when every server has been queried once, so that the first reads do not have to wait. */
   async start(): Promise<void> {
     this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_MS).unref();
-    await Promise.all([this.#primary?.ask('floor'), ...[...this.#polls.values()].map(poll => poll.ask())]);
+    await Promise.all([this.#primary?.probe('floor'), ...[...this.#pollers.values()].map(poll => poll.poll())]);
   }
 
   stop(): void {
@@ -141,56 +141,56 @@ export class Freshness implements ProbeHost, PollHost {
     if (this.#slowTimer) clearInterval(this.#slowTimer);
     if (this.#probeTimer) clearTimeout(this.#probeTimer);
     this.#primary?.end();
-    for (const poll of this.#polls.values()) poll.end();
-    this.#waits.wakeAll();
+    for (const poll of this.#pollers.values()) poll.end();
+    this.#waiters.wakeAll();
   }
 
-  follow(topology: Topology): void {
-    this.#view = this.#viewOf(topology, 'slow');
-    this.#watchServers(topology);
-    this.#probe(this.#purpose());
+  onTopology(topology: Topology): void {
+    this.#view = this.#buildView(topology, 'slow');
+    this.#syncPollers(topology);
+    this.#probe(this.#probePurpose());
     this.#pollAll();
-    this.#waits.wakeAll();
+    this.#waiters.wakeAll();
   }
 
   /** Applies changed options. */
   onOptions(): void {
-    this.#policy = policyOf(this.#options);
-    this.follow(this.#view.topology);
+    this.#policy = toReadPolicy(this.#options);
+    this.onTopology(this.#view.topology);
   }
 
-  #viewOf(topology: Topology, start: 'warm' | 'slow'): RouterView {
+  #buildView(topology: Topology, start: 'warm' | 'slow'): RouterView {
     const now = performance.now();
-    const replicas = replicasOf(topology, [...this.#states.values()], now, start);
-    this.#sharing = this.#sharingPrimary(topology, now);
-    const primary = this.#sharing;
+    const replicas = reconcileReplicaStates(topology, [...this.#states.values()], now, start);
+    this.#primaryCandidate = this.#getPrimaryCandidate(topology, now);
+    const primary = this.#primaryCandidate;
     this.#states = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
-    return routerView({ topology, replicas, primary, causality: this.#causality, policy: this.#policy });
+    return buildRouterView({ topology, replicas, primary, causality: this.#causality, policy: this.#policy });
   }
 
   /** Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. Its load statistics are kept while it remains the primary on the same timeline. */
-  #sharingPrimary({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
+  #getPrimaryCandidate({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
     if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
-    const before = this.#sharing;
+    const before = this.#primaryCandidate;
     const same = before !== null && isSameServer(before.server, primary.server) && before.server.timeline === primary.server.timeline;
     return same ? before : primaryAsCandidate(primary.server, { ...topology, primary }, nowMs);
   }
 
-  #watchServers(topology: Topology): void {
+  #syncPollers(topology: Topology): void {
     const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
     const probed = this.#primary;
     if (probed === null || server === null || !isSameServer(probed.server, server) || probed.term !== topology.term) {
       probed?.end();
-      this.#primary = server === null ? null : new PrimaryProbe(server, topology.term, this.#options, this);
+      this.#primary = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
     }
-    for (const [id, poll] of this.#polls) {
+    for (const [id, poll] of this.#pollers) {
       if (topology.replicas.some(replica => replica.id === id) && this.#states.get(id) === poll.state) continue;
       poll.end();
-      this.#polls.delete(id);
+      this.#pollers.delete(id);
     }
     for (const { id } of topology.replicas) {
       const state = this.#states.get(id);
-      if (state && !this.#polls.has(id)) this.#polls.set(id, new ReplicaPoll(state, this.#options, this));
+      if (state && !this.#pollers.has(id)) this.#pollers.set(id, new ReplicaPoller(state, this.#options, this));
     }
   }
 
@@ -198,201 +198,201 @@ export class Freshness implements ProbeHost, PollHost {
 
   /** Must be called before a commit is acknowledged to a client. */
   noteCommit(session: SessionCausality): void {
-    this.#commits.note();
-    noteCommit(this.#causality, session);
+    this.#commits.increment();
+    recordCommit(this.#causality, session);
     this.#probeTimer ??= setTimeout(() => {
       this.#probeTimer = null;
-      if (this.#purpose() === 'floor') this.#probe('floor');
-    }, IDLE_PROBE_MS);
+      if (this.#probePurpose() === 'floor') this.#probe('floor');
+    }, POST_COMMIT_PROBE_MS);
   }
 
   notePrimaryRead(session: SessionCausality): void {
-    notePrimaryRead(this.#causality, session);
+    recordPrimaryRead(this.#causality, session);
   }
 
   noteReplicaRead(id: MemberId, session: SessionCausality): void {
     const state = this.#states.get(id);
-    if (state !== undefined) noteReplicaRead(state, session);
+    if (state !== undefined) recordReplicaRead(state, session);
   }
 
-  started(id: MemberId): void {
+  onReadStarted(id: MemberId): void {
     const state = this.#states.get(id);
-    if (state !== undefined) recordStart(state);
+    if (state !== undefined) recordRequestStart(state);
   }
 
-  finished(id: MemberId, latencyMs: number): void {
+  onReadFinished(id: MemberId, latencyMs: number): void {
     const state = this.#states.get(id);
-    if (state !== undefined) recordFinish(state, latencyMs, performance.now());
+    if (state !== undefined) recordRequestFinish(state, latencyMs, performance.now());
   }
 
-  abandoned(id: MemberId): void {
+  onReadAbandoned(id: MemberId): void {
     const state = this.#states.get(id);
-    if (state !== undefined) recordAbandoned(state);
+    if (state !== undefined) recordRequestAbandoned(state);
   }
 
-  failed(id: MemberId, sent: 'started' | 'not-started'): void {
+  onReadFailed(id: MemberId, sent: 'started' | 'not-started'): void {
     const state = this.#states.get(id);
-    if (state !== undefined) recordFailure(state, sent, performance.now(), this.#policy.balance);
+    if (state !== undefined) recordReplicaFailure(state, sent, performance.now(), this.#policy.balance);
   }
 
   // ---- Queries from sessions
 
   /** Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is guaranteed to cover those commits. */
-  needNow(): ReadNeed {
-    this.#unreadPolls = 0;
-    if (this.#commits.takeNews()) noteCommitElsewhere(this.#causality);
-    const mark = this.#options.strongSees === 'everybody' ? markNow(this.probes) : this.#causality.mark;
-    return { mark, floor: null };
+  createBarrier(): ReadBarrier {
+    this.#pollsSinceLastRead = 0;
+    if (this.#commits.checkForPeerCommits()) recordOtherWorkerCommit(this.#causality);
+    const probeId = this.#options.strongSees === 'everybody' ? nextProbeId(this.probes) : this.#causality.probeId;
+    return { probeId, floor: null };
   }
 
   /** True if the barrier's probe has not completed, so its floor is still unknown. */
-  isPending({ floor, mark }: ReadNeed): boolean {
-    return floor === null && !isCovered(this.probes, mark);
+  isPending({ floor, probeId }: ReadBarrier): boolean {
+    return floor === null && !isProbeAnswered(this.probes, probeId);
   }
 
   /** Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last probe, so the read can run immediately as long as its response is withheld until validation. Returns null if speculation is not possible or unlikely to succeed. */
-  foresee(request: ReadRequest, need: ReadNeed, session: SessionCausality): Foreseen | null {
+  planSpeculativeRead(request: ReadRequest, barrier: ReadBarrier, session: SessionCausality): SpeculativeRead | null {
     const now = performance.now();
-    if (request.level.kind !== 'strong' || !this.isPending(need) || now < this.#busyUntilMs) return null;
+    if (request.level.kind !== 'strong' || !this.isPending(barrier) || now < this.#noSpeculationUntilMs) return null;
     const { floor } = this.#causality;
-    const known = withNeed(this.#view, { mark: this.probes.answered, floor });
-    const choice = choose(known, asRead(request), session, now, Math.random);
-    if (choice.kind !== 'replica') return null;
-    return { server: choice.replica.server, position: choice.replica.position, need };
+    const known = withReadBarrier(this.#view, { probeId: this.probes.answered, floor });
+    const decision = chooseServer(known, toRouteRequest(request), session, now, Math.random);
+    if (decision.kind !== 'replica') return null;
+    return { server: decision.replica.server, position: decision.replica.position, barrier };
   }
 
   /** Starts resolving the barrier of a speculative read while the replica executes it. If the primary is idle and other reads are in flight, this is put off until a response arrives, so that one idle check covers more reads. */
-  confirm({ need }: Foreseen): void {
-    const canWait = this.#primary?.isStill === true && this.#view.candidates.some(isAtWork);
-    if (!canWait) this.#primary?.want(need.mark);
+  startValidation({ barrier }: SpeculativeRead): void {
+    const canWait = this.#primary?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
+    if (!canWait) this.#primary?.requestProbe(barrier.probeId);
   }
 
   /** Checks whether the replica had replayed everything that the speculative read had to see. Returns `unknown` while the barrier is pending. */
-  judge({ position, need }: Foreseen): 'right' | 'wrong' | 'unknown' {
-    if (this.isPending(need) && this.#primary?.isStill === true) this.#primary.prove();
-    if (this.isPending(need)) return 'unknown';
-    need.floor ??= this.#causality.floor;
-    if (satisfies(position, need.floor, this.#view.topology)) return 'right';
+  validateSpeculativeRead({ position, barrier }: SpeculativeRead): 'right' | 'wrong' | 'unknown' {
+    if (this.isPending(barrier) && this.#primary?.isPrimaryIdle === true) this.#primary.tryResolveLocally();
+    if (this.isPending(barrier)) return 'unknown';
+    barrier.floor ??= this.#causality.floor;
+    if (satisfiesFloor(position, barrier.floor, this.#view.topology)) return 'right';
     // While writes are in progress, the next speculative reads would be wasted too.
-    this.#busyUntilMs = performance.now() + BUSY_MS;
+    this.#noSpeculationUntilMs = performance.now() + SPECULATION_BACKOFF_MS;
     return 'wrong';
   }
 
   /** Decides which server serves the read, or what the read must wait for. Starts the probes that the decision needs. */
-  choose(request: ReadRequest, need: ReadNeed, session: SessionCausality): Choice {
+  choose(request: ReadRequest, barrier: ReadBarrier, session: SessionCausality): RouteDecision {
     const now = performance.now();
     if (request.level.kind === 'bounded' && now - this.lag.sampledAtMs > request.level.maxLagMs / SAMPLES_PER_BOUND) {
       this.#probe('sample');
       this.#pollAll();
     }
-    const choice = choose(this.#viewFor(need), asRead(request), session, now, Math.random);
-    if (choice.kind === 'wait-probe') this.#primary?.want(choice.mark);
-    return choice;
+    const decision = chooseServer(this.#viewFor(barrier), toRouteRequest(request), session, now, Math.random);
+    if (decision.kind === 'wait-probe') this.#primary?.requestProbe(decision.probeId);
+    return decision;
   }
 
   /** Resolves when the caller should call {@link choose} again, and records the wait time. */
-  async until(choice: Wait): Promise<void> {
+  async waitToRetry(decision: WaitDecision): Promise<void> {
     if (this.#stopped) return;
     const sinceMs = performance.now();
-    await this.#heard(choice);
-    let waits = this.waits.get(choice.reason);
-    if (waits === undefined) this.waits.set(choice.reason, (waits = newHistogram()));
-    observe(waits, performance.now() - sinceMs);
+    await this.#waitForUpdate(decision);
+    let waits = this.waits.get(decision.reason);
+    if (waits === undefined) this.waits.set(decision.reason, (waits = newHistogram()));
+    recordDuration(waits, performance.now() - sinceMs);
   }
 
-  #heard(choice: Wait): Promise<void> {
-    if (choice.kind === 'wait-probe') return this.#waits.floor(choice.mark, choice.timeoutMs);
-    const over = this.#waits.replay(choice.floor.lsn, choice.timeoutMs);
+  #waitForUpdate(decision: WaitDecision): Promise<void> {
+    if (decision.kind === 'wait-probe') return this.#waiters.waitForProbe(decision.probeId, decision.timeoutMs);
+    const done = this.#waiters.waitForReplay(decision.floor.lsn, decision.timeoutMs);
     this.#pollAll();
-    return over;
+    return done;
   }
 
   /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */
-  mayFollow(id: MemberId, level: ConsistencyLevel, need: ReadNeed, session: SessionCausality): boolean {
+  canPipelineOn(id: MemberId, level: ConsistencyLevel, barrier: ReadBarrier, session: SessionCausality): boolean {
     const state = this.#states.get(id);
     if (state === undefined) return false;
-    const view = this.#viewFor(need);
+    const view = this.#viewFor(barrier);
     const now = performance.now();
-    const needed = requirement(level, session, view, now);
+    const required = computeFreshnessRequirement(level, session, view, now);
     return (
-      needed.kind === 'floor' &&
-      (needed.onlyReplica === null || needed.onlyReplica === id) &&
-      isUsable(state, level, now, this.#policy.balance) &&
-      satisfies(state.position, needed.floor, view.topology)
+      required.kind === 'floor' &&
+      (required.onlyReplica === null || required.onlyReplica === id) &&
+      isReplicaUsable(state, level, now, this.#policy.balance) &&
+      satisfiesFloor(state.position, required.floor, view.topology)
     );
   }
 
   /** Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true immediately if there is no primary to probe, since no newer position can be learned. */
-  async hasReplayed(id: MemberId, need: ReadNeed): Promise<boolean> {
+  async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
     const deadlineMs = performance.now() + this.#options.freshWaitMs;
     for (;;) {
       const { topology } = this.#view;
-      if (this.#stopped || topology.primary.kind === 'absent' || topology.isStale || writesElsewhere(topology) !== null) return true;
-      this.#viewFor(need);
+      if (this.#stopped || topology.primary.kind === 'absent' || topology.isStale || getStandbySource(topology) !== null) return true;
+      this.#viewFor(barrier);
       const state = this.#states.get(id);
-      if (need.floor !== null && state !== undefined && satisfies(state.position, need.floor, topology)) return true;
+      if (barrier.floor !== null && state !== undefined && satisfiesFloor(state.position, barrier.floor, topology)) return true;
       const leftMs = deadlineMs - performance.now();
       if (leftMs <= 0) return false;
-      const over = need.floor === null ? this.#waits.floor(need.mark, leftMs) : this.#waits.replay(need.floor.lsn, leftMs);
-      if (need.floor === null) this.#probe('floor');
+      const done = barrier.floor === null ? this.#waiters.waitForProbe(barrier.probeId, leftMs) : this.#waiters.waitForReplay(barrier.floor.lsn, leftMs);
+      if (barrier.floor === null) this.#probe('floor');
       else this.#pollAll();
-      await over;
+      await done;
     }
   }
 
   /** Returns the routing view as of the barrier, so that commits made after the read started do not delay it. */
-  #viewFor(need: ReadNeed): RouterView {
-    const { probes, mark, floor } = this.#causality;
-    if (need.floor === null && isCovered(probes, need.mark)) need.floor = floor;
+  #viewFor(barrier: ReadBarrier): RouterView {
+    const { probes, probeId, floor } = this.#causality;
+    if (barrier.floor === null && isProbeAnswered(probes, barrier.probeId)) barrier.floor = floor;
     // Without a primary there are no new commits and nothing to probe, so the positions that this router has seen are the best available.
-    if (need.floor === null && this.#view.topology.primary.kind === 'absent') return this.#view;
-    if (need.mark === mark && (need.floor === null || need.floor === floor)) return this.#view;
-    return withNeed(this.#view, need);
+    if (barrier.floor === null && this.#view.topology.primary.kind === 'absent') return this.#view;
+    if (barrier.probeId === probeId && (barrier.floor === null || barrier.floor === floor)) return this.#view;
+    return withReadBarrier(this.#view, barrier);
   }
 
   /** Returns the floor that covers all of the session's reads and writes, for its token. Returns null while a probe is outstanding; call again after {@link waitForNextProbe}. */
   sessionFloor(session: SessionCausality): Floor | null {
-    const needed = requirement({ kind: 'session' }, session, this.#view, performance.now());
-    if (needed.kind === 'floor' && needed.onlyReplica === null && needed.floor.lsn > 0n) return needed.floor;
-    if (needed.kind === 'floor' && isCovered(this.#causality.probes, 1))
-      return mergeFloors(needed.floor, this.#causality.floor, this.#view.topology);
+    const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
+    if (required.kind === 'floor' && required.onlyReplica === null && required.floor.lsn > 0n) return required.floor;
+    if (required.kind === 'floor' && isProbeAnswered(this.#causality.probes, 1))
+      return mergeFloors(required.floor, this.#causality.floor, this.#view.topology);
     return null;
   }
 
   /** Resolves when the barrier's probe has completed, or after `freshWaitMs`. */
-  untilTold({ mark }: ReadNeed): Promise<void> {
+  waitForBarrier({ probeId }: ReadBarrier): Promise<void> {
     if (this.#stopped) return Promise.resolve();
-    this.#primary?.want(mark);
-    return this.#waits.floorTogether(mark, this.#policy.freshWaitMs);
+    this.#primary?.requestProbe(probeId);
+    return this.#waiters.waitForProbeShared(probeId, this.#policy.freshWaitMs);
   }
 
   /** Resolves when a pending barrier is resolved or a replica reaches the barrier's floor, or after `freshWaitMs`. */
-  untilCloser(need: ReadNeed): Promise<void> {
-    if (this.#stopped || this.isPending(need)) return this.untilTold(need);
-    const over = this.#waits.replay((need.floor ?? this.#causality.floor).lsn, this.#policy.freshWaitMs);
+  waitForProgress(barrier: ReadBarrier): Promise<void> {
+    if (this.#stopped || this.isPending(barrier)) return this.waitForBarrier(barrier);
+    const done = this.#waiters.waitForReplay((barrier.floor ?? this.#causality.floor).lsn, this.#policy.freshWaitMs);
     this.#pollAll();
-    return over;
+    return done;
   }
 
   /** Starts a new probe and resolves when it completes, or after `timeoutMs`. */
-  untilFloor(timeoutMs: number): Promise<void> {
+  waitForNextProbe(timeoutMs: number): Promise<void> {
     if (this.#stopped) return Promise.resolve();
-    const over = this.#waits.floor(this.probes.sent + 1, timeoutMs);
+    const done = this.#waiters.waitForProbe(this.probes.sent + 1, timeoutMs);
     this.#probe('floor');
-    return over;
+    return done;
   }
 
   /** Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`. */
-  async settle(session: SessionCausality, timeoutMs: number): Promise<void> {
+  async resolveSessionFloor(session: SessionCausality, timeoutMs: number): Promise<void> {
     const endMs = performance.now() + timeoutMs;
     for (;;) {
-      requirement({ kind: 'session' }, session, this.#view, performance.now());
+      computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
       const leftMs = endMs - performance.now();
-      if ((session.primaryMark === 0 && session.replicaId === null) || leftMs <= 0 || this.#stopped) return;
-      if (session.primaryMark > 0) await this.untilFloor(leftMs);
+      if ((session.primaryProbeId === 0 && session.replicaId === null) || leftMs <= 0 || this.#stopped) return;
+      if (session.primaryProbeId > 0) await this.waitForNextProbe(leftMs);
       else {
         // Check again after a response from any replica.
-        const answered = this.#waits.replay(0n, Math.min(leftMs, SLOW_POLL_MS));
+        const answered = this.#waiters.waitForReplay(0n, Math.min(leftMs, SLOW_POLL_MS));
         this.#pollAll();
         await answered;
       }
@@ -403,7 +403,7 @@ export class Freshness implements ProbeHost, PollHost {
   get clocksBehindMs(): number {
     const primary = this.#primary;
     if (primary === null) return 0;
-    const others = [...this.#polls.values()].filter(({ server }) => server.host !== primary.server.host);
+    const others = [...this.#pollers.values()].filter(({ server }) => server.host !== primary.server.host);
     return Math.max(0, ...others.map(({ clock }) => clockBehindMs(clock, primary.clock)));
   }
 
@@ -414,73 +414,73 @@ export class Freshness implements ProbeHost, PollHost {
 
   /** Number of reads that are waiting for a fresh replica. */
   get waiting(): number {
-    return this.#waits.size;
+    return this.#waiters.size;
   }
 
   // ---- Callbacks of the prober and the pollers
 
   get wantedLsn(): bigint | null {
-    return this.#stopped ? null : this.#waits.wantedLsn;
+    return this.#stopped ? null : this.#waiters.wantedLsn;
   }
 
-  onFloor(number: number, position: Position): void {
-    noteFloor(this.#causality, number, position, this.#view.topology);
-    this.#waits.onFloor(this.probes.answered);
+  onProbeResult(probeId: number, position: TimelinePosition): void {
+    recordPrimaryPosition(this.#causality, probeId, position, this.#view.topology);
+    this.#waiters.onProbeResult(this.probes.answered);
   }
 
   onIdentity(systemIdentifier: string): void {
     this.systemIdentifier ??= systemIdentifier;
   }
 
-  onReplay(state: ReplicaState, probe: number, timeline: number, { lsn, paused }: Replay): void {
+  onReplay(state: ReplicaState, probe: number, timeline: number, { lsn, paused }: ReplayStatus): void {
     const now = performance.now();
     const position = { timeline, lsn };
     const { topology } = this.#view;
     // A replica past the fork point has diverged, so its LSNs cannot be compared with the primary's.
-    const isOnTheWay = satisfies(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
-    const seen = {
+    const isOnCurrentHistory = satisfiesFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
+    const observation = {
       position,
       primaryLsn: this.lag.newest ?? 0n,
-      lagMs: isOnTheWay ? this.lag.ageMs(lsn, now) : Number.POSITIVE_INFINITY,
+      lagMs: isOnCurrentHistory ? this.lag.ageMs(lsn, now) : Number.POSITIVE_INFINITY,
       replayPaused: paused,
       probe,
     };
-    observeReplay(state, seen, now, this.#policy.balance);
+    observeReplay(state, observation, now, this.#policy.balance);
     // Progress of an unusable replica does not help any waiting read.
-    if (isUsable(state, EVENTUAL, now, this.#policy.balance)) this.#waits.onReplay(lsn);
+    if (isReplicaUsable(state, EVENTUAL_CONSISTENCY, now, this.#policy.balance)) this.#waiters.onReplay(lsn);
   }
 
   // ---- Polling
 
-  #purpose(): ProbePurpose {
-    return isCovered(this.probes, this.#causality.mark) ? 'sample' : 'floor';
+  #probePurpose(): ProbePurpose {
+    return isProbeAnswered(this.probes, this.#causality.probeId) ? 'sample' : 'floor';
   }
 
   #probe(purpose: ProbePurpose): void {
-    if (!this.#stopped) void this.#primary?.ask(purpose);
+    if (!this.#stopped) void this.#primary?.probe(purpose);
   }
 
   #pollAll(): void {
     if (this.#stopped) return;
-    this.#primary?.flush.watch();
-    for (const poll of this.#polls.values()) void poll.ask();
+    this.#primary?.flushTrigger.schedule();
+    for (const poll of this.#pollers.values()) void poll.poll();
   }
 
   #slowPoll(): void {
     this.#slowPolls += 1;
-    this.#unreadPolls += 1;
-    if (this.#unreadPolls > POLLS_TO_REST && this.#slowPolls % POLLS_AT_REST !== 0) return;
-    this.#probe(this.#purpose());
+    this.#pollsSinceLastRead += 1;
+    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPolls % IDLE_POLL_DIVISOR !== 0) return;
+    this.#probe(this.#probePurpose());
     this.#pollAll();
     if (this.#slowPolls % POLLS_PER_OUTLIER_CHECK === 0) ejectOutliers(this.#view.candidates, performance.now(), this.#policy.balance);
   }
 }
 
-const isAtWork = ({ inFlight }: ReplicaState): boolean => inFlight > 0;
+const hasReadsInFlight = ({ inFlight }: ReplicaState): boolean => inFlight > 0;
 
-const asRead = ({ wish, level, waitedMs, joins }: ReadRequest) => ({ demand: 'replica', wish, level, waitedMs, joins }) as const;
+const toRouteRequest = ({ preference, level, waitedMs, batchReplicaId }: ReadRequest) => ({ demand: 'replica', preference, level, waitedMs, batchReplicaId }) as const;
 
-function policyOf(options: RouterOptions): ReadPolicy {
+function toReadPolicy(options: RouterOptions): ReadPolicy {
   const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;
   const balance = { ...DEFAULT_READ_POLICY.balance, maxLagMs: replicaMaxLagMs, maxLagBytes: replicaMaxLagBytes };
   return { balance, freshWaitMs, onStale, readsOnPrimary, zone };

@@ -1,28 +1,28 @@
 // The internal connection over which the router queries one server's WAL position and samples its clock.
 
 import { performance } from 'node:perf_hooks';
-import { ASK_IDENTITY, type Position, type RoutableServer, ServerClock } from '@understudy/core/routing';
+import { SYSTEM_IDENTIFIER_QUERY, type TimelinePosition, type RoutableServer, ServerClock } from '@understudy/core/routing';
 import { endOfLastRecord, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { RouterOptions } from '../options.ts';
-import { OwnQuestion } from '../servers/own-question.ts';
-import { openAsRouter } from '../servers/router-connection.ts';
+import { InternalQuery } from '../servers/own-question.ts';
+import { connectAsRouter } from '../servers/router-connection.ts';
 import { StatementRefused } from '../servers/refusals.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import { askInsertLsn } from './insert-lsn.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import { fetchInsertLsn } from './insert-lsn.ts';
 
 /** Each query has a `timed` variant that also returns the server's clock, in seconds, as its last column. */
-interface Question {
-  readonly plain: OwnQuestion;
-  readonly timed: OwnQuestion;
+interface PositionQuery {
+  readonly plain: InternalQuery;
+  readonly timed: InternalQuery;
 }
 
-const question = (columns: string, from = ''): Question => ({
-  plain: new OwnQuestion(`SELECT ${columns} ${from}`),
-  timed: new OwnQuestion(`SELECT ${columns}, pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) ${from}`),
+const positionQuery = (columns: string, from = ''): PositionQuery => ({
+  plain: new InternalQuery(`SELECT ${columns} ${from}`),
+  timed: new InternalQuery(`SELECT ${columns}, pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) ${from}`),
 });
 
-const PROBE_PRIMARY = question('l, pg_catalog.pg_walfile_name(l)', 'FROM pg_catalog.pg_current_wal_insert_lsn() AS l');
-const POLL_REPLICA = question(
+const PROBE_PRIMARY = positionQuery('l, pg_catalog.pg_walfile_name(l)', 'FROM pg_catalog.pg_current_wal_insert_lsn() AS l');
+const POLL_REPLICA = positionQuery(
   "pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused'",
 );
 /** Interval between samples of the server's clock. */
@@ -32,29 +32,29 @@ const WAIT_FOR_LSN_VERSION = 19;
 const RECONNECT_MS = 200;
 
 /** The replay position of a replica, and whether replay is paused. */
-export interface Replay {
+export interface ReplayStatus {
   readonly lsn: Lsn;
   readonly paused: boolean;
 }
 
 /** A connection to one server, as the router's role, for position queries. It reconnects on demand. */
-export class Monitor {
+export class PositionMonitor {
   readonly server: RoutableServer;
   readonly clock: ServerClock = new ServerClock();
   readonly #options: RouterOptions;
-  #connection: ServerConnection | null = null;
+  #connection: BackendConnection | null = null;
   /** Cached per connection, because a primary cannot change its timeline while a connection to it stays open. */
-  #timeline: { readonly on: ServerConnection; readonly timeline: number } | null = null;
+  #timeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
   /** A pooler between the router and the server may not support the fast path. */
   #fastPath: 'untried' | 'works' | 'refused' = 'untried';
-  #opening: Promise<ServerConnection> | null = null;
-  #closedForMs = Number.NEGATIVE_INFINITY;
+  #opening: Promise<BackendConnection> | null = null;
+  #closedAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
   #clockAtMs = Number.NEGATIVE_INFINITY;
   /** Number of unanswered queries, and the time at which the last one was sent. */
-  #asking = 0;
-  #askedAtMs = 0;
-  #guard: NodeJS.Timeout | null = null;
+  #pendingQueries = 0;
+  #lastQueryAtMs = 0;
+  #watchdog: NodeJS.Timeout | null = null;
 
   constructor(server: RoutableServer, options: RouterOptions) {
     this.server = server;
@@ -67,15 +67,15 @@ export class Monitor {
   }
 
   /** Runs any other query and returns its rows as text. Rejects on a server error or a timeout. */
-  ask(sql: string): Promise<(string | null)[][]> {
-    return this.#during(connection => connection.ask(sql));
+  query(sql: string): Promise<(string | null)[][]> {
+    return this.#withTimeout(connection => connection.query(sql));
   }
 
   /** Returns the primary's insert position. Rejects if the server is not a primary or does not respond in time. */
-  probePrimary(): Promise<Position> {
+  probePrimary(): Promise<TimelinePosition> {
     const known = this.#timeline;
-    if (known?.on !== this.#connection || performance.now() - this.#clockAtMs >= CLOCK_INTERVAL_MS) return this.#probeFully();
-    return this.#during(askInsertLsn).then(
+    if (known?.connection !== this.#connection || performance.now() - this.#clockAtMs >= CLOCK_INTERVAL_MS) return this.#probeWithSql();
+    return this.#withTimeout(fetchInsertLsn).then(
       lsn => {
         this.#fastPath = 'works';
         return { lsn: endOfLastRecord(lsn), timeline: known.timeline };
@@ -83,24 +83,24 @@ export class Monitor {
       () => {
         if (this.#fastPath === 'untried') this.#fastPath = 'refused';
         this.#timeline = null;
-        return this.#probeFully();
+        return this.#probeWithSql();
       },
     );
   }
 
-  async #probeFully(): Promise<Position> {
-    const on = this.#connection;
-    const row = await this.#askWhere(PROBE_PRIMARY);
+  async #probeWithSql(): Promise<TimelinePosition> {
+    const connection = this.#connection;
+    const row = await this.#queryPosition(PROBE_PRIMARY);
     if (!row) throw new Error('no position');
     // A WAL segment name starts with the timeline, as eight hexadecimal digits.
     const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
-    if (on !== null && this.#fastPath !== 'refused') this.#timeline = { on, timeline };
+    if (connection !== null && this.#fastPath !== 'refused') this.#timeline = { connection, timeline };
     return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline };
   }
 
   /** Returns the replica's replay status, or null if the server is not a replica. */
-  async replay(): Promise<Replay | null> {
-    const row = await this.#askWhere(POLL_REPLICA);
+  async fetchReplayStatus(): Promise<ReplayStatus | null> {
+    const row = await this.#queryPosition(POLL_REPLICA);
     const text = row?.[0];
     return text === null || text === undefined ? null : { lsn: parseLsn(text), paused: row?.[1] === 't' };
   }
@@ -109,14 +109,14 @@ export class Monitor {
   async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<boolean> {
     const version = Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10);
     if (version < WAIT_FOR_LSN_VERSION) return false;
-    await this.ask(`WAIT FOR LSN '${formatLsn(lsn)}' WITH (TIMEOUT '${Math.ceil(timeoutMs)}ms', NO_THROW)`);
+    await this.query(`WAIT FOR LSN '${formatLsn(lsn)}' WITH (TIMEOUT '${Math.ceil(timeoutMs)}ms', NO_THROW)`);
     return true;
   }
 
   /** Returns the system identifier, which all servers of a cluster share. Returns null if the role may not read it, in which case tokens are not bound to the cluster. */
   async systemIdentifier(): Promise<string | null> {
     try {
-      return (await this.ask(ASK_IDENTITY))[0]?.[0] ?? null;
+      return (await this.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
     } catch (error) {
       if (error instanceof StatementRefused) return null;
       throw error;
@@ -130,60 +130,60 @@ export class Monitor {
   }
 
   /** Runs a single-row query, and samples the server's clock if a sample is due. */
-  async #askWhere({ plain, timed }: Question): Promise<(string | null)[] | undefined> {
+  async #queryPosition({ plain, timed }: PositionQuery): Promise<(string | null)[] | undefined> {
     // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();
     const askedAtMs = performance.now();
-    if (askedAtMs - this.#clockAtMs < CLOCK_INTERVAL_MS) return (await this.#during(connection => plain.ask(connection)))[0];
+    if (askedAtMs - this.#clockAtMs < CLOCK_INTERVAL_MS) return (await this.#withTimeout(connection => plain.run(connection)))[0];
     this.#clockAtMs = askedAtMs;
-    const [row] = await this.#during(connection => timed.ask(connection));
-    if (row) this.clock.note({ askedAtMs, clockMs: Number(row.at(-1)) * 1000, answeredAtMs: performance.now() });
+    const [row] = await this.#withTimeout(connection => timed.run(connection));
+    if (row) this.clock.record({ askedAtMs, clockMs: Number(row.at(-1)) * 1000, answeredAtMs: performance.now() });
     return row;
   }
 
   /** Runs a query, and destroys the connection if the server does not respond within the connect timeout. */
-  async #during<T>(ask: (connection: ServerConnection) => Promise<T>): Promise<T> {
+  async #withTimeout<T>(query: (connection: BackendConnection) => Promise<T>): Promise<T> {
     const connection = this.#connection ?? (await this.#open());
-    this.#asking += 1;
-    this.#askedAtMs = performance.now();
-    if (this.#guard === null) this.#guard = setTimeout(() => this.#endIfSilent(), this.#options.connectTimeoutMs).unref();
+    this.#pendingQueries += 1;
+    this.#lastQueryAtMs = performance.now();
+    if (this.#watchdog === null) this.#watchdog = setTimeout(() => this.#closeIfUnresponsive(), this.#options.connectTimeoutMs).unref();
     try {
-      return await ask(connection);
+      return await query(connection);
     } finally {
-      this.#asking -= 1;
+      this.#pendingQueries -= 1;
     }
   }
 
   /** One timer covers many queries, since most complete long before it fires. */
-  #endIfSilent(): void {
-    this.#guard = null;
-    if (this.#asking === 0) return;
-    const leftMs = this.#askedAtMs + this.#options.connectTimeoutMs - performance.now();
+  #closeIfUnresponsive(): void {
+    this.#watchdog = null;
+    if (this.#pendingQueries === 0) return;
+    const leftMs = this.#lastQueryAtMs + this.#options.connectTimeoutMs - performance.now();
     if (leftMs <= 0) this.#connection?.destroy(new Error('the server did not answer in time'));
-    else this.#guard = setTimeout(() => this.#endIfSilent(), leftMs).unref();
+    else this.#watchdog = setTimeout(() => this.#closeIfUnresponsive(), leftMs).unref();
   }
 
-  #open(): Promise<ServerConnection> {
+  #open(): Promise<BackendConnection> {
     if (this.#ended) return Promise.reject(new Error('the monitor has ended'));
-    if (performance.now() - this.#closedForMs < RECONNECT_MS) return Promise.reject(new Error('the server was unreachable a moment ago'));
+    if (performance.now() - this.#closedAtMs < RECONNECT_MS) return Promise.reject(new Error('the server was unreachable a moment ago'));
     this.#opening ??= this.#connect().finally(() => {
       this.#opening = null;
     });
     return this.#opening;
   }
 
-  async #connect(): Promise<ServerConnection> {
+  async #connect(): Promise<BackendConnection> {
     try {
-      const connection = await openAsRouter(this.server, this.#options, { member: this.server.id });
+      const connection = await connectAsRouter(this.server, this.#options, { member: this.server.id });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
-        this.#closedForMs = performance.now();
+        this.#closedAtMs = performance.now();
       });
       if (this.#ended) connection.end();
       else this.#connection = connection;
       return connection;
     } catch (error) {
-      this.#closedForMs = performance.now();
+      this.#closedAtMs = performance.now();
       throw error;
     }
   }

@@ -2,53 +2,53 @@
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
-import { type LagClock, type Position, probeSent, type Probes, type RoutableServer, type ServerClock } from '@understudy/core/routing';
-import { FlushNudge } from './flush-nudge.ts';
-import { Monitor } from './monitor.ts';
+import { type LagTracker, type TimelinePosition, recordProbeSent, type ProbeCounters, type RoutableServer, type ServerClock } from '@understudy/core/routing';
+import { WalFlushTrigger } from './flush-nudge.ts';
+import { PositionMonitor } from './monitor.ts';
 import type { RouterOptions } from '../options.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import { StillPrimary } from './still-primary.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import { IdlePrimaryDetector } from './still-primary.ts';
 
 /** `floor`: a read or a commit needs the primary's current position. `sample`: the position is used only to measure replica lag. */
 export type ProbePurpose = 'floor' | 'sample';
 
-export interface ProbeHost {
-  readonly probes: Probes;
-  readonly lag: LagClock;
+export interface PrimaryProberHost {
+  readonly probes: ProbeCounters;
+  readonly lag: LagTracker;
   /** The lowest position that a read is waiting for, or null. */
   readonly wantedLsn: Lsn | null;
   /** Counts of floors obtained by querying the primary (`asked`) and by proving that it was idle (`proven`). */
   readonly floors: { asked: number; proven: number };
   /** Returns the pooled client connections to the server. */
-  connectionsTo(server: RoutableServer): Iterable<ServerConnection>;
+  connectionsTo(server: RoutableServer): Iterable<BackendConnection>;
   /** Called when probe `probeId` has completed. */
-  onFloor(number: number, position: Position): void;
+  onProbeResult(probeId: number, position: TimelinePosition): void;
   onIdentity(systemIdentifier: string): void;
 }
 
 /** Probes one primary during one term. Only one probe is in flight at a time, and its result serves all reads that started before it was sent. */
-export class PrimaryProbe {
+export class PrimaryProber {
   readonly server: RoutableServer;
   readonly term: number;
-  readonly flush: FlushNudge;
-  readonly #monitor: Monitor;
-  readonly #still: StillPrimary;
-  readonly #host: ProbeHost;
-  #asking: ProbePurpose | null = null;
+  readonly flushTrigger: WalFlushTrigger;
+  readonly #monitor: PositionMonitor;
+  readonly #idleDetector: IdlePrimaryDetector;
+  readonly #host: PrimaryProberHost;
+  #inFlight: ProbePurpose | null = null;
   /** True if a floor was requested that the probe in flight does not cover. */
-  #again = false;
+  #needsAnotherProbe = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
-  #isDue = false;
-  #isStill = false;
-  #identified = false;
+  #isScheduled = false;
+  #isPrimaryIdle = false;
+  #hasFetchedIdentity = false;
   #ended = false;
 
-  constructor(server: RoutableServer, term: number, options: RouterOptions, host: ProbeHost) {
+  constructor(server: RoutableServer, term: number, options: RouterOptions, host: PrimaryProberHost) {
     this.server = server;
     this.term = term;
-    this.#monitor = new Monitor(server, options);
-    this.flush = new FlushNudge(this.#monitor, () => host.wantedLsn);
-    this.#still = new StillPrimary(this.#monitor, () => host.connectionsTo(server));
+    this.#monitor = new PositionMonitor(server, options);
+    this.flushTrigger = new WalFlushTrigger(this.#monitor, () => host.wantedLsn);
+    this.#idleDetector = new IdlePrimaryDetector(this.#monitor, () => host.connectionsTo(server));
     this.#host = host;
   }
 
@@ -57,72 +57,72 @@ export class PrimaryProbe {
   }
 
   /** Sends a probe and resolves when it has completed or failed. If a probe is already in flight, returns immediately, and a `floor` probe is sent after that one. */
-  async ask(purpose: ProbePurpose): Promise<void> {
+  async probe(purpose: ProbePurpose): Promise<void> {
     if (this.#ended) return;
-    if (this.#asking !== null) {
-      this.#again ||= purpose === 'floor';
+    if (this.#inFlight !== null) {
+      this.#needsAnotherProbe ||= purpose === 'floor';
       return;
     }
-    this.#asking = purpose;
-    const answered = await this.#ask(purpose).catch(() => false);
-    this.#asking = null;
-    const again = this.#again;
-    this.#again = false;
+    this.#inFlight = purpose;
+    const succeeded = await this.#sendProbe(purpose).catch(() => false);
+    this.#inFlight = null;
+    const needsAnotherProbe = this.#needsAnotherProbe;
+    this.#needsAnotherProbe = false;
     // Do not retry if the primary failed to respond. Each waiting read has its own timeout and requests another probe.
-    if (again && answered) this.want(this.#host.probes.sent + 1);
+    if (needsAnotherProbe && succeeded) this.requestProbe(this.#host.probes.sent + 1);
   }
 
   /** Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration, so that one probe serves all reads that start in it. */
-  want(mark: number): void {
-    if (this.#asking !== null) this.#again ||= this.#asking === 'sample' || mark > this.#host.probes.sent;
-    else if (!this.#isDue) {
-      this.#isDue = true;
-      setImmediate(this.#askDue);
+  requestProbe(probeId: number): void {
+    if (this.#inFlight !== null) this.#needsAnotherProbe ||= this.#inFlight === 'sample' || probeId > this.#host.probes.sent;
+    else if (!this.#isScheduled) {
+      this.#isScheduled = true;
+      setImmediate(this.#runScheduledProbe);
     }
   }
 
-  readonly #askDue = (): void => {
-    this.#isDue = false;
-    if (!this.prove()) void this.ask('floor');
+  readonly #runScheduledProbe = (): void => {
+    this.#isScheduled = false;
+    if (!this.tryResolveLocally()) void this.probe('floor');
   };
 
   /** True if the last floor was obtained without a query, so that the next one probably will be too. */
-  get isStill(): boolean {
-    return this.#isStill;
+  get isPrimaryIdle(): boolean {
+    return this.#isPrimaryIdle;
   }
 
   /** Completes a probe without querying the primary, if the primary is provably idle. Returns false if that is not possible. */
-  prove(): boolean {
+  tryResolveLocally(): boolean {
     // Probes must complete in ID order, so none may be in flight.
-    const position = this.#asking === null ? this.#still.position() : null;
-    this.#isStill = position !== null;
+    const position = this.#inFlight === null ? this.#idleDetector.position() : null;
+    this.#isPrimaryIdle = position !== null;
     if (position === null) return false;
     this.#host.floors.proven += 1;
-    this.#host.onFloor(probeSent(this.#host.probes), position);
+    this.#host.onProbeResult(recordProbeSent(this.#host.probes), position);
     return true;
   }
 
   end(): void {
     this.#ended = true;
-    this.#still.end();
+    this.#idleDetector.end();
     this.#monitor.end();
   }
 
   /** Only `floor` probes raise the floor. On an idle primary, the newest WAL records may not have been sent to any replica yet. */
-  async #ask(purpose: ProbePurpose): Promise<boolean> {
-    const number = purpose === 'floor' ? probeSent(this.#host.probes) : null;
-    if (number !== null) this.#host.floors.asked += 1;
+  async #sendProbe(purpose: ProbePurpose): Promise<boolean> {
+    const probeId = purpose === 'floor' ? recordProbeSent(this.#host.probes) : null;
+    if (probeId !== null) this.#host.floors.asked += 1;
     // The position is at least as new as the primary's was when the probe was sent, so the sample gets that time.
-    const askedAtMs = performance.now();
-    const position = await this.#still.ask();
+    const sentAtMs = performance.now();
+    const position = await this.#idleDetector.probe();
     // A late response may come from a former primary, or from before a restart.
     if (this.#ended) return false;
-    this.#host.lag.sample(position.lsn, askedAtMs);
-    if (number !== null) this.#host.onFloor(number, position);
-    if (!this.#identified) {
+    this.#host.lag.sample(position.lsn, sentAtMs);
+    if (probeId !== null) this.#host.onProbeResult(probeId, position);
+    if (!this.#hasFetchedIdentity) {
       const identity = await this.#monitor.systemIdentifier();
       if (identity !== null) this.#host.onIdentity(identity);
-      this.#identified = true;
+      this.#hasFetchedIdentity = true;
     }
     return true;
   }

@@ -1,8 +1,8 @@
 // Polls one replica for its replay position on behalf of `FreshnessTracker`.
 
 import type { Lsn } from '@understudy/core/cluster';
-import { probeSent, type ReplicaState, type RoutableServer, type ServerClock } from '@understudy/core/routing';
-import { Monitor, type Replay } from './monitor.ts';
+import { recordProbeSent, type ReplicaState, type RoutableServer, type ServerClock } from '@understudy/core/routing';
+import { PositionMonitor, type ReplayStatus } from './monitor.ts';
 import type { RouterOptions } from '../options.ts';
 
 /** Polling interval while a read is waiting. It does not apply to a replica that is paused or unresponsive. */
@@ -10,24 +10,24 @@ const FAST_POLL_MS = 1;
 /** Maximum duration of a WAIT FOR LSN on the replica. */
 const WAIT_ON_REPLICA_MS = 50;
 
-export interface PollHost {
+export interface ReplicaPollerHost {
   /** The lowest position that a read is waiting for, or null. */
   readonly wantedLsn: Lsn | null;
   /** Reports a poll result. `timeline` is the timeline that the replica was known to follow when the poll was sent. */
-  onReplay(state: ReplicaState, probe: number, timeline: number, replay: Replay): void;
+  onReplay(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
 }
 
 /** Polls one replica, one query at a time: continuously while reads are waiting, otherwise only when `poll` is called. */
-export class ReplicaPoll {
+export class ReplicaPoller {
   readonly state: ReplicaState;
-  readonly #monitor: Monitor;
-  readonly #host: PollHost;
-  #asking = false;
+  readonly #monitor: PositionMonitor;
+  readonly #host: ReplicaPollerHost;
+  #isPolling = false;
   #ended = false;
 
-  constructor(state: ReplicaState, options: RouterOptions, host: PollHost) {
+  constructor(state: ReplicaState, options: RouterOptions, host: ReplicaPollerHost) {
     this.state = state;
-    this.#monitor = new Monitor(state.server, options);
+    this.#monitor = new PositionMonitor(state.server, options);
     this.#host = host;
   }
 
@@ -39,15 +39,15 @@ export class ReplicaPoll {
     return this.#monitor.clock;
   }
 
-  async ask(): Promise<void> {
-    if (this.#asking || this.#ended) return;
-    this.#asking = true;
-    const replay = await this.#ask().catch(() => null);
-    this.#asking = false;
+  async poll(): Promise<void> {
+    if (this.#isPolling || this.#ended) return;
+    this.#isPolling = true;
+    const replay = await this.#fetchStatus().catch(() => null);
+    this.#isPolling = false;
     if (this.#ended) return;
     // A restarted replica may have replayed less than before, so its last known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
-    else if (!replay.paused && this.#host.wantedLsn !== null) setTimeout(() => this.#askFor(this.#host.wantedLsn), FAST_POLL_MS);
+    else if (!replay.paused && this.#host.wantedLsn !== null) setTimeout(() => this.#pollIfWanted(this.#host.wantedLsn), FAST_POLL_MS);
   }
 
   end(): void {
@@ -55,18 +55,18 @@ export class ReplicaPoll {
     this.#monitor.end();
   }
 
-  #askFor(wanted: Lsn | null): void {
-    if (wanted !== null) void this.ask();
+  #pollIfWanted(wanted: Lsn | null): void {
+    if (wanted !== null) void this.poll();
   }
 
-  async #ask(): Promise<Replay | null> {
+  async #fetchStatus(): Promise<ReplayStatus | null> {
     const { wantedLsn } = this.#host;
     if (wantedLsn !== null) await this.#monitor.waitForReplay(wantedLsn, WAIT_ON_REPLICA_MS);
-    const probe = probeSent(this.state.probes);
+    const probeId = recordProbeSent(this.state.probes);
     // A replica only moves to newer timelines, so the timeline known before the query is never too new for the result.
     const { timeline } = this.state.server;
-    const replay = await this.#monitor.replay();
-    if (replay !== null && !this.#ended) this.#host.onReplay(this.state, probe, timeline, replay);
+    const replay = await this.#monitor.fetchReplayStatus();
+    if (replay !== null && !this.#ended) this.#host.onReplay(this.state, probeId, timeline, replay);
     return replay;
   }
 }

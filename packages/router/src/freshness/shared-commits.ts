@@ -1,14 +1,14 @@
 // Lets the worker threads of one proxy notice each other's commits.
 
 /** The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments it before it acknowledges a commit. Another worker that later starts a `strong` read sees the change and probes the primary for a newer floor. */
-export class SharedCommits {
+export class SharedCommitCounter {
   readonly #count: BigInt64Array;
-  #seen: bigint;
+  #lastSeen: bigint;
 
   /** The default argument is for a proxy with a single worker. */
-  constructor(memory: SharedArrayBuffer = SharedCommits.memory()) {
+  constructor(memory: SharedArrayBuffer = SharedCommitCounter.memory()) {
     this.#count = new BigInt64Array(memory);
-    this.#seen = Atomics.load(this.#count, 0);
+    this.#lastSeen = Atomics.load(this.#count, 0);
   }
 
   /** Allocates the shared memory. Call it once and pass the result to every worker. */
@@ -17,17 +17,17 @@ export class SharedCommits {
   }
 
   /** Must be called before this worker acknowledges a commit. */
-  note(): void {
+  increment(): void {
     const before = Atomics.add(this.#count, 0, 1n);
     // If other workers have incremented the counter in between, leave that for `checkForPeerCommits` to detect.
-    if (before === this.#seen) this.#seen = before + 1n;
+    if (before === this.#lastSeen) this.#lastSeen = before + 1n;
   }
 
   /** True if another worker has committed since the last call. */
-  takeNews(): boolean {
+  checkForPeerCommits(): boolean {
     const now = Atomics.load(this.#count, 0);
-    if (now === this.#seen) return false;
-    this.#seen = now;
+    if (now === this.#lastSeen) return false;
+    this.#lastSeen = now;
     return true;
   }
 }

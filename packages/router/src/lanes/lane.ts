@@ -4,33 +4,33 @@
 
 import { performance } from 'node:perf_hooks';
 import { Backend, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
-import type { ClientUnit } from '../units/client-unit.ts';
+import type { ClientRequest } from '../units/client-unit.ts';
 import { Deque } from '../servers/deque.ts';
-import type { Answer } from '../servers/expectations.ts';
-import { parsesAnew, RESULT_CHANGED } from '../units/prepare.ts';
-import { isOfReplica } from '../units/refusals.ts';
-import { renameInError } from '../servers/prepared.ts';
-import { type SendContext, sendUnit } from '../units/send-unit.ts';
-import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
+import type { ResponseProgress } from '../servers/expectations.ts';
+import { markForReparse, RESULT_CHANGED_ERROR } from '../units/prepare.ts';
+import { isReplicaSpecificError } from '../units/refusals.ts';
+import { restoreNamesInError } from '../servers/prepared.ts';
+import { type SendContext, sendRequest } from '../units/send-unit.ts';
+import type { BackendConnection, BackendConnectionOwner } from '../servers/server-connection.ts';
 
 /** Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link LaneRead.listener} was set to null. */
-export interface LaneRider {
+export interface LaneReadListener {
   /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
-  onLaneAnswer(read: LaneRead, from: ServerConnection, serviceMs: number): void;
+  onLaneResponse(read: LaneRead, from: BackendConnection, serviceMs: number): void;
   /** The server rejected the read with an error that another server may not return. */
-  onLaneRefusal(read: LaneRead, from: ServerConnection, cause: ErrorFields): void;
+  onLaneRefusal(read: LaneRead, from: BackendConnection, cause: ErrorFields): void;
   /** The read was removed from the lane and must be retried on a dedicated connection. */
-  onLaneLeft(read: LaneRead, from: ServerConnection, why: LeavingLane): void;
+  onLaneEviction(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void;
 }
 
 /** Why a read was removed from its lane. `shed`: it was queued behind a slow read. `anew`: a backend must parse its text again. */
-export type LeavingLane = 'lost' | 'shed' | 'too-large' | 'anew';
+export type LaneEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
 
 /** One read on a lane. The response is buffered here until it is complete, so that the read can be retried elsewhere without the client noticing. */
 export interface LaneRead {
-  readonly unit: ClientUnit;
+  readonly request: ClientRequest;
   /** Null once the client has received another response or has disconnected. The rest of the response is then discarded. */
-  rider: LaneRider | null;
+  listener: LaneReadListener | null;
   readonly sentAtMs: number;
   /** The buffered response. Adjacent ranges of one chunk are merged into one part. */
   readonly parts: Buffer[];
@@ -42,38 +42,38 @@ export interface LaneRead {
 }
 
 /** A larger response is not buffered. The read is retried on a dedicated connection, where the client's backpressure applies. */
-const MAX_ANSWER_BYTES = 256 * 1024;
+const MAX_RESPONSE_BYTES = 256 * 1024;
 /** Bounds of the depth limit, which is the number of reads a lane may have in flight. */
-const DEPTH_MIN = 4;
-const DEPTH_MAX = 256;
+const MIN_DEPTH = 4;
+const MAX_DEPTH = 256;
 /** A read should complete within this time. The depth limit is derived from the backend's service time per read, not from queueing time: when reads queue because the machine is saturated, a connection for each would only lower throughput. */
-const GOOD_SOJOURN_MS = 50;
+const TARGET_LATENCY_MS = 50;
 /** Service time assumed before the lane has measured any read. */
-const FIRST_SERVICE_MS = 1;
+const INITIAL_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
 const SERVICE_WEIGHT = 1 / 16;
 /** Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. More reads are better spread over several backends. */
-const PACKET_MS = 4;
+const BATCH_MS = 4;
 /** When the first read has blocked the lane for this long, the reads behind it are retried elsewhere. */
 const STALL_MS = 100;
 
 /** A backend connection shared by the autocommit reads of many clients. Any response that does not match the order of the reads exactly destroys the connection, because the next row could belong to another client. */
-export class Lane implements ServerConnectionOwner {
-  readonly connection: ServerConnection;
-  readonly #sending: SendContext;
+export class Lane implements BackendConnectionOwner {
+  readonly connection: BackendConnection;
+  readonly #sendContext: SendContext;
   readonly #reads = new Deque<LaneRead>();
   readonly #onEmpty: (lane: Lane) => void;
   readonly #onClosed: (lane: Lane) => void;
   /** When the first read reached the head of the queue. */
   #headSinceMs = 0;
-  #serviceMs = FIRST_SERVICE_MS;
+  #serviceMs = INITIAL_SERVICE_MS;
   /** The lane accepts no new reads, and closes when those in flight have completed. */
   closing = false;
   emptySinceMs: number = performance.now();
 
-  constructor(connection: ServerConnection, sending: SendContext, onEmpty: (lane: Lane) => void, onClosed: (lane: Lane) => void) {
+  constructor(connection: BackendConnection, sendContext: SendContext, onEmpty: (lane: Lane) => void, onClosed: (lane: Lane) => void) {
     this.connection = connection;
-    this.#sending = sending;
+    this.#sendContext = sendContext;
     this.#onEmpty = onEmpty;
     this.#onClosed = onClosed;
     connection.owner = this;
@@ -83,24 +83,24 @@ export class Lane implements ServerConnectionOwner {
     return this.#reads.size;
   }
 
-  hasRoom(nowMs: number): boolean {
-    if (this.closing || this.connection.lost || this.#reads.size >= depthFor(this.#serviceMs)) return false;
+  hasCapacity(nowMs: number): boolean {
+    if (this.closing || this.connection.lost || this.#reads.size >= computeMaxDepth(this.#serviceMs)) return false;
     // A client is waiting for a dedicated connection. Let the lane drain, so that its connection can be handed over.
     if (this.connection.pool?.lanesMustYield) return false;
     return this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS;
   }
 
   /** How many reads can be batched into one wake-up of the backend within {@link BATCH_MS}. */
-  get packetReads(): number {
-    return PACKET_MS / this.#serviceMs;
+  get maxBatchSize(): number {
+    return BATCH_MS / this.#serviceMs;
   }
 
   /** Appends a read to the pipeline. The caller must flush the connection. */
-  send(unit: ClientUnit, rider: LaneRider, nowMs: number): LaneRead {
-    const read: LaneRead = { unit, rider, sentAtMs: nowMs, parts: [], chunk: null, start: 0, end: 0, bytes: 0, refusal: null };
+  send(request: ClientRequest, listener: LaneReadListener, nowMs: number): LaneRead {
+    const read: LaneRead = { request, listener, sentAtMs: nowMs, parts: [], chunk: null, start: 0, end: 0, bytes: 0, refusal: null };
     if (this.#reads.size === 0) this.#headSinceMs = nowMs;
     this.#reads.push(read);
-    sendUnit(unit, this.connection, this.#sending);
+    sendRequest(request, this.connection, this.#sendContext);
     return read;
   }
 
@@ -109,35 +109,35 @@ export class Lane implements ServerConnectionOwner {
     if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS) return;
     let first = true;
     for (const read of this.#reads) {
-      if (!first) leave(read, this.connection, 'shed');
+      if (!first) evict(read, this.connection, 'shed');
       first = false;
     }
   }
 
   /** Closes the connection immediately. Its reads are retried elsewhere. */
-  destroy(why: Error): void {
-    this.connection.destroy(why);
+  destroy(reason: Error): void {
+    this.connection.destroy(reason);
   }
 
-  onAnswer(_from: ServerConnection, answer: Answer, type: number, chunk: Buffer, start: number, end: number): void {
+  onResponse(_from: BackendConnection, answer: ResponseProgress, type: number, chunk: Buffer, start: number, end: number): void {
     const read = this.#reads.peek();
     if (read === undefined) return this.destroy(new ProtocolError('an answer that no read waits for'));
     switch (answer) {
       case 'within':
       case 'completes':
-        return this.#take(read, chunk, start, end);
+        return this.#buffer(read, chunk, start, end);
       case 'fails':
-        return this.#fails(read, chunk, start, end);
+        return this.#onError(read, chunk, start, end);
       case 'ready':
-        return this.#ready(read, type, chunk, start, end);
+        return this.#onReady(read, type, chunk, start, end);
     }
   }
 
-  #take(read: LaneRead, chunk: Buffer, start: number, end: number): void {
-    if (read.rider === null) return;
+  #buffer(read: LaneRead, chunk: Buffer, start: number, end: number): void {
+    if (read.listener === null) return;
     read.bytes += end - start;
-    if (read.bytes > MAX_ANSWER_BYTES) {
-      leave(read, this.connection, 'too-large');
+    if (read.bytes > MAX_RESPONSE_BYTES) {
+      evict(read, this.connection, 'too-large');
       this.destroy(new Error('an answer was too large for a lane'));
       return;
     }
@@ -151,43 +151,43 @@ export class Lane implements ServerConnectionOwner {
     read.end = end;
   }
 
-  #fails(read: LaneRead, chunk: Buffer, start: number, end: number): void {
+  #onError(read: LaneRead, chunk: Buffer, start: number, end: number): void {
     const fields = readErrorFields(chunk, start, end);
     // The server is closing the connection. `onLost` handles the consequences.
     if (fields.severity === 'FATAL' || fields.severity === 'PANIC') return;
-    if (parsesAnew(read.unit)) return leave(read, this.connection, 'anew');
-    if (isOfReplica(fields)) {
+    if (markForReparse(read.request)) return evict(read, this.connection, 'anew');
+    if (isReplicaSpecificError(fields)) {
       read.refusal = fields;
       return;
     }
-    const renamed = renameInError(fields, read.unit.messages);
-    if (renamed === null) this.#take(read, chunk, start, end);
-    else this.#take(read, renamed, 0, renamed.length);
+    const renamed = restoreNamesInError(fields, read.request.messages);
+    if (renamed === null) this.#buffer(read, chunk, start, end);
+    else this.#buffer(read, renamed, 0, renamed.length);
   }
 
-  #ready(read: LaneRead, type: number, chunk: Buffer, start: number, end: number): void {
+  #onReady(read: LaneRead, type: number, chunk: Buffer, start: number, end: number): void {
     if (type !== Backend.readyForQuery || this.connection.status !== 'I') {
       return this.destroy(new ProtocolError('a read left a transaction open'));
     }
     const now = performance.now();
     const serviceMs = now - this.#headSinceMs;
-    this.#take(read, chunk, start, end);
+    this.#buffer(read, chunk, start, end);
     closeRange(read);
     this.#reads.shift();
     this.#headSinceMs = now;
     this.#serviceMs += (serviceMs - this.#serviceMs) * SERVICE_WEIGHT;
     if (this.#reads.size === 0) this.emptySinceMs = now;
-    const { rider } = read;
-    read.rider = null;
-    const refusal = read.unit.isOutdated ? RESULT_CHANGED : read.refusal;
-    if (rider !== null && refusal !== null) rider.onLaneRefusal(read, this.connection, refusal);
-    else if (rider !== null) rider.onLaneAnswer(read, this.connection, serviceMs);
+    const { listener } = read;
+    read.listener = null;
+    const refusal = read.request.resultTypeChanged ? RESULT_CHANGED_ERROR : read.refusal;
+    if (listener !== null && refusal !== null) listener.onLaneRefusal(read, this.connection, refusal);
+    else if (listener !== null) listener.onLaneResponse(read, this.connection, serviceMs);
     if (this.#reads.size === 0) this.#onEmpty(this);
   }
 
-  onAside(_from: ServerConnection, type: number, chunk: Buffer, start: number, end: number): void {
+  onAsyncMessage(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const read = this.#reads.peek();
-    if (type === Backend.noticeResponse && read !== undefined) this.#take(read, chunk, start, end);
+    if (type === Backend.noticeResponse && read !== undefined) this.#buffer(read, chunk, start, end);
   }
 
   onChunkEnd(): void {}
@@ -197,13 +197,13 @@ export class Lane implements ServerConnectionOwner {
   onLost(): void {
     this.closing = true;
     this.#onClosed(this);
-    for (const read of this.#reads.clear()) leave(read, this.connection, 'lost');
+    for (const read of this.#reads.clear()) evict(read, this.connection, 'lost');
   }
 }
 
 /** Returns how many reads with this service time complete within the target latency. */
-function depthFor(serviceMs: number): number {
-  return Math.min(DEPTH_MAX, Math.max(DEPTH_MIN, GOOD_SOJOURN_MS / serviceMs));
+function computeMaxDepth(serviceMs: number): number {
+  return Math.min(MAX_DEPTH, Math.max(MIN_DEPTH, TARGET_LATENCY_MS / serviceMs));
 }
 
 function closeRange(read: LaneRead): void {
@@ -213,8 +213,8 @@ function closeRange(read: LaneRead): void {
   read.chunk = null;
 }
 
-function leave(read: LaneRead, from: ServerConnection, why: LeavingLane): void {
-  const { rider } = read;
-  read.rider = null;
-  rider?.onLaneLeft(read, from, why);
+function evict(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void {
+  const { listener } = read;
+  read.listener = null;
+  listener?.onLaneEviction(read, from, reason);
 }

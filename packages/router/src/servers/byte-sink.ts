@@ -1,9 +1,9 @@
 // Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend sockets.
 
-import { writeNow } from './write-now.ts';
+import { tryWriteSync } from './write-now.ts';
 
 /** The writable side of a socket, or of its in-process substitute. */
-export interface Outlet {
+export interface WritableSocket {
   readonly writable: boolean;
   readonly writableNeedDrain: boolean;
   /** Returns false to signal backpressure. */
@@ -13,23 +13,23 @@ export interface Outlet {
 }
 
 /** Up to this size, copying into one buffer is cheaper than a vectored write. */
-const COPY_BYTES = 16 * 1024;
+const MAX_COPY_BYTES = 16 * 1024;
 /** Up to this size, copying byte by byte is faster than creating a view. */
-const BYTEWISE = 96;
+const MAX_BYTEWISE_COPY = 96;
 
 /** Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, so forwarded rows are not copied. */
-export class ByteSink {
-  readonly #socket: Outlet;
+export class WriteBuffer {
+  readonly #socket: WritableSocket;
   #first: Range | null = null;
   #last: Range | null = null;
   #bytes = 0;
 
-  constructor(socket: Outlet) {
+  constructor(socket: WritableSocket) {
     this.#socket = socket;
   }
 
   /** Appends a range of a chunk, typically one received from another socket. */
-  range(chunk: Buffer, start: number, end: number): void {
+  addRange(chunk: Buffer, start: number, end: number): void {
     const last = this.#last;
     this.#bytes += end - start;
     if (last !== null && chunk === last.chunk && start === last.end) {
@@ -42,7 +42,7 @@ export class ByteSink {
   }
 
   add(part: Buffer): void {
-    this.range(part, 0, part.length);
+    this.addRange(part, 0, part.length);
   }
 
   /** Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause until it drains. */
@@ -55,16 +55,16 @@ export class ByteSink {
     this.#bytes = 0;
     if (!this.#socket.writable) return true;
     if (first.next === null) return this.#write(first.chunk, first.start, first.end);
-    if (bytes <= COPY_BYTES) return this.#write(joined(first, bytes), 0, bytes);
+    if (bytes <= MAX_COPY_BYTES) return this.#write(concatRanges(first, bytes), 0, bytes);
     this.#socket.cork();
-    let open = true;
-    for (let range: Range | null = first; range !== null; range = range.next) open = this.#socket.write(viewOf(range));
+    let canWriteMore = true;
+    for (let range: Range | null = first; range !== null; range = range.next) canWriteMore = this.#socket.write(toSubarray(range));
     this.#socket.uncork();
-    return open;
+    return canWriteMore;
   }
 
   #write(chunk: Buffer, start: number, end: number): boolean {
-    const rest = start + writeNow(this.#socket, chunk, start, end);
+    const rest = start + tryWriteSync(this.#socket, chunk, start, end);
     return rest === end || this.#socket.write(chunk.subarray(rest, end));
   }
 }
@@ -76,15 +76,15 @@ interface Range {
   next: Range | null;
 }
 
-const viewOf = ({ chunk, start, end }: Range): Buffer => (start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end));
+const toSubarray = ({ chunk, start, end }: Range): Buffer => (start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end));
 
-function joined(first: Range, bytes: number): Buffer {
-  const whole = Buffer.allocUnsafe(bytes);
+function concatRanges(first: Range, bytes: number): Buffer {
+  const result = Buffer.allocUnsafe(bytes);
   let at = 0;
   for (let range: Range | null = first; range !== null; range = range.next) {
     const { chunk, start, end } = range;
-    if (end - start > BYTEWISE) at += chunk.copy(whole, at, start, end);
-    else for (let i = start; i < end; i++) whole[at++] = chunk[i] as number;
+    if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(result, at, start, end);
+    else for (let i = start; i < end; i++) result[at++] = chunk[i] as number;
   }
-  return whole;
+  return result;
 }

@@ -2,19 +2,19 @@
 
 import type { Socket } from 'node:net';
 import { type BackendKey, cancelRequest } from '@understudy/wire';
-import { dial, type ServerAddress } from './dial.ts';
-import { secureServer, type ServerTls } from './server-tls.ts';
+import { dialServer, type ServerAddress } from './dial.ts';
+import { startBackendTls, type ServerTls } from './server-tls.ts';
 
 /** Asks a server to cancel the statement of the backend with this key. Resolves when the server closes the cancel connection, which means that it has processed the request, or when that connection fails. On timeout, `onTimeout` is called first, because the server may still act on the request later. */
-export function askToCancel(
+export function sendCancelRequest(
   server: { readonly address: ServerAddress; readonly tls: ServerTls | null; readonly key: BackendKey },
   timeoutMs: number,
-  onLate: () => void,
+  onTimeout: () => void,
 ): Promise<void> {
   return new Promise(resolve => {
-    const raw = dial(server.address);
+    const raw = dialServer(server.address);
     raw.setTimeout(timeoutMs, () => {
-      onLate();
+      onTimeout();
       raw.destroy();
     });
     raw.on('error', () => raw.destroy());
@@ -26,6 +26,6 @@ export function askToCancel(
       socket.resume();
     };
     if (server.tls === null) raw.on('connect', () => send(raw));
-    else secureServer(raw, server.tls).then(send, () => raw.destroy());
+    else startBackendTls(raw, server.tls).then(send, () => raw.destroy());
   });
 }

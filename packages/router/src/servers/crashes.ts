@@ -6,32 +6,32 @@ import { performance } from 'node:perf_hooks';
 import type { Address } from '@understudy/core/routing';
 
 /** Time of the last crash notice, by server address. */
-const told = new Map<string, number>();
+const crashNoticeTimes = new Map<string, number>();
 /** Times at which connections closed without an error message, by server address. Several at once mean that the whole server is down. */
-const silent = new Map<string, number[]>();
+const silentCloseTimes = new Map<string, number[]>();
 
 const MAX_ADDRESSES = 1_000;
 /** The other sessions receive their crash notice within this time. */
-const WITHIN_MS = 250;
-const LOOK_MS = 10;
+const CRASH_WINDOW_MS = 250;
+const POLL_INTERVAL_MS = 10;
 
-const keyOf = ({ host, port }: Address): string => `${host}:${port}`;
+const addressKey = ({ host, port }: Address): string => `${host}:${port}`;
 
-function note<T>(map: Map<string, T>, key: string, value: T): void {
+function setBounded<T>(map: Map<string, T>, key: string, value: T): void {
   if (map.size >= MAX_ADDRESSES) map.delete(map.keys().next().value as string);
   map.set(key, value);
 }
 
 /** Records that a session was notified of another backend's crash. */
-export function noteCrash(server: Address): void {
-  note(told, keyOf(server), performance.now());
+export function recordCrashNotice(server: Address): void {
+  setBounded(crashNoticeTimes, addressKey(server), performance.now());
 }
 
 /** Records that a connection closed without an error message. */
-export function noteSilence(server: Address): void {
+export function recordSilentClose(server: Address): void {
   const now = performance.now();
-  const before = silent.get(keyOf(server)) ?? [];
-  note(silent, keyOf(server), [...before.filter(atMs => now - atMs < WITHIN_MS), now]);
+  const before = silentCloseTimes.get(addressKey(server)) ?? [];
+  setBounded(silentCloseTimes, addressKey(server), [...before.filter(atMs => now - atMs < CRASH_WINDOW_MS), now]);
 }
 
 /**
@@ -39,13 +39,13 @@ export function noteSilence(server: Address): void {
  *
  * @param isReplaced Returns true if another primary is open. A failover takes longer than the delivery of crash notices, so none can still arrive.
  */
-export async function hasCrashed(server: Address, atMs: number, isReplaced: () => boolean): Promise<boolean> {
-  const key = keyOf(server);
-  for (let looks = 0; ; looks++) {
-    if ((told.get(key) ?? 0) > atMs - WITHIN_MS) return true;
-    const gone = (silent.get(key) ?? []).filter(other => Math.abs(other - atMs) < WITHIN_MS).length;
+export async function didBackendCrash(server: Address, atMs: number, isReplaced: () => boolean): Promise<boolean> {
+  const key = addressKey(server);
+  for (let polls = 0; ; polls++) {
+    if ((crashNoticeTimes.get(key) ?? 0) > atMs - CRASH_WINDOW_MS) return true;
+    const silentCloses = (silentCloseTimes.get(key) ?? []).filter(other => Math.abs(other - atMs) < CRASH_WINDOW_MS).length;
     // Ignore `isReplaced` on the first polls: a stalled router may not have read the notices on its other connections yet.
-    if (gone > 1 || (looks > 1 && isReplaced()) || performance.now() - atMs > WITHIN_MS) return false;
-    await new Promise(resolve => setTimeout(resolve, LOOK_MS));
+    if (silentCloses > 1 || (polls > 1 && isReplaced()) || performance.now() - atMs > CRASH_WINDOW_MS) return false;
+    await new Promise(resolve => setTimeout(resolve, POLL_INTERVAL_MS));
   }
 }

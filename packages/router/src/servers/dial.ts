@@ -10,7 +10,7 @@ export interface ServerAddress {
 }
 
 /** Starts connecting to the server, through its Unix socket if it has one and over TCP otherwise. */
-export function dial({ host, port, socket }: ServerAddress): Socket {
+export function dialServer({ host, port, socket }: ServerAddress): Socket {
   // As in libpq, a host that is a path names the socket directory.
   const path = socket ?? (host.startsWith('/') ? `${host}/.s.PGSQL.${port}` : undefined);
   return path === undefined ? connect({ host, port, noDelay: true, keepAlive: true }) : connect({ path });

@@ -3,55 +3,55 @@
 import type { Socket } from 'node:net';
 
 /** The path between the router and a backend. On a `relayed` path (a proxy or NAT in between), the connection can end while the backend is still running and has sent more output. */
-export type Way = 'same-machine' | 'direct' | 'relayed';
+export type NetworkPath = 'same-machine' | 'direct' | 'relayed';
 
 /** Records which side closed a connection, whether the server gave a reason, and whether all of its output was read. Together these show what the backend cannot have done. */
-export class Ending {
+export class CloseReason {
   /** The network path to the backend, or null if it has not been determined yet. */
-  way: Way | null;
+  networkPath: NetworkPath | null;
   /** The error that ended the connection, or null while it is open. */
-  why: Error | null = null;
+  error: Error | null = null;
   /** The FATAL ErrorResponse with which the server ended the session, if any. */
-  farewell: Buffer | null = null;
+  fatalError: Buffer | null = null;
   /** True if the server reported that another backend has crashed. */
-  isTold = false;
+  receivedCrashNotice = false;
   /** True if the router destroyed the connection. */
-  isGivenUp = false;
+  closedByRouter = false;
   /** `ended`: everything that the peer sent was read. `reset`: everything that had arrived before the peer reset the connection was read. */
-  #read: 'ended' | 'reset' | null = null;
+  #readState: 'ended' | 'reset' | null = null;
 
-  constructor(way: Way | null) {
-    this.way = way;
+  constructor(networkPath: NetworkPath | null) {
+    this.networkPath = networkPath;
   }
 
   /** True if the server closed the connection without sending a reason. */
-  get isSilent(): boolean {
-    return this.why !== null && this.farewell === null && !this.isTold && !this.isGivenUp;
+  get closedSilently(): boolean {
+    return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
   }
 
   /** True if the backend has exited and all its output was read. A backend sends the transaction ID before it commits, so a missing ID then means that there was no commit. */
-  get hasSaidAll(): boolean {
-    if (this.why === null || this.isGivenUp) return false;
+  get receivedAllOutput(): boolean {
+    if (this.error === null || this.closedByRouter) return false;
     // On the same machine no data is in transit, so everything that was sent has arrived.
-    if (this.way === 'same-machine') return this.#read !== null;
-    return this.way === 'direct' && this.#read === 'ended';
+    if (this.networkPath === 'same-machine') return this.#readState !== null;
+    return this.networkPath === 'direct' && this.#readState === 'ended';
   }
 
   /** Records that the peer closed the connection in an orderly way. */
-  noteEnd(): void {
-    this.#read = 'ended';
+  recordEof(): void {
+    this.#readState = 'ended';
   }
 
-  noteError(error: NodeJS.ErrnoException, socket: Socket): void {
+  recordSocketError(error: NodeJS.ErrnoException, socket: Socket): void {
     // After a failed write, or while the socket is paused, received data may have been discarded unread.
-    if (error.syscall === 'read' && hasReadAll(socket)) this.#read ??= 'reset';
+    if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#readState ??= 'reset';
   }
 
   /** Marks the output as complete, because nothing that the server does from now on can take effect. */
-  notePast(): void {
-    this.#read = 'reset';
+  ignoreFurtherOutput(): void {
+    this.#readState = 'reset';
   }
 }
 
 /** True if no received data is waiting to be read. Data can be waiting while a slow client applies backpressure. */
-export const hasReadAll = (socket: Socket): boolean => !socket.isPaused() && socket.readableLength === 0;
+export const isReadBufferDrained = (socket: Socket): boolean => !socket.isPaused() && socket.readableLength === 0;

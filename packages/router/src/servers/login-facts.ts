@@ -1,7 +1,7 @@
 // Queries the server-side properties that determine which session a login produces. Clients share a pool only if these match.
 
 /** The server-side properties of a login, as opposed to the parameters that the client sends. */
-export interface LoginFacts {
+export interface LoginProfile {
   /** Stays the same as long as a login produces an equivalent session: the same role and database OIDs, ALTER ROLE … SET and ALTER DATABASE … SET entries, preloaded libraries and right to connect. A connection opened before a change must not serve a client that logged in after it. */
   readonly signature: string;
   /** OID of the role. A role that was dropped and recreated has a different one. */
@@ -13,30 +13,30 @@ export interface LoginFacts {
   /** True if ALTER ROLE … SET or ALTER DATABASE … SET specifies a DateStyle. */
   readonly hasDateStyle: boolean;
   /** The time at which the server last loaded its configuration, as text. A reload may change the reported parameters. */
-  readonly configurationLoaded: string;
+  readonly configLoadTime: string;
   /** Number of connection slots that the server reserves for roles like this one. */
-  readonly reservedPlaces: number;
+  readonly reservedSlots: number;
   /** The `understudy.…` settings from ALTER ROLE … SET and ALTER DATABASE … SET, as `name=value` without the prefix. Later entries take precedence. */
-  readonly wishes: readonly string[];
+  readonly routerSettings: readonly string[];
 }
 
 /** Used if the role or database does not exist, or if no server was queried. The server reports any error at login. */
-export const UNKNOWN_LOGIN: LoginFacts = {
+export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   signature: '',
   role: '',
   database: '',
   hasLoginTrigger: false,
   hasDateStyle: false,
-  configurationLoaded: '',
-  reservedPlaces: 0,
-  wishes: [],
+  configLoadTime: '',
+  reservedSlots: 0,
+  routerSettings: [],
 };
 
 /** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
 const COLUMNS = 8;
 
 /** The select list that {@link parseLoginProfile} parses. `r` must be a pg_roles row and `d` a pg_database row, possibly null. Any role may run it. Changes that also affect running sessions (role membership, role attributes, the configuration file) need no new connection and are omitted. */
-export const LOGIN_FACTS = `
+export const LOGIN_PROFILE_COLUMNS = `
   pg_catalog.hashtextextended(pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), pg_catalog.current_setting('local_preload_libraries'),
     CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'USAGE') THEN pg_catalog.current_setting('session_preload_libraries') END,
@@ -60,17 +60,17 @@ export const LOGIN_FACTS = `
       AND pg_catalog.starts_with(c, 'understudy.'))`;
 
 /** Parses the last columns of a row. Returns {@link UNKNOWN_LOGIN_PROFILE} if there is no row. */
-export function readLoginFacts(row: readonly (string | null)[] | undefined): LoginFacts {
-  if (row === undefined || row.length < COLUMNS) return UNKNOWN_LOGIN;
-  const [signature, role, database, trigger, dateStyle, loaded, reserved, wishes] = row.slice(-COLUMNS);
+export function parseLoginProfile(row: readonly (string | null)[] | undefined): LoginProfile {
+  if (row === undefined || row.length < COLUMNS) return UNKNOWN_LOGIN_PROFILE;
+  const [signature, role, database, trigger, dateStyle, loaded, reserved, routerSettings] = row.slice(-COLUMNS);
   return {
     signature: signature ?? '',
     role: role ?? '',
     database: database ?? '',
     hasLoginTrigger: trigger === 't',
     hasDateStyle: dateStyle === 't',
-    configurationLoaded: loaded ?? '',
-    reservedPlaces: Number(reserved ?? 0),
-    wishes: wishes == null ? [] : (JSON.parse(wishes) as string[]),
+    configLoadTime: loaded ?? '',
+    reservedSlots: Number(reserved ?? 0),
+    routerSettings: routerSettings == null ? [] : (JSON.parse(routerSettings) as string[]),
   };
 }

@@ -1,7 +1,7 @@
 import type { Socket } from 'node:net';
 
 /** Reads the next chunk and pauses the socket again. Resolves to null if the socket ends first. */
-export function nextChunk(socket: Socket): Promise<Buffer | null> {
+export function readNextChunk(socket: Socket): Promise<Buffer | null> {
   return new Promise(resolve => {
     if (socket.destroyed || socket.readableEnded) return resolve(null);
     const settle = (chunk: Buffer | null): void => {

@@ -6,16 +6,16 @@ import type { ServerAddress } from './dial.ts';
 import type { ServerTls } from './server-tls.ts';
 
 /** A socket on which a login has completed, with the parameters and cancel key that the server sent. */
-export interface LoggedIn {
+export interface AuthenticatedSocket {
   readonly socket: Socket;
   readonly parameters: ReadonlyMap<string, string>;
   readonly key: BackendKey | null;
 }
 
 /** A custom way to connect and log in. Rejects with LoginRefused or a network error. Data that the server sends after its first ReadyForQuery must stay unread until the caller has received the result. */
-export type Connector = (request: Pick<OpenRequest, 'address' | 'parameters' | 'timeoutMs' | 'signal'>) => Promise<LoggedIn>;
+export type BackendConnector = (request: Pick<BackendConnectOptions, 'address' | 'parameters' | 'timeoutMs' | 'signal'>) => Promise<AuthenticatedSocket>;
 
-export interface OpenRequest {
+export interface BackendConnectOptions {
   readonly address: ServerAddress;
   readonly member: string;
   readonly role: 'primary' | 'replica';
@@ -26,7 +26,7 @@ export interface OpenRequest {
   /** Null for an unencrypted connection. */
   readonly tls: ServerTls | null;
   /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */
-  readonly connect?: Connector | null;
+  readonly connect?: BackendConnector | null;
   readonly timeoutMs: number;
   /** Aborts the attempt, so that a hung server cannot block work that could run elsewhere. */
   readonly signal?: AbortSignal;

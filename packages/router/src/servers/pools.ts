@@ -1,12 +1,12 @@
 // Creates and owns the connection pools of all servers, and keeps them in step with the topology.
 
 import { performance } from 'node:perf_hooks';
-import type { PoolUse, RoutableServer, Topology } from '@understudy/core/routing';
+import type { PoolUsage, RoutableServer, Topology } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { PoolUser } from './pool-users.ts';
 import type { ReplayCheck, ServerRole } from './open-pooled.ts';
-import { Pool, type ServerBudget } from './pool.ts';
-import type { ServerConnection } from './server-connection.ts';
+import { BackendPool, type ServerBudget } from './pool.ts';
+import type { BackendConnection } from './server-connection.ts';
 
 /** One row of `SHOW understudy.pools`. */
 export interface PoolReport {
@@ -24,45 +24,45 @@ const WARM_CONNECTIONS = 2;
 const WARM_POOLS = 16;
 
 /** The pools of all servers, keyed by server, role, term and pool user. */
-export class Pools {
+export class PoolManager {
   readonly #options: RouterOptions;
-  readonly #pools = new Map<string, Pool>();
+  readonly #pools = new Map<string, BackendPool>();
   readonly #budgets = new Map<string, ServerBudget>();
   readonly #hasReplayed: ReplayCheck;
   /** Users that had a pool on the previous primary. Their connections to the next primary are opened before it starts taking writes. */
-  readonly #heirs = new Map<string, PoolUser>();
+  readonly #usersToWarm = new Map<string, PoolUser>();
   #reaper: NodeJS.Timeout;
 
   constructor(options: RouterOptions, hasReplayed: ReplayCheck) {
     this.#options = options;
     this.#hasReplayed = hasReplayed;
-    this.#reaper = this.#reapOften();
+    this.#reaper = this.#startReaper();
   }
 
-  #reapOften(): NodeJS.Timeout {
+  #startReaper(): NodeJS.Timeout {
     return setInterval(() => this.#reap(), Math.max(100, this.#options.serverIdleMs / 4)).unref();
   }
 
   /** Applies changed options. */
   onOptions(): void {
     clearInterval(this.#reaper);
-    this.#reaper = this.#reapOften();
+    this.#reaper = this.#startReaper();
     for (const pool of this.#pools.values()) pool.onOptions();
   }
 
-  of(server: RoutableServer, role: ServerRole, term: number, user: PoolUser): Pool {
+  getPool(server: RoutableServer, role: ServerRole, term: number, user: PoolUser): BackendPool {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
       // A new pool often means that a user's login has changed, which makes idle connections of its old pool useless.
       for (const other of this.#pools.values()) other.trim();
-      pool = new Pool({ server, role, term, user }, this.#options, this.#budget(server), this.#hasReplayed);
+      pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#hasReplayed);
       this.#pools.set(key, pool);
     }
     return pool;
   }
 
-  #budget({ host, port }: RoutableServer): ServerBudget {
+  #getBudget({ host, port }: RoutableServer): ServerBudget {
     const key = `${host} ${port}`;
     let budget = this.#budgets.get(key);
     if (budget === undefined) {
@@ -76,14 +76,14 @@ export class Pools {
   onTopology(topology: Topology): void {
     for (const [key, pool] of this.#pools) {
       const { server, role, term, user } = pool.key;
-      const stays =
+      const isCurrent =
         role === 'primary'
           ? term >= topology.term
           : topology.replicas.some(r => r.id === server.id && r.host === server.host && r.port === server.port);
-      if (stays) continue;
+      if (isCurrent) continue;
       this.#pools.delete(key);
       pool.close();
-      if (role === 'primary' && user.logins === 'shared' && this.#heirs.size < WARM_POOLS) this.#heirs.set(user.signature, user);
+      if (role === 'primary' && user.logins === 'shared' && this.#usersToWarm.size < WARM_POOLS) this.#usersToWarm.set(user.signature, user);
     }
     const { primary, term } = topology;
     const next = primary.kind === 'absent' ? primary.next : primary.server;
@@ -92,17 +92,17 @@ export class Pools {
 
   /** Opening a connection takes longer than a write, so connect to the new primary while it is still being promoted. */
   #warm(server: RoutableServer, term: number): void {
-    for (const user of this.#heirs.values()) this.of(server, 'primary', term, user).warm(WARM_CONNECTIONS);
-    this.#heirs.clear();
+    for (const user of this.#usersToWarm.values()) this.getPool(server, 'primary', term, user).warm(WARM_CONNECTIONS);
+    this.#usersToWarm.clear();
   }
 
   /** Returns all open pooled connections to a server. */
-  connectionsTo(server: RoutableServer): ServerConnection[] {
-    return [...this.#budget(server).pools].flatMap(pool => [...pool.connections]);
+  connectionsTo(server: RoutableServer): BackendConnection[] {
+    return [...this.#getBudget(server).pools].flatMap(pool => [...pool.connections]);
   }
 
   /** Returns a session's connection to its pool. */
-  release(connection: ServerConnection): void {
+  release(connection: BackendConnection): void {
     if (connection.pool === null) connection.destroy(new Error('the connection belongs to no pool'));
     else connection.pool.release(connection);
   }
@@ -113,11 +113,11 @@ export class Pools {
    * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block that, including those that become free a moment later, such as lanes and connections being cleaned after their client left.
    */
   closeIdle(): void {
-    for (const pool of this.#pools.values()) pool.distrust();
+    for (const pool of this.#pools.values()) pool.invalidateConnections();
   }
 
   /** Connection counts of each pool, without user and database names. */
-  uses(): PoolUse[] {
+  usage(): PoolUsage[] {
     return this.report().map(({ server, role, connections, idle, waiting }) => ({ member: server, role, connections, idle, waiting }));
   }
 

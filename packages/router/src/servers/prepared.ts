@@ -2,15 +2,15 @@
 
 import type { CachedStatement } from '@understudy/core/sql';
 import { type ErrorFields, errorResponse, Frontend, frontend, HEADER_BYTES } from '@understudy/wire';
-import { type KnownText, SERVER_NAME_PREFIX, type ServerStatement } from './statements.ts';
+import { type CachedQueryText, STATEMENT_NAME_PREFIX, type BackendStatement } from './statements.ts';
 
 /** A statement that a client prepared with a Parse message. On backends it has a name chosen by the router, so that one client can use it on several backends and several clients can share it on one. */
 export interface PreparedStatement {
   /** '' for the unnamed statement. */
   readonly clientName: string;
-  readonly text: KnownText;
+  readonly text: CachedQueryText;
   /** The statement as a backend parsed it, which matches the description that the client received. Null if not known yet. */
-  onServers: ServerStatement | null;
+  backendStatement: BackendStatement | null;
   readonly sql: CachedStatement;
   /** The statement that already had this name when this one was parsed. PostgreSQL rejects that with 42P05. */
   readonly conflictsWith: PreparedStatement | null;
@@ -19,16 +19,16 @@ export interface PreparedStatement {
   /** Whether a backend has accepted the Parse. */
   state: 'pending' | 'accepted' | 'refused';
   /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
-  taken: boolean;
+  parsedFromCache: boolean;
 }
 
 /** Escapes a name that the client uses without having prepared it, so that it cannot match one of the router's statement names. */
-export function nameForUnknown(clientName: string): string {
-  return clientName.startsWith(SERVER_NAME_PREFIX) ? `?${clientName}` : clientName;
+export function escapeUnknownStatementName(clientName: string): string {
+  return clientName.startsWith(STATEMENT_NAME_PREFIX) ? `?${clientName}` : clientName;
 }
 
 interface Entry {
-  readonly statement: ServerStatement;
+  readonly statement: BackendStatement;
   /** The message group (up to a Sync) in which the Parse was sent, or READY once the backend has confirmed it. */
   group: number;
   lastUse: number;
@@ -37,60 +37,60 @@ interface Entry {
 const READY = -1;
 
 /** The result of preparing a statement on a backend: it is `there`, it is `absent`, or `another` statement with a different description now has its name. */
-export type Outcome = 'there' | 'absent' | 'another';
+export type PrepareOutcome = 'there' | 'absent' | 'another';
 
 /** Tracks the statements that are prepared on one backend connection, and evicts the least recently used. */
-export class PreparedOnServer {
+export class BackendStatementCache {
   /** State of the internal transaction ID query, or null if its Parse has not been sent. */
-  #idQuestion: { isReady: boolean } | null = null;
+  #xidQuery: { isReady: boolean } | null = null;
   readonly #entries = new Map<number, Entry>();
   /** The backend's unnamed statement and the group in which it was sent, or READY once the backend has confirmed it. */
   #unnamed: { readonly statement: PreparedStatement; group: number } | null = null;
   /** True if settings that affect parsing may differ from the known ones. No statements are shared until the transaction ends. */
-  inDoubt = false;
+  hasUnknownSettings = false;
   /** True if names may resolve differently than in other sessions, because the transaction has changed the schema, the search path or the role. */
-  ownNames = false;
+  hasPrivateNameResolution = false;
   /** True if the next Parse must be sent to the backend even if its result is cached. */
   mustParse = false;
   /** True if the session has temporary objects, which can shadow other objects. */
-  hasTemporary = false;
-  #toClose: ServerStatement[] = [];
+  hasTempObjects = false;
+  #toClose: BackendStatement[] = [];
   #group = 0;
-  #uses = 0;
+  #useCounter = 0;
 
   /** True if a text parsed here gives the same statement as on any connection with the same name resolution. */
-  get readsLikeOthers(): boolean {
-    return !this.inDoubt && !this.ownNames && !this.hasTemporary;
+  get canShareStatements(): boolean {
+    return !this.hasUnknownSettings && !this.hasPrivateNameResolution && !this.hasTempObjects;
   }
 
-  get knowsIdQuestion(): boolean {
-    return this.#idQuestion?.isReady ?? false;
+  get hasXidQuery(): boolean {
+    return this.#xidQuery?.isReady ?? false;
   }
 
   /** Records that the transaction ID query is being prepared. Call the returned function with the outcome, which is ignored if the query was forgotten in between. */
-  addIdQuestion(): (ok: boolean) => void {
-    const question = { isReady: false };
-    this.#idQuestion = question;
+  addXidQuery(): (ok: boolean) => void {
+    const xidQuery = { isReady: false };
+    this.#xidQuery = xidQuery;
     return ok => {
-      question.isReady = ok;
+      xidQuery.isReady = ok;
     };
   }
 
   /** Call this after user code has run, since it may have deallocated any statement. */
-  forgetIdQuestion(): void {
-    this.#idQuestion = null;
+  forgetXidQuery(): void {
+    this.#xidQuery = null;
   }
 
-  transactionIsOver(): void {
-    this.inDoubt = false;
-    this.ownNames = false;
+  onTransactionEnd(): void {
+    this.hasUnknownSettings = false;
+    this.hasPrivateNameResolution = false;
   }
 
   /** True if the next message can use the statement. An unconfirmed Parse counts only within its own group, because an earlier error in that group would skip it. */
-  has(statement: ServerStatement): boolean {
+  has(statement: BackendStatement): boolean {
     const entry = this.#entries.get(statement.id);
     if (entry === undefined || (entry.group !== READY && entry.group !== this.#group)) return false;
-    entry.lastUse = ++this.#uses;
+    entry.lastUse = ++this.#useCounter;
     return true;
   }
 
@@ -115,8 +115,8 @@ export class PreparedOnServer {
   }
 
   /** Records that the statement is being prepared. Call the returned function with the outcome. */
-  add(statement: ServerStatement): (outcome: Outcome) => void {
-    const entry = { statement, group: this.#group, lastUse: ++this.#uses };
+  add(statement: BackendStatement): (outcome: PrepareOutcome) => void {
+    const entry = { statement, group: this.#group, lastUse: ++this.#useCounter };
     this.#entries.set(statement.id, entry);
     return outcome => {
       if (outcome === 'there') entry.group = READY;
@@ -127,24 +127,24 @@ export class PreparedOnServer {
     };
   }
 
-  forget(statement: ServerStatement): void {
+  forget(statement: BackendStatement): void {
     this.#entries.delete(statement.id);
   }
 
   forgetAll(): void {
-    this.#idQuestion = null;
+    this.#xidQuery = null;
     this.#entries.clear();
     this.#toClose = [];
     this.#unnamed = null;
   }
 
   /** Starts a new message group. Call this after sending a Sync, or a message that needs none. */
-  groupEnds(): void {
+  endGroup(): void {
     this.#group += 1;
   }
 
   /** Removes and returns the statements to close now: those whose description turned out different, and the least recently used ones over `limit`. */
-  takeClosable(limit: number): readonly ServerStatement[] {
+  takeClosable(limit: number): readonly BackendStatement[] {
     if (this.#entries.size > limit) this.#retireOldest(this.#entries.size - Math.ceil(limit * 0.9));
     if (this.#toClose.length === 0) return NONE;
     const closable = this.#toClose;
@@ -161,36 +161,36 @@ export class PreparedOnServer {
   }
 }
 
-const NONE: readonly ServerStatement[] = [];
+const NONE: readonly BackendStatement[] = [];
 
 /** A Close message for a statement that does not exist. The backend responds with CloseComplete as usual. */
-export const CLOSE_NOTHING: Buffer = frontend.close({ kind: 'statement', name: `${SERVER_NAME_PREFIX}none` });
+export const NOOP_CLOSE_MESSAGE: Buffer = frontend.close({ kind: 'statement', name: `${STATEMENT_NAME_PREFIX}none` });
 
 /** SQLSTATEs whose message names a prepared statement: it does not exist, it already exists, or Bind has the wrong number of parameters. */
-const NAMING: ReadonlySet<string> = new Set(['26000', '42P05', '08P01']);
+const STATEMENT_NAME_ERROR_CODES: ReadonlySet<string> = new Set(['26000', '42P05', '08P01']);
 
-const NAME_ON_SERVER = new RegExp(`"(?:${SERVER_NAME_PREFIX}\\d+)?"`);
+const BACKEND_NAME_PATTERN = new RegExp(`"(?:${STATEMENT_NAME_PREFIX}\\d+)?"`);
 
 /** The messages of a request, with the statements that they refer to. */
-type Naming = readonly { readonly type: number; readonly statement: PreparedStatement | null }[];
+type StatementMessages = readonly { readonly type: number; readonly statement: PreparedStatement | null }[];
 
 /** Returns the ErrorResponse with the client's statement name in place of the backend's, or null if nothing needs to change. `bound` is the number of Binds that succeeded before the error. */
-export function renameInError(fields: ErrorFields, messages: Naming, bound = 0): Buffer | null {
-  const refused = fields.code === '08P01' ? messages.filter(({ type }) => type === Frontend.bind)[bound]?.statement : null;
+export function restoreNamesInError(fields: ErrorFields, messages: StatementMessages, bound = 0): Buffer | null {
+  const failedStatement = fields.code === '08P01' ? messages.filter(({ type }) => type === Frontend.bind)[bound]?.statement : null;
   // The statement may be unnamed on the backend.
-  if (refused) return errorResponse({ ...fields, message: fields.message.replace(NAME_ON_SERVER, () => `"${refused.clientName}"`) });
-  if (!NAMING.has(fields.code) || !fields.message.includes(SERVER_NAME_PREFIX)) return null;
-  let message = fields.message.replaceAll(`?${SERVER_NAME_PREFIX}`, SERVER_NAME_PREFIX);
-  for (const { statement } of messages.filter(mayBeMeant(fields.code))) {
-    for (const one of [statement, statement?.conflictsWith ?? null, statement?.deallocates ?? null]) {
-      if (one?.onServers != null) message = message.replaceAll(`"${one.onServers.serverName}"`, `"${one.clientName}"`);
+  if (failedStatement) return errorResponse({ ...fields, message: fields.message.replace(BACKEND_NAME_PATTERN, () => `"${failedStatement.clientName}"`) });
+  if (!STATEMENT_NAME_ERROR_CODES.has(fields.code) || !fields.message.includes(STATEMENT_NAME_PREFIX)) return null;
+  let message = fields.message.replaceAll(`?${STATEMENT_NAME_PREFIX}`, STATEMENT_NAME_PREFIX);
+  for (const { statement } of messages.filter(candidateFilter(fields.code))) {
+    for (const candidate of [statement, statement?.conflictsWith ?? null, statement?.deallocates ?? null]) {
+      if (candidate?.backendStatement != null) message = message.replaceAll(`"${candidate.backendStatement.serverName}"`, `"${candidate.clientName}"`);
     }
   }
   return errorResponse({ ...fields, message });
 }
 
 /** Several client names can map to one backend name, so select the messages that can have caused the error: a conflicting Parse for 42P05, and a Bind for 08P01. */
-function mayBeMeant(code: string): (message: Naming[number]) => boolean {
+function candidateFilter(code: string): (message: StatementMessages[number]) => boolean {
   if (code === '42P05') return ({ statement }) => statement !== null && statement.conflictsWith !== null;
   return ({ type }) => code !== '08P01' || type === Frontend.bind;
 }
@@ -200,7 +200,7 @@ const UNNAMED = '<unnamed>';
 const LOGGED_UNNAMED = /((?:^|\0M|ms  )(?:parse |bind |execute |bind <unnamed> to ))<unnamed>(?=[:\0])/;
 
 /** Returns the notice with the client's statement names in place of the backend's, as they appear in log messages, or null if it contains none. All other bytes stay unchanged, whatever their encoding. */
-export function renameInNotice(
+export function restoreNamesInNotice(
   chunk: Buffer,
   start: number,
   end: number,
@@ -212,9 +212,9 @@ export function renameInNotice(
     if (statement === null) continue;
     const name = Buffer.from(statement.clientName || UNNAMED).toString('latin1');
     // A named client statement may be parsed as the unnamed statement on the backend.
-    text = text.replace(LOGGED_UNNAMED, (_, what: string) => what + name);
-    if (statement.onServers !== null) {
-      text = text.replaceAll(new RegExp(`${statement.onServers.serverName}(?!\\d)`, 'g'), () => name);
+    text = text.replace(LOGGED_UNNAMED, (_, prefix: string) => prefix + name);
+    if (statement.backendStatement !== null) {
+      text = text.replaceAll(new RegExp(`${statement.backendStatement.serverName}(?!\\d)`, 'g'), () => name);
     }
   }
   if (text === before) return null;

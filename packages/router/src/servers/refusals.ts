@@ -14,17 +14,17 @@ export class StatementRefused extends Error {
 }
 
 /** Converts the ErrorResponse of an internal query. Only severity ERROR becomes StatementRefused; a FATAL error means that the connection was lost. */
-export function refusal(fields: ErrorFields): Error {
+export function toQueryError(fields: ErrorFields): Error {
   return fields.severity === 'ERROR' ? new StatementRefused(fields) : new Error(fields.message);
 }
 
 /** Indicates that the server terminated this one session and is still running. `fatalError` is its ErrorResponse message. */
 export class SessionEnded extends Error {
   override readonly name = 'SessionEnded';
-  readonly farewell: Buffer;
+  readonly fatalError: Buffer;
 
-  constructor(farewell: Buffer) {
-    super(readErrorFields(farewell).message);
-    this.farewell = farewell;
+  constructor(fatalError: Buffer) {
+    super(readErrorFields(fatalError).message);
+    this.fatalError = fatalError;
   }
 }

@@ -3,34 +3,34 @@
 import { performance } from 'node:perf_hooks';
 
 /** Reserved slots become available once a privileged client has waited this long. */
-const PATIENCE_MS = 2_000;
-const OPEN_MS = 10_000;
+const UNLOCK_AFTER_MS = 2_000;
+const UNLOCKED_FOR_MS = 10_000;
 
 /** Decides when a pool may use its role's reserved connection slots. They stay unused as long as ordinary connections are released quickly. */
-export class ReservedPlaces {
+export class ReservedSlots {
   /** Called when the pool should check again. */
-  readonly #onDue: () => void;
+  readonly #onUnlock: () => void;
   #timer: NodeJS.Timeout | null = null;
   /** The slots were needed recently, so they are available without a wait until this time. */
-  #openUntilMs = 0;
+  #unlockedUntilMs = 0;
 
-  constructor(onDue: () => void) {
-    this.#onDue = onDue;
+  constructor(onUnlock: () => void) {
+    this.#onUnlock = onUnlock;
   }
 
   /** Returns how many of the `count` reserved slots may be used now, given that the first waiter has waited since `sinceMs`. */
-  openFor(sinceMs: number, count: number): number {
+  availableSlots(sinceMs: number, count: number): number {
     if (count === 0) return 0;
     const now = performance.now();
-    const leftMs = sinceMs + PATIENCE_MS - now;
-    if (leftMs <= 0) this.#openUntilMs = now + OPEN_MS;
-    if (now < this.#openUntilMs) return count;
+    const leftMs = sinceMs + UNLOCK_AFTER_MS - now;
+    if (leftMs <= 0) this.#unlockedUntilMs = now + UNLOCKED_FOR_MS;
+    if (now < this.#unlockedUntilMs) return count;
     if (this.#timer === null) {
-      const askAgain = (): void => {
+      const onTimer = (): void => {
         this.#timer = null;
-        this.#onDue();
+        this.#onUnlock();
       };
-      this.#timer = setTimeout(askAgain, leftMs + 1).unref();
+      this.#timer = setTimeout(onTimer, leftMs + 1).unref();
     }
     return 0;
   }

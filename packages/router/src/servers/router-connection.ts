@@ -2,73 +2,73 @@
 
 import type { ScramCredential } from '@understudy/wire';
 import type { RouterOptions } from '../options.ts';
-import type { Identity } from './pool-users.ts';
+import type { ClientIdentity } from './pool-users.ts';
 import { LoginRefused } from './server-login.ts';
 import type { ServerAddress } from './dial.ts';
-import { ServerConnection } from './server-connection.ts';
+import { BackendConnection } from './server-connection.ts';
 
 /** The role, database and credential to log in with. */
-interface Asker {
+interface LoginTarget {
   readonly user: string;
   readonly database: string;
   readonly credential: ScramCredential;
 }
 
-type AskOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> & Partial<Pick<RouterOptions, 'connect'>>;
+type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> & Partial<Pick<RouterOptions, 'connect'>>;
 
 /** Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to pg_catalog, whatever the role or database specifies. `member` labels the connection for its owner, and `signal` aborts the attempt. Rejects like {@link BackendConnection.open}. */
-export async function openAsRouter(
+export async function connectAsRouter(
   address: ServerAddress,
-  { router, ...options }: Pick<RouterOptions, 'router'> & AskOptions,
-  more: { readonly member?: string; readonly signal?: AbortSignal } = {},
-): Promise<ServerConnection> {
+  { router, ...options }: Pick<RouterOptions, 'router'> & InternalConnectOptions,
+  extra: { readonly member?: string; readonly signal?: AbortSignal } = {},
+): Promise<BackendConnection> {
   const { user, otherDatabases = [] } = router;
-  let refusal: unknown = null;
+  let firstError: unknown = null;
   for (const database of [router.database, ...otherDatabases]) {
     try {
-      return await withAnyPassword(router, credential => open(address, { user, database, credential }, options, more));
+      return await tryEachPassword(router, credential => open(address, { user, database, credential }, options, extra));
     } catch (error) {
-      refusal ??= error;
-      if (!(error instanceof LoginRefused && NOT_THERE.has(error.fields.code))) throw error;
+      firstError ??= error;
+      if (!(error instanceof LoginRefused && DATABASE_UNAVAILABLE_CODES.has(error.fields.code))) throw error;
     }
   }
-  throw refusal;
+  throw firstError;
 }
 
 /** Logs in with the first of the role's passwords that the server accepts. */
-export async function withAnyPassword(
+export async function tryEachPassword(
   { password, otherPasswords = [] }: Pick<RouterOptions['router'], 'password' | 'otherPasswords'>,
-  logIn: (credential: ScramCredential) => Promise<ServerConnection>,
-): Promise<ServerConnection> {
+  logIn: (credential: ScramCredential) => Promise<BackendConnection>,
+): Promise<BackendConnection> {
   try {
     return await logIn({ kind: 'password', password });
   } catch (error) {
     const [next, ...rest] = otherPasswords;
     if (next === undefined || !(error instanceof LoginRefused && error.fields.code === '28P01')) throw error;
-    return await withAnyPassword({ password: next, otherPasswords: rest }, logIn);
+    return await tryEachPassword({ password: next, otherPasswords: rest }, logIn);
   }
 }
 
 /** SQLSTATEs for: the database does not exist, the role may not connect to it, or it accepts no connections. */
-const NOT_THERE: ReadonlySet<string> = new Set(['3D000', '42501', '55000']);
+const DATABASE_UNAVAILABLE_CODES: ReadonlySet<string> = new Set(['3D000', '42501', '55000']);
 
 /** Opens an internal connection as a client's role, for a database that the router's role may not connect to. */
-export function openAsClient(
+export function connectAsClient(
   address: ServerAddress,
-  { user, keys }: Identity,
+  { user, keys }: ClientIdentity,
   database: string,
-  options: AskOptions,
-): Promise<ServerConnection> {
+  options: InternalConnectOptions,
+): Promise<BackendConnection> {
   return open(address, { user, database, credential: { kind: 'keys', keys } }, options, {});
 }
 
 function open(
   address: ServerAddress,
-  { user, database, credential }: Asker,
-  { serverTls, connect = null, connectTimeoutMs }: AskOptions,
+  { user, database, credential }: LoginTarget,
+  { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
   { member = '', signal }: { readonly member?: string; readonly signal?: AbortSignal },
-): Promise<ServerConnection> {
-  return ServerConnection.open({
+): Promise<BackendConnection> {
+  return BackendConnection.open({
     address,
     member,
     role: 'replica',

@@ -2,39 +2,39 @@
 
 import type { Socket } from 'node:net';
 import { Backend, readErrorFields, startupMessage } from '@understudy/wire';
-import { dial, type ServerAddress } from './dial.ts';
-import { nextChunk } from './next-chunk.ts';
-import { secureServer, type ServerTls } from './server-tls.ts';
+import { dialServer, type ServerAddress } from './dial.ts';
+import { readNextChunk } from './next-chunk.ts';
+import { startBackendTls, type ServerTls } from './server-tls.ts';
 
 /** SQLSTATEs with which a server rejects all connections while it is starting, stopping or recovering from a crash. */
-const CLOSED: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
+const NOT_ACCEPTING_CODES: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
 
-const asking = new Map<string, Promise<boolean>>();
+const pendingPings = new Map<string, Promise<boolean>>();
 
 /** Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. A server that is shutting down rejects new sessions before it terminates existing ones. Concurrent calls for one address share a single attempt. */
-export function takesSessions(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
+export function acceptsConnections(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
   const name = `${address.host} ${address.port}`;
-  let answer = asking.get(name);
-  if (answer === undefined) {
-    answer = ask(address, tls, timeoutMs)
+  let result = pendingPings.get(name);
+  if (result === undefined) {
+    result = ping(address, tls, timeoutMs)
       .catch(() => false)
-      .finally(() => asking.delete(name));
-    asking.set(name, answer);
+      .finally(() => pendingPings.delete(name));
+    pendingPings.set(name, result);
   }
-  return answer;
+  return result;
 }
 
-async function ask(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
-  const raw = dial(address);
+async function ping(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
+  const raw = dialServer(address);
   raw.on('error', () => raw.destroy());
   raw.setTimeout(timeoutMs, () => raw.destroy());
   try {
-    const socket: Socket = tls === null ? raw : await secureServer(raw, tls);
+    const socket: Socket = tls === null ? raw : await startBackendTls(raw, tls);
     socket.on('error', () => raw.destroy());
     socket.write(startupMessage(new Map([['user', 'nobody']])));
-    const said = await nextChunk(socket);
-    if (said === null) return false;
-    return said[0] !== Backend.errorResponse || !CLOSED.has(readErrorFields(said).code);
+    const response = await readNextChunk(socket);
+    if (response === null) return false;
+    return response[0] !== Backend.errorResponse || !NOT_ACCEPTING_CODES.has(readErrorFields(response).code);
   } finally {
     raw.destroy();
   }

@@ -31,7 +31,7 @@ export type LoginStep = { readonly kind: 'send'; readonly bytes: Buffer } | { re
 const WAIT: LoginStep = { kind: 'wait' };
 
 /** State machine for one login to a server, with SCRAM-SHA-256 or trust authentication. Pass each message to `handleMessage` until it returns `ready`. Throws LoginRefused or ProtocolError on failure. */
-export class ServerLogin {
+export class BackendLogin {
   readonly parameters: Map<string, string> = new Map();
   key: BackendKey | null = null;
   readonly #scram: ScramClient;
@@ -46,7 +46,7 @@ export class ServerLogin {
     return this.#scram.salt;
   }
 
-  take(type: number, frame: Buffer): LoginStep {
+  handleMessage(type: number, frame: Buffer): LoginStep {
     switch (type) {
       case Backend.authentication:
         return this.#authentication(frame);

@@ -3,7 +3,7 @@
 import type { Socket } from 'node:net';
 import { connect, createSecureContext, type SecureContext, type TLSSocket } from 'node:tls';
 import { SSL_REQUEST } from '@understudy/wire';
-import { nextChunk } from './next-chunk.ts';
+import { readNextChunk } from './next-chunk.ts';
 
 /** The router's TLS material for connections to servers, in PEM: the cluster's CA certificate, and the router's own certificate and key. */
 export interface ServerTls {
@@ -12,23 +12,23 @@ export interface ServerTls {
   readonly key: string;
 }
 
-const GRANTED = 0x53;
+const SSL_ACCEPTED = 0x53;
 /** Cached, because creating a context parses the certificates. */
 const contexts = new WeakMap<ServerTls, SecureContext>();
 
 /** Sends SSLRequest and upgrades the connection to TLS. Rejects if the server does not support TLS, its certificate is not signed by the CA, or the connection is lost. The host name is not checked: the CA is private to the cluster, so any certificate that it signed belongs to a cluster machine. */
-export async function secureServer(raw: Socket, material: ServerTls): Promise<TLSSocket> {
+export async function startBackendTls(raw: Socket, material: ServerTls): Promise<TLSSocket> {
   let failure: Error | null = null;
   raw.on('error', error => {
     failure = error;
   });
   raw.write(SSL_REQUEST);
-  const answer = await nextChunk(raw);
-  if (answer === null) throw failure ?? new Error('the server closed the connection');
+  const response = await readNextChunk(raw);
+  if (response === null) throw failure ?? new Error('the server closed the connection');
   // Bytes after the response were sent unencrypted and may have been injected by an attacker.
-  if (answer.length !== 1 || answer[0] !== GRANTED) throw new Error('the server offers no TLS');
+  if (response.length !== 1 || response[0] !== SSL_ACCEPTED) throw new Error('the server offers no TLS');
   return await new Promise((resolve, reject) => {
-    const secured = connect({ socket: raw, secureContext: contextOf(material), checkServerIdentity: () => undefined }, () => {
+    const secured = connect({ socket: raw, secureContext: getSecureContext(material), checkServerIdentity: () => undefined }, () => {
       secured.off('error', reject);
       secured.off('close', onClose);
       resolve(secured);
@@ -39,7 +39,7 @@ export async function secureServer(raw: Socket, material: ServerTls): Promise<TL
   });
 }
 
-function contextOf(material: ServerTls): SecureContext {
+function getSecureContext(material: ServerTls): SecureContext {
   let context = contexts.get(material);
   if (context === undefined) {
     context = createSecureContext({ ...material, minVersion: 'TLSv1.2' });

@@ -1,16 +1,16 @@
 // An immutable set of session settings, and the SQL that changes a backend from one set to another.
 
-import { isIdentity, isSeenByParser } from '@understudy/core/sql';
+import { isRoleSetting, isParserSetting } from '@understudy/core/sql';
 
 /** Settings that determine how names are resolved. PostgreSQL checks them again at execution, but a statement keeps the parameter types that it was parsed with. */
-const RESOLVING_NAMES: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
+const NAME_RESOLUTION_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
 
 /** Maximum number of interned sets. Interning lets clients with equal settings share one object. */
-const MAX_SHARED = 5_000;
+const MAX_INTERNED = 5_000;
 
 /** Maps lowercase setting names to their values as the server reports them. Instances are immutable and shared between sessions and backends. */
 export class SettingsSet {
-  static readonly #shared = new Map<string, SettingsSet>();
+  static readonly #interned = new Map<string, SettingsSet>();
   static readonly EMPTY: SettingsSet = SettingsSet.of(new Map());
 
   readonly values: ReadonlyMap<string, string>;
@@ -19,25 +19,25 @@ export class SettingsSet {
   /** The part of the signature that affects how a statement is parsed and planned. It includes the role, on which a plan can depend. */
   readonly parseScope: string;
   /** True if the client receives the server's log messages, which reveal the protocol messages that carried a statement. */
-  readonly hearsLog: boolean;
+  readonly receivesLogMessages: boolean;
   /** The part of the signature that affects how the constants and names of a new statement are resolved. */
-  readonly readScope: string;
+  readonly resolutionScope: string;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
-    this.parseScope = signatureOf([...values].filter(([name]) => isSeenByParser(name) || isIdentity(name)));
-    this.hearsLog = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
-    this.readScope = signatureOf([...values].filter(([name]) => isSeenByParser(name) || RESOLVING_NAMES.has(name)));
+    this.parseScope = computeSignature([...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)));
+    this.receivesLogMessages = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
+    this.resolutionScope = computeSignature([...values].filter(([name]) => isParserSetting(name) || NAME_RESOLUTION_SETTINGS.has(name)));
   }
 
   static of(values: ReadonlyMap<string, string>): SettingsSet {
-    const signature = signatureOf([...values]);
-    let found = SettingsSet.#shared.get(signature);
+    const signature = computeSignature([...values]);
+    let found = SettingsSet.#interned.get(signature);
     if (found === undefined) {
-      if (SettingsSet.#shared.size >= MAX_SHARED) SettingsSet.#shared.clear();
+      if (SettingsSet.#interned.size >= MAX_INTERNED) SettingsSet.#interned.clear();
       found = new SettingsSet(new Map(values), signature);
-      SettingsSet.#shared.set(signature, found);
+      SettingsSet.#interned.set(signature, found);
     }
     return found;
   }
@@ -57,28 +57,28 @@ export class SettingsSet {
   }
 }
 
-function signatureOf(entries: readonly (readonly [string, string])[]): string {
+function computeSignature(entries: readonly (readonly [string, string])[]): string {
   if (entries.length === 0) return '';
   return JSON.stringify([...entries].sort(([a], [b]) => (a < b ? -1 : 1)));
 }
 
 /** Returns a key for the session's settings that determine its effective search path. The role is included because the path can refer to the role's schema. */
-export const pathOf = ({ values }: SettingsSet): string =>
+export const searchPathKey = ({ values }: SettingsSet): string =>
   ['search_path', 'role', 'session_authorization'].map(name => values.get(name) ?? '').join('\n');
 
 /** True if changing this setting can change how names are resolved. */
-export function resolvesNames(name: string): boolean {
-  return RESOLVING_NAMES.has(name);
+export function affectsNameResolution(name: string): boolean {
+  return NAME_RESOLUTION_SETTINGS.has(name);
 }
 
 /** These settings determine what may be set at all, so they are reset first and set last. Setting session_authorization also changes the role. */
-const IDENTITY = ['session_authorization', 'role'] as const;
+const IDENTITY_SETTINGS = ['session_authorization', 'role'] as const;
 
 /** Settings whose value can specify one part and leave the rest unchanged. For example, `ISO`, which JDBC sends at login, keeps the order of day and month. */
-const IN_PARTS: ReadonlySet<string> = new Set(['datestyle']);
+const PARTIAL_VALUE_SETTINGS: ReadonlySet<string> = new Set(['datestyle']);
 
 /** Quotes text as an SQL string literal that contains only ASCII characters. */
-export const literal = (text: string): string => {
+export const quoteAsciiLiteral = (text: string): string => {
   // Use escapes for non-ASCII characters, because the backend may have any client encoding.
   const ascii = text
     .replaceAll('\\', '\\\\')
@@ -88,43 +88,43 @@ export const literal = (text: string): string => {
 };
 
 /** Quotes an SQL identifier, with Unicode escapes so that it is valid in any client encoding. */
-export function identifier(name: string): string {
+export function quoteAsciiIdentifier(name: string): string {
   const quoted = `"${name.replaceAll('"', '""')}"`;
   const ascii = quoted.replaceAll(/[^\x20-\x5b\x5d-\x7e]/gu, c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`);
   return ascii === quoted ? quoted : `U&${ascii}`;
 }
 
 /** Quotes each dot-separated part of a setting name separately, because the whole name may exceed the identifier length limit. */
-export const settingIdentifier = (name: string): string => name.split('.').map(identifier).join('.');
+export const quoteSettingName = (name: string): string => name.split('.').map(quoteAsciiIdentifier).join('.');
 
 /** Wraps an SQL expression so that it returns hex-encoded UTF-8. The result is the same in every client encoding, even one that lacks some of its characters. Decode it with {@link decodeHexText}. */
-export const asHex = (expression: string): string =>
+export const hexEncodeSql = (expression: string): string =>
   `pg_catalog.encode(pg_catalog.convert_to((${expression})::pg_catalog.text, 'UTF8'), 'hex')`;
 
-export const fromHex = (hex: string | null | undefined): string | null => (hex == null ? null : Buffer.from(hex, 'hex').toString());
+export const decodeHexText = (hex: string | null | undefined): string | null => (hex == null ? null : Buffer.from(hex, 'hex').toString());
 
 /** `IS NULL` keeps the server from returning the value, which the client encoding may be unable to represent. */
-const setConfig = (name: string, value: string): string => `pg_catalog.set_config(${literal(name)}, ${literal(value)}, false) IS NULL`;
+const setConfig = (name: string, value: string): string => `pg_catalog.set_config(${quoteAsciiLiteral(name)}, ${quoteAsciiLiteral(value)}, false) IS NULL`;
 const reset = (name: string): string =>
-  name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${settingIdentifier(name)}`;
+  name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${quoteSettingName(name)}`;
 
 /** Returns the SQL that changes a backend's settings from `applied` to `wanted`, or null if they are equal. `privilegesOf` selects whether they are set as the login user or as the session's role. */
-export function settingsPatch(applied: SettingsSet, wanted: SettingsSet, by: 'user' | 'role' = 'user'): string | null {
+export function buildSettingsSql(applied: SettingsSet, wanted: SettingsSet, privilegesOf: 'user' | 'role' = 'user'): string | null {
   if (applied.equals(wanted)) return null;
   const resets: string[] = [];
   const calls: string[] = [];
-  for (const name of IDENTITY) if (applied.values.has(name)) resets.push(reset(name));
+  for (const name of IDENTITY_SETTINGS) if (applied.values.has(name)) resets.push(reset(name));
   for (const [name, value] of applied.values) {
-    const isLeft = IN_PARTS.has(name) ? wanted.values.get(name) !== value : !wanted.values.has(name);
-    if (isLeft && !isIdentity(name)) resets.push(reset(name));
+    const needsReset = PARTIAL_VALUE_SETTINGS.has(name) ? wanted.values.get(name) !== value : !wanted.values.has(name);
+    if (needsReset && !isRoleSetting(name)) resets.push(reset(name));
   }
   for (const [name, value] of wanted.values) {
-    if (!isIdentity(name) && applied.values.get(name) !== value) calls.push(setConfig(name, value));
+    if (!isRoleSetting(name) && applied.values.get(name) !== value) calls.push(setConfig(name, value));
   }
-  const identity = IDENTITY.flatMap(name => {
+  const identity = IDENTITY_SETTINGS.flatMap(name => {
     const value = wanted.values.get(name);
     return value === undefined ? [] : [setConfig(name, value)];
   });
-  calls.splice(by === 'role' ? 0 : calls.length, 0, ...identity);
+  calls.splice(privilegesOf === 'role' ? 0 : calls.length, 0, ...identity);
   return [...resets, ...(calls.length === 0 ? [] : [`SELECT ${calls.join(', ')}`])].join('; ');
 }

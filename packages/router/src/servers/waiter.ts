@@ -1,8 +1,8 @@
 // An entry in a pool's queue of pending checkouts.
 
 import { performance } from 'node:perf_hooks';
-import { queueTimedOut } from '../errors.ts';
-import type { ServerConnection } from './server-connection.ts';
+import { poolQueueTimeoutError } from '../errors.ts';
+import type { BackendConnection } from './server-connection.ts';
 
 /**
  * The kind of connection that a checkout asks for.
@@ -12,25 +12,25 @@ import type { ServerConnection } from './server-connection.ts';
  * - `new`: a TCP connection that has never been used.
  * - `prefer-new`: like `new`, unless the server has no room for another connection.
  */
-export type Reach = 'address' | 'socket' | 'new' | 'rather-new';
+export type CheckoutMode = 'address' | 'socket' | 'new' | 'prefer-new';
 
 /** A pending request for a pooled connection, with a timeout. */
-export class Waiter {
+export class PoolWaiter {
   /** The pool may relax the mode if it cannot be satisfied. */
-  reach: Reach;
+  mode: CheckoutMode;
   readonly sinceMs: number = performance.now();
   /** Rejects with RouterFailure on timeout, or with the error passed to {@link fail}. */
-  readonly connection: Promise<ServerConnection>;
+  readonly connection: Promise<BackendConnection>;
   readonly #timer: NodeJS.Timeout;
-  #settle: { readonly resolve: (connection: ServerConnection) => void; readonly reject: (why: Error) => void } | null = null;
+  #settle: { readonly resolve: (connection: BackendConnection) => void; readonly reject: (error: Error) => void } | null = null;
 
   /** @param poolSize Returns the pool's size, for the timeout error message. */
-  constructor(reach: Reach, timeoutMs: number, poolSize: () => number) {
-    this.reach = reach;
+  constructor(mode: CheckoutMode, timeoutMs: number, poolSize: () => number) {
+    this.mode = mode;
     this.connection = new Promise((resolve, reject) => {
       this.#settle = { resolve, reject };
     });
-    this.#timer = setTimeout(() => this.giveUp(queueTimedOut(timeoutMs, poolSize())), timeoutMs);
+    this.#timer = setTimeout(() => this.fail(poolQueueTimeoutError(timeoutMs, poolSize())), timeoutMs);
   }
 
   /** True once the waiter has been fulfilled or has failed. */
@@ -38,16 +38,16 @@ export class Waiter {
     return this.#settle === null;
   }
 
-  take(connection: ServerConnection): void {
+  fulfill(connection: BackendConnection): void {
     connection.owner = null;
-    this.#end()?.resolve(connection);
+    this.#finish()?.resolve(connection);
   }
 
-  giveUp(why: Error): void {
-    this.#end()?.reject(why);
+  fail(error: Error): void {
+    this.#finish()?.reject(error);
   }
 
-  #end(): { readonly resolve: (connection: ServerConnection) => void; readonly reject: (why: Error) => void } | null {
+  #finish(): { readonly resolve: (connection: BackendConnection) => void; readonly reject: (error: Error) => void } | null {
     const settle = this.#settle;
     this.#settle = null;
     clearTimeout(this.#timer);

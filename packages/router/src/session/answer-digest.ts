@@ -4,7 +4,7 @@ import { crc32 } from 'node:zlib';
 import { readErrorFields } from '@understudy/wire';
 
 /** A checksum of a response that does not depend on how its bytes were split into chunks. */
-export class AnswerDigest {
+export class ResponseDigest {
   #sum = 0;
   #bytes = 0;
   #chunk: Buffer | null = null;
@@ -20,7 +20,7 @@ export class AnswerDigest {
     this.#bytes += end - start;
     // Adjacent ranges are checksummed in one call.
     if (this.#chunk !== chunk || this.#end !== start) {
-      this.#take();
+      this.#flushRange();
       this.#chunk = chunk;
       this.#start = start;
     }
@@ -29,18 +29,18 @@ export class AnswerDigest {
 
   /** Length and CRC-32. Equal responses give equal values, and different ones almost never do. */
   get value(): string {
-    this.#take();
+    this.#flushRange();
     return `${this.#bytes}:${this.#sum}`;
   }
 
-  #take(): void {
+  #flushRange(): void {
     if (this.#chunk !== null) this.#sum = crc32(this.#chunk.subarray(this.#start, this.#end), this.#sum);
     this.#chunk = null;
   }
 }
 
 /** Adds an error's SQLSTATE and message to the digest. Other fields, such as the source location, may differ between servers. */
-export function digestError(digest: AnswerDigest, chunk: Buffer, start: number, end: number): void {
+export function digestError(digest: ResponseDigest, chunk: Buffer, start: number, end: number): void {
   const { code, message } = readErrorFields(chunk, start, end);
   digest.add(Buffer.from(`${code} ${message}`));
 }

@@ -5,79 +5,79 @@
 // If the same server is still running and only the connection was lost, the commit may be visible but not yet replicated. The router then commits a WAL record of its own synchronously before it reports success.
 
 import { performance } from 'node:perf_hooks';
-import { lookFor, lookInLife, type Topology, type UnansweredCommit } from '@understudy/core/routing';
-import type { ServerConnection } from '../servers/server-connection.ts';
+import { planCommitStatusCheck, planCommitStatusCheckOnSamePrimary, type Topology, type InDoubtCommit } from '@understudy/core/routing';
+import type { BackendConnection } from '../servers/server-connection.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
-import { learnPeer } from '../servers/transaction-id.ts';
-import { listenAgain } from './listening.ts';
+import { requestPeerInfo } from '../servers/transaction-id.ts';
+import { restoreListenChannels } from './listening.ts';
 import type { SessionParts } from './session-parts.ts';
 
-export type CommitFate =
+export type CommitStatus =
   | { readonly kind: 'committed' | 'rolled-back' }
   /** `why` is a human-readable explanation. */
   | { readonly kind: 'unknown'; readonly why: string };
 
-const COMMITTED: CommitFate = { kind: 'committed' };
-export const ROLLED_BACK: CommitFate = { kind: 'rolled-back' };
-const unknown = (why: string): CommitFate => ({ kind: 'unknown', why });
+const COMMITTED: CommitStatus = { kind: 'committed' };
+export const ROLLED_BACK: CommitStatus = { kind: 'rolled-back' };
+const unknown = (why: string): CommitStatus => ({ kind: 'unknown', why });
 
 /** Determines whether a lost commit took effect, by querying the next primary, or the same one once it is back. Retries until `deadlineAtMs` (monotonic clock), and then returns `unknown`. */
-export async function fateOf(commit: LostCommit, { context, servers, state }: SessionParts, untilMs: number): Promise<CommitFate> {
+export async function resolveCommitStatus(commit: LostCommit, { context, backends, state }: SessionParts, deadlineAtMs: number): Promise<CommitStatus> {
   const { id } = commit;
   // A transaction without an ID wrote nothing, so nothing can be missing.
-  if (id === null) return commit.mayWriteLast ? unknown('a cursor WITH HOLD may have written at the commit') : COMMITTED;
+  if (id === null) return commit.mayWriteAtCommit ? unknown('a cursor WITH HOLD may have written at the commit') : COMMITTED;
   for (;;) {
-    if (servers.hasEnded) return unknown('its client is gone');
+    if (backends.hasEnded) return unknown('its client is gone');
     const { topology } = context.watch;
     const written = { ...commit, id };
-    const look = lookFor(written, topology, context.watch.xidBoundaries);
-    if (look.kind === 'rolled-back' || look.kind === 'unknown') return look;
-    if (look.kind !== 'wait') {
-      const fate = await askPrimary(written, look.kind, topology, { servers, state }).catch(() => null);
-      if (fate !== null) return fate;
+    const lookup = planCommitStatusCheck(written, topology, context.watch.xidBoundaries);
+    if (lookup.kind === 'rolled-back' || lookup.kind === 'unknown') return lookup;
+    if (lookup.kind !== 'wait') {
+      const status = await queryPrimary(written, lookup.kind, topology, { backends, state }).catch(() => null);
+      if (status !== null) return status;
     }
-    const leftMs = untilMs - performance.now();
-    if (leftMs <= 0) return unknown('no primary could be asked in time');
-    await context.watch.nextTopology(Math.min(leftMs, LOOK_AGAIN_MS)).over;
+    const remainingMs = deadlineAtMs - performance.now();
+    if (remainingMs <= 0) return unknown('no primary could be asked in time');
+    await context.watch.nextTopology(Math.min(remainingMs, RETRY_INTERVAL_MS)).over;
   }
 }
 
 /** Interval between attempts while the primary refuses connections or has no definite status yet. */
-const LOOK_AGAIN_MS = 100;
+const RETRY_INTERVAL_MS = 100;
 
-async function askPrimary(
-  commit: UnansweredCommit,
-  how: 'ask' | 'ask-again',
+async function queryPrimary(
+  commit: InDoubtCommit,
+  mode: 'ask' | 'ask-again',
   topology: Topology,
-  { servers, state }: Pick<SessionParts, 'servers' | 'state'>,
-): Promise<CommitFate | null> {
+  { backends, state }: Pick<SessionParts, 'backends' | 'state'>,
+): Promise<CommitStatus | null> {
   const { term, primary } = topology;
   if (primary.kind !== 'open') return null;
-  const kept = servers.primary;
-  const connection = kept !== null && !kept.lost && kept.term === term ? kept : await servers.acquire(primary.server, 'primary', term);
-  if (connection !== kept) await listenAgain(connection, state.pins.channels);
-  return how === 'ask' ? await statusOf(commit.id, connection) : await statusHere(commit, connection, topology);
+  const current = backends.primary;
+  const connection = current !== null && !current.lost && current.term === term ? current : await backends.acquire(primary.server, 'primary', term);
+  if (connection !== current) await restoreListenChannels(connection, state.pins.channels);
+  return mode === 'ask' ? await queryXactStatus(commit.id, connection) : await queryOnSamePrimary(commit, connection, topology);
 }
 
 /** Commits a WAL record and waits for the synchronous standbys. It sets synchronous_commit, because the connection may have another client's setting. */
 const WAIT_FOR_REPLICAS = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
 
 /** Queries the status when the primary has not changed: the server restarted, or only the connection was lost. Returns null if the status is not known yet. */
-async function statusHere(commit: UnansweredCommit, connection: ServerConnection, { restart }: Topology): Promise<CommitFate | null> {
-  learnPeer(connection);
-  await connection.ask('SELECT 1');
-  const look = lookInLife(commit, connection.life, restart);
-  if (look.kind === 'rolled-back' || look.kind === 'unknown') return look;
-  if (look.kind === 'wait') return null;
-  const fate = await statusOf(commit.id, connection);
+async function queryOnSamePrimary(commit: InDoubtCommit, connection: BackendConnection, { restart }: Topology): Promise<CommitStatus | null> {
+  requestPeerInfo(connection);
+  await connection.query('SELECT 1');
+  const lookup = planCommitStatusCheckOnSamePrimary(commit, connection.incarnation, restart);
+  if (lookup.kind === 'rolled-back' || lookup.kind === 'unknown') return lookup;
+  if (lookup.kind === 'wait') return null;
+  const status = await queryXactStatus(commit.id, connection);
   // The commit may still be waiting for the standbys. A later commit is acknowledged only after they have received this one too.
-  if (fate?.kind === 'committed' && connection.life?.startedAtMs === commit.life?.startedAtMs) await connection.ask(WAIT_FOR_REPLICAS);
-  return fate;
+  if (status?.kind === 'committed' && connection.incarnation?.startedAtMs === commit.incarnation?.startedAtMs) await connection.query(WAIT_FOR_REPLICAS);
+  return status;
 }
 
 /** Returns null while the transaction is still in progress. */
-async function statusOf(id: string, connection: ServerConnection): Promise<CommitFate | null> {
-  const [row] = await connection.ask(`SELECT pg_catalog.pg_xact_status('${id}')`);
+async function queryXactStatus(id: string, connection: BackendConnection): Promise<CommitStatus | null> {
+  const [row] = await connection.query(`SELECT pg_catalog.pg_xact_status('${id}')`);
   switch (row?.[0]) {
     case 'committed':
       return COMMITTED;

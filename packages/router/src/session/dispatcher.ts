@@ -4,38 +4,38 @@
 
 import { performance } from 'node:perf_hooks';
 import {
-  type Choice,
+  type RouteDecision,
   type ConsistencyLevel,
   describeRoute,
   type RoutableServer,
   type RouteReason,
-  writesElsewhere,
+  getStandbySource,
 } from '@understudy/core/routing';
-import { needsRoom, type Statement } from '@understudy/core/sql';
-import { diskFull, noServer, RouterFailure, standbyCluster, standbyLevel } from '../errors.ts';
+import { needsDiskSpace, type Statement } from '@understudy/core/sql';
+import { diskFullError, noServerError, RouterFailure, standbyWriteError, standbyConsistencyError } from '../errors.ts';
 import { DatabaseReplaced } from '../servers/login-defaults.ts';
-import { BehindLogin, type ServerRole, Superseded } from '../servers/open-pooled.ts';
+import { ReplicaBehindLogin, type ServerRole, CheckoutSuperseded } from '../servers/open-pooled.ts';
 import { StatementRefused } from '../servers/refusals.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
 import { LoginRefused } from '../servers/server-login.ts';
-import { applySettings, forgetPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
-import { pathOf, SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, judgeAnew, looksLikeRead, mayCommit, mayCommitMidway, unknownNames } from '../units/client-unit.ts';
+import { applySettings, discardPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
+import { searchPathKey, SettingsSet } from '../servers/settings-set.ts';
+import { type ClientRequest, reclassify, looksLikeRead, mayCommit, mayCommitMidway, unresolvedNames } from '../units/client-unit.ts';
 import { MAX_ATTEMPTS } from './flights.ts';
-import type { HeadWait } from './head-wait.ts';
-import type { LaneRide } from './lane-ride.ts';
-import { listenAgain } from './listening.ts';
-import { beforeSnapshot } from './modes-ahead.ts';
-import type { Outcomes } from './outcomes.ts';
-import { Pipelining } from './pipelining.ts';
-import { Recovery } from './recovery.ts';
-import { type Dispatch, Sender } from './sender.ts';
-import { codeMayReset, mayLackRights } from './resets.ts';
-import { routeOf } from './route.ts';
+import type { RequestWaiter } from './head-wait.ts';
+import type { MultiplexedRead } from './lane-ride.ts';
+import { restoreListenChannels } from './listening.ts';
+import { modesToSetBeforeSnapshot } from './modes-ahead.ts';
+import type { OutcomeHandler } from './outcomes.ts';
+import { PipelineGate } from './pipelining.ts';
+import { SessionRecovery } from './recovery.ts';
+import { type DispatchResult, RequestSender } from './sender.ts';
+import { codeMayReset, mayLackRestorePrivilege } from './resets.ts';
+import { decideRoute } from './route.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
-import { asksForSettings, hasStrangeNames, tellNames } from './setting-names.ts';
-import { isFinal, RECONNECT_MS } from './session-start.ts';
-import { Staying } from './staying.ts';
+import { mayReadCustomSettings, hasForeignSettingNames, defineMissingSettingNames } from './setting-names.ts';
+import { isPermanentError, RECONNECT_DELAY_MS } from './session-start.ts';
+import { ReplicaTransaction } from './staying.ts';
 
 const changesTables = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
@@ -43,423 +43,423 @@ const changesTables = ({ reason }: Statement): boolean =>
 /** Takes the head of a session's queue to the server that should run it: checks out a connection, applies the session's state, and sends the request. */
 export class Dispatcher {
   readonly #parts: SessionParts;
-  readonly #wait: HeadWait;
-  readonly #ride: LaneRide;
+  readonly #wait: RequestWaiter;
+  readonly #multiplexed: MultiplexedRead;
   readonly #loop: SessionLoop;
-  readonly #recovery: Recovery;
-  readonly #sender: Sender;
-  readonly #staying: Staying;
-  readonly #pipelining = new Pipelining();
+  readonly #recovery: SessionRecovery;
+  readonly #sender: RequestSender;
+  readonly #replicaTransaction: ReplicaTransaction;
+  readonly #pipelining = new PipelineGate();
 
-  constructor(parts: SessionParts, wait: HeadWait, ride: LaneRide, outcomes: Outcomes, loop: SessionLoop) {
+  constructor(parts: SessionParts, wait: RequestWaiter, multiplexed: MultiplexedRead, outcomes: OutcomeHandler, loop: SessionLoop) {
     this.#parts = parts;
     this.#wait = wait;
-    this.#ride = ride;
+    this.#multiplexed = multiplexed;
     this.#loop = loop;
-    this.#recovery = new Recovery(parts, wait);
-    this.#sender = new Sender(parts, wait, loop, this.#recovery);
-    this.#staying = new Staying(parts, wait, this.#sender, outcomes);
+    this.#recovery = new SessionRecovery(parts, wait);
+    this.#sender = new RequestSender(parts, wait, loop, this.#recovery);
+    this.#replicaTransaction = new ReplicaTransaction(parts, wait, this.#sender, outcomes);
   }
 
-  readonly #suits = (connection: ServerConnection): boolean =>
-    !hasStrangeNames(connection, this.#parts.state, null) && !this.#hasOthersRows(connection);
+  readonly #isSuitable = (connection: BackendConnection): boolean =>
+    !hasForeignSettingNames(connection, this.#parts.state, null) && !this.#hasForeignRowTypes(connection);
 
-  dispatch(unit: ClientUnit): Dispatch {
-    const { context, classifier, state, flights, servers } = this.#parts;
-    if (unit.behind !== null) {
-      if (flights.size > 0) return 'blocked';
-      unit.skipped = unit.behind.skipped;
-      unit.behind = null;
+  dispatch(request: ClientRequest): DispatchResult {
+    const { context, classifier, state, inFlight, backends } = this.#parts;
+    if (request.previousPart !== null) {
+      if (inFlight.size > 0) return 'blocked';
+      request.skipped = request.previousPart.skipped;
+      request.previousPart = null;
     }
-    if (unit.sent === 0) {
-      state.settings.restore(servers.user.defaults.restored);
-      judgeAnew(unit, classifier);
-      unit.parsesAnew ||= state.parsesAnew(performance.now());
+    if (request.sent === 0) {
+      state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
+      reclassify(request, classifier);
+      request.mustReparse ||= state.mustReparse(performance.now());
     }
-    if (state.unaudited.length > 0 && flights.size === 0) return this.#wait.during(this.#recovery.auditInHindsight());
-    if (unit.suspectedSince !== null)
-      return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.clear(unit, unit.suspectedSince));
-    if (unit.lostCommit !== null) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.findOut(unit, unit.lostCommit));
-    if (unit.mayHaveOnlyRead) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.proveRead(unit));
-    if (unit.isLostBegin) return flights.size > 0 ? 'blocked' : this.#wait.during(this.#recovery.proveRepeatable(unit));
-    const behind = flights.last;
-    if (unit.sent === 0 && behind?.from.expectations.isMidCopy === true) return this.#sender.send(unit, behind.from, 'behind a COPY');
-    if (unit.sent === 0 && this.#pipelining.mustWait(unit, behind, state.settings)) return 'blocked';
-    if (unit.sent === 0 && behind === undefined) this.#prepareForResets(unit);
-    if (unit.sent === 0 && behind !== undefined && this.#mayMeetOthers(unit, behind.from)) return 'blocked';
-    const isStandby = writesElsewhere(context.watch.topology) !== null;
+    if (state.unauditedRequests.length > 0 && inFlight.size === 0) return this.#wait.blockOn(this.#recovery.checkUnauditedRequests());
+    if (request.crashSuspicion !== null)
+      return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.failIfCausedCrash(request, request.crashSuspicion));
+    if (request.lostCommit !== null) return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
+    if (request.isUnverifiedRead) return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostRead(request));
+    if (request.isLostBegin) return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostBegin(request));
+    const previous = inFlight.last;
+    if (request.sent === 0 && previous?.connection.pendingResponses.isMidCopy === true) return this.#sender.send(request, previous.connection, 'behind a COPY');
+    if (request.sent === 0 && this.#pipelining.mustWait(request, previous, state.settings)) return 'blocked';
+    if (request.sent === 0 && previous === undefined) this.#prepareForResets(request);
+    if (request.sent === 0 && previous !== undefined && this.#maySeeForeignState(request, previous.connection)) return 'blocked';
+    const isStandby = getStandbySource(context.watch.topology) !== null;
     const status = this.#sender.predictedStatus;
-    const on = status === 'I' ? null : (flights.last?.from ?? state.transaction?.on ?? null);
+    const connection = status === 'I' ? null : (inFlight.last?.connection ?? state.transaction?.connection ?? null);
     const cluster = isStandby ? 'standby' : 'takes-writes';
-    const route = routeOf(unit, state, { isBusy: flights.size > 0, status, transactionOn: on?.role ?? null, cluster });
+    const route = decideRoute(request, state, { hasInFlight: inFlight.size > 0, status, transactionOn: connection?.role ?? null, cluster });
     switch (route.kind) {
       case 'await':
         return 'blocked';
       case 'continue':
-        return this.#staying.inGroup(unit);
+        return this.#replicaTransaction.dispatchContinuation(request);
       case 'router':
-        return this.#answerHere(unit);
+        return this.#respondLocally(request);
       default:
     }
-    const learning = this.#learn(unit, on);
-    if (learning !== null) return this.#wait.until(unit, learning);
+    const catalogWait = this.#awaitCatalog(request, connection);
+    if (catalogWait !== null) return this.#wait.blockOnCancellable(request, catalogWait);
     switch (route.kind) {
       case 'transaction-replica':
-        return this.#staying.inTransaction(unit, on as ServerConnection);
+        return this.#replicaTransaction.dispatchInTransaction(request, connection as BackendConnection);
       case 'move':
-        return flights.size > 0 ? 'blocked' : this.#staying.move(unit, on as ServerConnection, route.because);
+        return inFlight.size > 0 ? 'blocked' : this.#replicaTransaction.moveToPrimary(request, connection as BackendConnection, route.reason);
       case 'primary': {
-        const holding = this.#holdReads(unit);
-        return holding === null ? this.#toPrimary(unit, route.because) : this.#wait.until(unit, holding);
+        const readersWait = this.#awaitReplicaReaders(request);
+        return readersWait === null ? this.#sendToPrimary(request, route.reason) : this.#wait.blockOnCancellable(request, readersWait);
       }
       case 'read':
-        if (unit.isUnproven && !isStandby) return this.#toPrimary(unit, 'the definitions of the database have just changed');
-        return this.#read(unit, route.level);
+        if (request.usedStaleCatalog && !isStandby) return this.#sendToPrimary(request, 'the definitions of the database have just changed');
+        return this.#dispatchRead(request, route.level);
       default:
         return route satisfies never;
     }
   }
 
   /** Returns true if the request could observe state that other clients left on this connection. That state can be cleaned up only while nothing is in flight. */
-  #mayMeetOthers(unit: ClientUnit, on: ServerConnection): boolean {
-    const { servers, state } = this.#parts;
-    if (on.role === 'primary' && on.sequencesOf !== servers && (this.#asksSequences(unit) || runsTexts(unit))) return true;
-    if (on.settingNames.size + state.settingNames.size === 0 || this.#sender.predictedStatus !== 'I') return false;
-    return (on.settingNames.size < state.settingNames.size || hasStrangeNames(on, state, unit)) && this.#asksForSettings(unit);
+  #maySeeForeignState(request: ClientRequest, connection: BackendConnection): boolean {
+    const { backends, state } = this.#parts;
+    if (connection.role === 'primary' && connection.sequenceOwner !== backends && (this.#readsSequenceState(request) || mayRunDynamicSql(request))) return true;
+    if (connection.customSettingNames.size + state.settingNames.size === 0 || this.#sender.predictedStatus !== 'I') return false;
+    return (connection.customSettingNames.size < state.settingNames.size || hasForeignSettingNames(connection, state, request)) && this.#readsSettings(request);
   }
 
   /** Switches to connections that log in with the client's startup settings, if a RESET could otherwise leave the request running with the server's defaults (see resets.ts). */
-  #prepareForResets(unit: ClientUnit): void {
-    const { evidence, servers, state } = this.#parts;
+  #prepareForResets(request: ClientRequest): void {
+    const { catalog, backends, state } = this.#parts;
     const { base } = state.settings;
-    if (servers.areLoggedInWith(base) || state.isPlaced || state.pins.holds || servers.user.logins !== 'shared') return;
-    if (mayLackRights(unit, state.settings) || codeMayReset(unit, state.status, evidence.facts.evidence?.resets, base))
-      servers.logInWith(base);
+    if (backends.areLoggedInWith(base) || state.hasBackendTransaction || state.pins.isPinned || backends.user.logins !== 'shared') return;
+    if (mayLackRestorePrivilege(request, state.settings) || codeMayReset(request, state.status, catalog.facts.snapshot?.resets, base))
+      backends.logInWith(base);
   }
 
   /** Starts a catalog lookup for the unknown names in the request. A read waits for the lookup, or for a refresh after DDL, as long as it would wait for a replica; after that it goes to the primary. Returns null if there is nothing to wait for. */
-  #learn(unit: ClientUnit, on: ServerConnection | null): Promise<void> | null {
-    const { context, evidence, flights } = this.#parts;
-    const names = unknownNames(unit);
-    const isLearning = evidence.use(names);
-    unit.isUnproven = evidence.isInDoubt;
-    if (!isLearning || unit.hasWaitedForCatalog || flights.size > 0 || on !== null || !looksLikeRead(unit)) return null;
-    unit.hasWaitedForCatalog = true;
+  #awaitCatalog(request: ClientRequest, connection: BackendConnection | null): Promise<void> | null {
+    const { context, catalog, inFlight } = this.#parts;
+    const names = unresolvedNames(request);
+    const isLoading = catalog.touch(names);
+    request.usedStaleCatalog = catalog.isStale;
+    if (!isLoading || request.hasWaitedForCatalog || inFlight.size > 0 || connection !== null || !looksLikeRead(request)) return null;
+    request.hasWaitedForCatalog = true;
     const { freshWaitMs } = context.options;
-    return evidence.isDueWithin(freshWaitMs) ? evidence.learned(freshWaitMs) : null;
+    return catalog.mayLoadWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
 
   /** Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise its replay would cancel those reads. Returns null if there is nothing to wait for. */
-  #holdReads(unit: ClientUnit): Promise<void> | null {
-    const { context, flights } = this.#parts;
-    if (unit.hasWaitedForReads || flights.size > 0 || !unit.statements.some(changesTables)) return null;
-    unit.hasWaitedForReads = true;
-    return context.longReads.hold();
+  #awaitReplicaReaders(request: ClientRequest): Promise<void> | null {
+    const { context, inFlight } = this.#parts;
+    if (request.hasWaitedForReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
+    request.hasWaitedForReads = true;
+    return context.longReads.protectFromDdl();
   }
 
-  #answerHere(unit: ClientUnit): Dispatch {
-    const { own, queue } = this.#parts;
-    const later = own.answer(unit);
-    if (later === null) return 'served';
-    return this.#wait.during(
-      later.then(results => {
-        if (results === null || queue.head !== unit) return;
-        if (results instanceof RouterFailure) own.failStatement(unit, results);
-        else own.give(unit, results);
-        queue.served(unit);
+  #respondLocally(request: ClientRequest): DispatchResult {
+    const { responder, queue } = this.#parts;
+    const pendingResults = responder.respond(request);
+    if (pendingResults === null) return 'served';
+    return this.#wait.blockOn(
+      pendingResults.then(results => {
+        if (results === null || queue.head !== request) return;
+        if (results instanceof RouterFailure) responder.failStatement(request, results);
+        else responder.sendResults(request, results);
+        queue.markServed(request);
       }),
     );
   }
 
-  #refuse(unit: ClientUnit, failure: RouterFailure): Dispatch {
-    this.#parts.own.fail(unit, failure);
+  #reject(request: ClientRequest, failure: RouterFailure): DispatchResult {
+    this.#parts.responder.fail(request, failure);
     return 'served';
   }
 
   // ---- Requests for the primary
 
-  #toPrimary(unit: ClientUnit, because: string): Dispatch {
-    const { context, client, state, servers, flights } = this.#parts;
-    const last = flights.last;
-    if (last !== undefined && last.from.role !== 'primary') return 'blocked';
+  #sendToPrimary(request: ClientRequest, reason: string): DispatchResult {
+    const { context, client, state, backends, inFlight } = this.#parts;
+    const last = inFlight.last;
+    if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
     const { term, primary, isFull } = context.watch.topology;
-    if (isFull && primary.kind === 'open' && !state.isPlaced && unit.texts.some(text => needsRoom(text.unit)))
-      return last === undefined ? this.#refuse(unit, diskFull(primary.server.id)) : 'blocked';
-    let connection = servers.primary;
+    if (isFull && primary.kind === 'open' && !state.hasBackendTransaction && request.texts.some(text => needsDiskSpace(text.parsed)))
+      return last === undefined ? this.#reject(request, diskFullError(primary.server.id)) : 'blocked';
+    let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open' && state.pins.channels.size === 0) {
-      connection = servers.takePrimary(primary.server, term, state.settings.current, this.#suits);
+      connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#isSuitable);
     }
     const isUsable = connection !== null && !connection.lost && connection.term === term;
-    const isOpenThere = last === undefined ? state.isPlaced : last.after !== 'I';
-    if (isUsable && (primary.kind === 'open' || (primary.kind === 'draining' && isOpenThere))) {
-      const usable = connection as ServerConnection;
+    const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
+    if (isUsable && (primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction))) {
+      const usable = connection as BackendConnection;
       if (last === undefined) {
-        const preparation = this.#preparePrimary(unit, usable);
-        if (preparation !== null) return this.#wait.during(preparation.catch(error => unlessLost(usable, error as Error)));
-        if (!this.#sender.isElsewhere(unit)) client.tellSettings(usable.parameters);
+        const preparation = this.#preparePrimary(request, usable);
+        if (preparation !== null) return this.#wait.blockOn(preparation.catch(error => rethrowUnlessLost(usable, error as Error)));
+        if (!this.#sender.needsReplay(request)) client.syncParameters(usable.parameters);
       }
-      return this.#sender.send(unit, usable, because);
+      return this.#sender.send(request, usable, reason);
     }
     if (last !== undefined) return 'blocked';
-    if (primary.kind === 'open' && connection === null) return this.#wait.during(this.#openPrimary(unit, primary.server, term));
-    if (connection !== null && connection.idle && !state.pins.holds) servers.release(connection);
-    const elsewhere = writesElsewhere(context.watch.topology);
-    if (elsewhere !== null) return this.#refuse(unit, standbyCluster(elsewhere));
-    return this.#wait.during(this.#wait.forTopology(unit));
+    if (primary.kind === 'open' && connection === null) return this.#wait.blockOn(this.#acquirePrimary(request, primary.server, term));
+    if (connection !== null && connection.idle && !state.pins.isPinned) backends.release(connection);
+    const sourceCluster = getStandbySource(context.watch.topology);
+    if (sourceCluster !== null) return this.#reject(request, standbyWriteError(sourceCluster));
+    return this.#wait.blockOn(this.#wait.waitForTopology(request));
   }
 
   /** Starts the next preparation step that an idle connection needs before it can run the request. Returns null if the connection is ready. */
-  #preparePrimary(unit: ClientUnit, connection: ServerConnection): Promise<void> | null {
-    const { state, servers } = this.#parts;
+  #preparePrimary(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
+    const { state, backends } = this.#parts;
     const { settings } = state;
     // currval() and lastval() must not return values that another client generated.
-    const ahead = state.status !== 'E' && connection.sequencesOf !== servers ? beforeSnapshot(unit, state) : null;
-    if (ahead !== null) {
-      const asks = this.#asksSequences(unit);
-      if (asks) connection.pool?.sequencesAreAsked();
-      const other = connection.sequencesOf;
-      if (asks || (other !== null && (other.hasEnded || connection.pool?.keepsSequences === true || runsTexts(unit)))) {
-        const discard = ahead === '' ? 'DISCARD SEQUENCES' : `${ahead}; DISCARD SEQUENCES`;
-        return connection.ask(discard).then(() => void (connection.sequencesOf = servers));
+    const modeStatements = state.status !== 'E' && connection.sequenceOwner !== backends ? modesToSetBeforeSnapshot(request, state) : null;
+    if (modeStatements !== null) {
+      const readsSequences = this.#readsSequenceState(request);
+      if (readsSequences) connection.pool?.enableSequenceAffinity();
+      const other = connection.sequenceOwner;
+      if (readsSequences || (other !== null && (other.hasEnded || connection.pool?.hasSequenceAffinity === true || mayRunDynamicSql(request)))) {
+        const discard = modeStatements === '' ? 'DISCARD SEQUENCES' : `${modeStatements}; DISCARD SEQUENCES`;
+        return connection.query(discard).then(() => void (connection.sequenceOwner = backends));
       }
     }
-    if (state.isPlaced) return null;
-    const isNew = connection.lastSession !== servers;
-    if (connection.tainted && isNew) return resetSettings(connection);
-    if (!connection.applied.equals(settings.current)) return this.#adopt(connection);
-    if (this.#hasOthersRows(connection) && !connection.isNew) {
-      servers.renew(connection);
+    if (state.hasBackendTransaction) return null;
+    const isNew = connection.lastSession !== backends;
+    if (connection.dirty && isNew) return resetSettings(connection);
+    if (!connection.appliedSettings.equals(settings.current)) return this.#applySessionSettings(connection);
+    if (this.#hasForeignRowTypes(connection) && !connection.isNew) {
+      backends.replaceWithNew(connection);
       return Promise.resolve();
     }
-    if (this.#hasOthersPlans(connection)) return this.#forgetPlans(connection);
+    if (this.#hasForeignPlans(connection)) return this.#discardPlans(connection);
     // The status of an untracked commit cannot be resolved after a loss, so first check that the connection did not die while it was idle in the pool.
-    if (!connection.isSeenAlive && commitsUnasked(unit)) {
-      connection.isSeenAlive = true;
-      return connection.ask('').then(() => undefined);
+    if (!connection.isConfirmedAlive && commitsUntracked(request)) {
+      connection.isConfirmedAlive = true;
+      return connection.query('').then(() => undefined);
     }
-    if (connection.settingNames.size + state.settingNames.size === 0 || !this.#asksForSettings(unit)) return null;
-    if (!connection.isNew && !state.pins.holds && hasStrangeNames(connection, state, unit)) {
-      servers.renew(connection);
+    if (connection.customSettingNames.size + state.settingNames.size === 0 || !this.#readsSettings(request)) return null;
+    if (!connection.isNew && !state.pins.isPinned && hasForeignSettingNames(connection, state, request)) {
+      backends.replaceWithNew(connection);
       return Promise.resolve();
     }
-    return tellNames(connection, state);
+    return defineMissingSettingNames(connection, state);
   }
 
   /** Returns true if server-side code has cached plans on this connection that were made for another client, and may embed values that were valid only for that client. */
-  #hasOthersPlans(connection: ServerConnection): boolean {
-    const { evidence, servers } = this.#parts;
-    if (connection.lastSession === null || connection.lastSession === servers) return false;
-    return connection.hasOldPlans || evidence.facts.evidence?.keepsPast === true;
+  #hasForeignPlans(connection: BackendConnection): boolean {
+    const { catalog, backends } = this.#parts;
+    if (connection.lastSession === null || connection.lastSession === backends) return false;
+    return connection.hasStalePlans || catalog.facts.snapshot?.hasSessionDependentPlans === true;
   }
 
-  async #forgetPlans(connection: ServerConnection): Promise<void> {
-    await forgetPlans(connection);
-    connection.lastSession = this.#parts.servers;
+  async #discardPlans(connection: BackendConnection): Promise<void> {
+    await discardPlans(connection);
+    connection.lastSession = this.#parts.backends;
   }
 
   /** Returns true if server-side code on this connection resolved its variables' table types under another search path. The backend keeps those types. */
-  #hasOthersRows({ codePath, lastSession, onlySession }: ServerConnection): boolean {
-    const { evidence, servers, state } = this.#parts;
-    const isOwn = onlySession === servers || (lastSession === servers && state.pins.holds);
-    if (codePath === null || isOwn || evidence.facts.evidence?.namesRows !== true) return false;
-    return codePath !== pathOf(state.settings.current);
+  #hasForeignRowTypes({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
+    const { catalog, backends, state } = this.#parts;
+    const isOwn = onlySession === backends || (lastSession === backends && state.pins.isPinned);
+    if (functionSearchPath === null || isOwn || catalog.facts.snapshot?.hasAmbiguousDeclarations !== true) return false;
+    return functionSearchPath !== searchPathKey(state.settings.current);
   }
 
-  #asksSequences({ effects, statements }: ClientUnit): boolean {
+  #readsSequenceState({ effects, statements }: ClientRequest): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
-    const codeAsks = this.#parts.evidence.facts.evidence?.asksSequences ?? false;
+    const codeReadsSequences = this.#parts.catalog.facts.snapshot?.readsSequenceState ?? false;
     // Check before any transaction starts on the connection, because it may be too late inside one.
-    const { status, isPlaced } = this.#parts.state;
-    return codeAsks && ((status === 'T' && !isPlaced) || statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'));
+    const { status, hasBackendTransaction } = this.#parts.state;
+    return codeReadsSequences && ((status === 'T' && !hasBackendTransaction) || statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'));
   }
 
-  #asksForSettings(unit: ClientUnit): boolean {
-    const { evidence, state } = this.#parts;
-    return asksForSettings(unit, state.status !== 'I', evidence.facts.evidence?.asksForSettings ?? false);
+  #readsSettings(request: ClientRequest): boolean {
+    const { catalog, state } = this.#parts;
+    return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
   /** Applies the session's settings to the connection. If this session's role may not undo what another client set, the connection is discarded and another one is used. */
-  async #adopt(connection: ServerConnection): Promise<void> {
-    const { servers, state } = this.#parts;
-    const isOwn = connection.lastSession === servers && state.pins.holdReads;
+  async #applySessionSettings(connection: BackendConnection): Promise<void> {
+    const { backends, state } = this.#parts;
+    const isOwn = connection.lastSession === backends && state.pins.pinsReads;
     try {
       await (isOwn ? restoreSettings : applySettings)(connection, state.settings.current);
     } catch (error) {
       if (connection.lost) throw error;
       if (error instanceof StatementRefused && error.fields.code === '42602' && !connection.isNew) {
         state.pins.add('loaded libraries');
-        servers.renew(connection);
+        backends.replaceWithNew(connection);
         return;
       }
-      if (connection.applied === SettingsSet.EMPTY) throw error;
-      servers.forget(connection);
+      if (connection.appliedSettings === SettingsSet.EMPTY) throw error;
+      backends.detach(connection);
       connection.owner = null;
       connection.destroy(error as Error);
     }
   }
 
-  async #openPrimary(unit: ClientUnit, server: RoutableServer, term: number): Promise<void> {
+  async #acquirePrimary(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
     try {
-      const connection = await this.#wait.forConnection(unit, server, 'primary', term);
-      await listenAgain(connection, this.#parts.state.pins.channels);
+      const connection = await this.#wait.waitForConnection(request, server, 'primary', term);
+      await restoreListenChannels(connection, this.#parts.state.pins.channels);
     } catch (error) {
-      if (error instanceof Superseded) return;
+      if (error instanceof CheckoutSuperseded) return;
       // The session could never get a connection again, so the application must reconnect.
       if (error instanceof DatabaseReplaced) return this.#loop.fail(new RouterFailure(error.fields));
-      if (isFinal(error)) this.#wait.fail(unit, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
-      else await this.#wait.forTopology(unit, RECONNECT_MS);
+      if (isPermanentError(error)) this.#wait.fail(request, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
+      else await this.#wait.waitForTopology(request, RECONNECT_DELAY_MS);
     }
   }
 
   // ---- Reads for any server that is fresh enough
 
-  #read(unit: ClientUnit, asked: ConsistencyLevel | null): Dispatch {
-    const { context, state, servers, flights } = this.#parts;
+  #dispatchRead(request: ClientRequest, requestedLevel: ConsistencyLevel | null): DispatchResult {
+    const { context, state, backends, inFlight } = this.#parts;
     const { freshness } = context;
-    const { wishes, causality, settings } = state;
-    unit.need ??= freshness.needNow();
-    const level = asked ?? state.levelOf(unit);
-    const last = flights.last;
+    const { routerSettings, causality, settings } = state;
+    request.barrier ??= freshness.createBarrier();
+    const level = requestedLevel ?? state.consistencyLevelFor(request);
+    const last = inFlight.last;
     const untilDueMs =
-      last === undefined && level.kind !== 'eventual' && unit.texts.some(text => text.unit.asksTime)
-        ? unit.arrivedAtMs + freshness.clocksBehindMs - performance.now()
+      last === undefined && level.kind !== 'eventual' && request.texts.some(text => text.parsed.dependsOnTime)
+        ? request.arrivedAtMs + freshness.clocksBehindMs - performance.now()
         : 0;
-    if (untilDueMs > context.options.freshWaitMs) return this.#toPrimary(unit, 'asks for the time, and the clocks of replicas are behind');
-    if (untilDueMs > 0) return this.#wait.until(unit, new Promise(resolve => void setTimeout(resolve, untilDueMs)));
+    if (untilDueMs > context.options.freshWaitMs) return this.#sendToPrimary(request, 'asks for the time, and the clocks of replicas are behind');
+    if (untilDueMs > 0) return this.#wait.blockOnCancellable(request, new Promise(resolve => void setTimeout(resolve, untilDueMs)));
     if (last !== undefined) {
-      const follows =
-        last.from.role === 'replica' &&
-        !last.split &&
-        last.from.applied.equals(settings.current) &&
-        freshness.mayFollow(last.from.member, level, unit.need, causality);
-      if (follows) return this.#sender.send(unit, last.from, describeRoute('fresh-replica'));
-      const isPending = level.kind === 'strong' && last.from.role === 'replica' && freshness.isPending(unit.need);
-      return isPending ? this.#wait.during(freshness.untilTold(unit.need)) : 'blocked';
+      const canPipeline =
+        last.connection.role === 'replica' &&
+        !last.isSplit &&
+        last.connection.appliedSettings.equals(settings.current) &&
+        freshness.canPipelineOn(last.connection.member, level, request.barrier, causality);
+      if (canPipeline) return this.#sender.send(request, last.connection, describeRoute('fresh-replica'));
+      const isPending = level.kind === 'strong' && last.connection.role === 'replica' && freshness.isPending(request.barrier);
+      return isPending ? this.#wait.blockOn(freshness.waitForBarrier(request.barrier)) : 'blocked';
     }
-    const { replica } = servers;
-    if (replica !== null && freshness.mayFollow(replica.member, level, unit.need, causality)) {
-      return this.#onReplica(unit, replica, describeRoute('fresh-replica'));
+    const { replica } = backends;
+    if (replica !== null && freshness.canPipelineOn(replica.member, level, request.barrier, causality)) {
+      return this.#sendOnReplicaConnection(request, replica, describeRoute('fresh-replica'));
     }
-    if (replica !== null) servers.release(replica);
+    if (replica !== null) backends.release(replica);
     const now = performance.now();
-    if (unit.beganAtMs === 0) unit.beganAtMs = now;
-    const isQuick = this.#ride.mayCarry(unit);
-    const joins = isQuick ? context.lanes.gathering(servers.user, settings.current) : null;
-    const request = { wish: wishes.route, level, waitedMs: now - unit.beganAtMs, joins };
-    const foreseen = isQuick ? freshness.foresee(request, unit.need, causality) : null;
-    if (foreseen !== null) {
-      const ride = this.#ride.carry(unit, foreseen.server, 'replica', describeRoute('fresh-replica'), foreseen);
-      if (ride === 'rides') return 'served';
-      if (ride !== 'no-room') return this.#wait.during(ride);
+    if (request.beganAtMs === 0) request.beganAtMs = now;
+    const isQuick = this.#multiplexed.canSend(request);
+    const batchReplicaId = isQuick ? context.lanes.batchTarget(backends.user, settings.current) : null;
+    const routeQuery = { preference: routerSettings.route, level, waitedMs: now - request.beganAtMs, batchReplicaId };
+    const speculation = isQuick ? freshness.planSpeculativeRead(routeQuery, request.barrier, causality) : null;
+    if (speculation !== null) {
+      const multiplexed = this.#multiplexed.send(request, speculation.server, 'replica', describeRoute('fresh-replica'), speculation);
+      if (multiplexed === 'sent') return 'served';
+      if (multiplexed !== 'no-capacity') return this.#wait.blockOn(multiplexed);
     }
-    return this.#follow(unit, freshness.choose(request, unit.need, causality));
+    return this.#applyChoice(request, freshness.choose(routeQuery, request.barrier, causality));
   }
 
-  #follow(unit: ClientUnit, choice: Choice): Dispatch {
+  #applyChoice(request: ClientRequest, choice: RouteDecision): DispatchResult {
     switch (choice.kind) {
       case 'primary':
-        return this.#readOnPrimary(unit, choice.server, describeRoute(choice.reason));
+        return this.#readOnPrimary(request, choice.server, describeRoute(choice.reason));
       case 'replica':
-        return this.#toReplica(unit, choice.replica.server, describeRoute(choice.reason));
+        return this.#sendToReplica(request, choice.replica.server, describeRoute(choice.reason));
       case 'wait-probe':
       case 'wait-replay':
-        return this.#wait.until(unit, this.#parts.context.freshness.until(choice));
+        return this.#wait.blockOnCancellable(request, this.#parts.context.freshness.waitToRetry(choice));
       case 'hold':
-        return this.#wait.during(this.#wait.forTopology(unit));
+        return this.#wait.blockOn(this.#wait.waitForTopology(request));
       case 'error':
-        return this.#refuse(unit, this.#failureOf(choice.reason));
+        return this.#reject(request, this.#createRouteError(choice.reason));
       default:
         return choice satisfies never;
     }
   }
 
-  #failureOf(reason: RouteReason): RouterFailure {
-    const elsewhere = writesElsewhere(this.#parts.context.watch.topology);
-    if (elsewhere === null) return noServer(describeRoute(reason));
-    if (reason === 'standby-level') return standbyLevel(elsewhere);
-    return reason === 'standby-cluster' ? standbyCluster(elsewhere) : noServer(describeRoute(reason));
+  #createRouteError(reason: RouteReason): RouterFailure {
+    const sourceCluster = getStandbySource(this.#parts.context.watch.topology);
+    if (sourceCluster === null) return noServerError(describeRoute(reason));
+    if (reason === 'standby-level') return standbyConsistencyError(sourceCluster);
+    return reason === 'standby-cluster' ? standbyWriteError(sourceCluster) : noServerError(describeRoute(reason));
   }
 
   /** Sends a read to the primary although any server could run it, on a lane if possible. */
-  #readOnPrimary(unit: ClientUnit, server: RoutableServer, because: string): Dispatch {
-    const ridden = this.#parts.servers.primary === null ? this.#toLane(unit, server, 'primary', because) : null;
-    return ridden ?? this.#toPrimary(unit, because);
+  #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
+    const laneResult = this.#parts.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
+    return laneResult ?? this.#sendToPrimary(request, reason);
   }
 
   /** Returns null if the read needs a dedicated connection. */
-  #toLane(unit: ClientUnit, server: RoutableServer, role: ServerRole, because: string): Dispatch | null {
-    const ride = this.#ride.mayCarry(unit) ? this.#ride.carry(unit, server, role, because) : 'no-room';
-    if (ride === 'no-room') return null;
-    if (ride !== 'rides') return this.#wait.during(ride);
-    this.#sender.noteHold(unit);
+  #trySendToLane(request: ClientRequest, server: RoutableServer, role: ServerRole, reason: string): DispatchResult | null {
+    const multiplexed = this.#multiplexed.canSend(request) ? this.#multiplexed.send(request, server, role, reason) : 'no-capacity';
+    if (multiplexed === 'no-capacity') return null;
+    if (multiplexed !== 'sent') return this.#wait.blockOn(multiplexed);
+    this.#sender.recordHoldTime(request);
     return 'served';
   }
 
-  #toReplica(unit: ClientUnit, server: RoutableServer, because: string): Dispatch {
-    const { context, state, servers } = this.#parts;
+  #sendToReplica(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
+    const { context, state, backends } = this.#parts;
     const { term } = context.watch.topology;
-    const ridden = this.#toLane(unit, server, 'replica', because);
-    if (ridden !== null) return ridden;
-    const connection = servers.take(server, 'replica', term, state.settings.current, this.#suits);
-    return connection === null ? this.#wait.during(this.#openReplica(unit, server, term)) : this.#onReplica(unit, connection, because);
+    const laneResult = this.#trySendToLane(request, server, 'replica', reason);
+    if (laneResult !== null) return laneResult;
+    const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#isSuitable);
+    return connection === null ? this.#wait.blockOn(this.#acquireReplica(request, server, term)) : this.#sendOnReplicaConnection(request, connection, reason);
   }
 
-  #onReplica(unit: ClientUnit, connection: ServerConnection, because: string): Dispatch {
-    const { state, servers } = this.#parts;
-    if (!connection.applied.equals(state.settings.current)) return this.#wait.during(this.#patchReplica(unit, connection));
-    if (this.#hasOthersRows(connection) && !connection.isNew) {
-      servers.renew(connection);
-      return this.#wait.during(Promise.resolve());
+  #sendOnReplicaConnection(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+    const { state, backends } = this.#parts;
+    if (!connection.appliedSettings.equals(state.settings.current)) return this.#wait.blockOn(this.#applyReplicaSettings(request, connection));
+    if (this.#hasForeignRowTypes(connection) && !connection.isNew) {
+      backends.replaceWithNew(connection);
+      return this.#wait.blockOn(Promise.resolve());
     }
-    if (this.#hasOthersPlans(connection)) {
-      return this.#wait.during(this.#forgetPlans(connection).catch(error => unlessLost(connection, error as Error)));
+    if (this.#hasForeignPlans(connection)) {
+      return this.#wait.blockOn(this.#discardPlans(connection).catch(error => rethrowUnlessLost(connection, error as Error)));
     }
-    if (connection.settingNames.size + state.settingNames.size > 0 && this.#asksForSettings(unit)) {
-      if (!connection.isNew && hasStrangeNames(connection, state, unit)) {
-        servers.renew(connection);
-        return this.#wait.during(Promise.resolve());
+    if (connection.customSettingNames.size + state.settingNames.size > 0 && this.#readsSettings(request)) {
+      if (!connection.isNew && hasForeignSettingNames(connection, state, request)) {
+        backends.replaceWithNew(connection);
+        return this.#wait.blockOn(Promise.resolve());
       }
-      const telling = tellNames(connection, state);
-      if (telling !== null) return this.#wait.during(telling);
+      const defining = defineMissingSettingNames(connection, state);
+      if (defining !== null) return this.#wait.blockOn(defining);
     }
-    return this.#sender.send(unit, connection, because);
+    return this.#sender.send(request, connection, reason);
   }
 
-  async #openReplica(unit: ClientUnit, server: RoutableServer, term: number): Promise<void> {
+  async #acquireReplica(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
     try {
-      await this.#wait.forConnection(unit, server, 'replica', term);
+      await this.#wait.waitForConnection(request, server, 'replica', term);
     } catch (error) {
-      if (error instanceof BehindLogin) unit.primaryBecause = error.message;
-      if (error instanceof Superseded) return;
-      if (error instanceof RouterFailure) return this.#wait.fail(unit, error);
-      this.#parts.context.freshness.failed(server.id, 'not-started');
-      unit.openingsFailed += 1;
-      const hopeless = unit.openingsFailed >= MAX_ATTEMPTS || error instanceof LoginRefused;
-      if (hopeless) unit.primaryBecause = `${server.id} could not be connected to: ${(error as Error).message}`;
+      if (error instanceof ReplicaBehindLogin) request.primaryReason = error.message;
+      if (error instanceof CheckoutSuperseded) return;
+      if (error instanceof RouterFailure) return this.#wait.fail(request, error);
+      this.#parts.context.freshness.onReadFailed(server.id, 'not-started');
+      request.connectFailures += 1;
+      const shouldGiveUp = request.connectFailures >= MAX_ATTEMPTS || error instanceof LoginRefused;
+      if (shouldGiveUp) request.primaryReason = `${server.id} could not be connected to: ${(error as Error).message}`;
     }
   }
 
-  async #patchReplica(unit: ClientUnit, connection: ServerConnection): Promise<void> {
+  async #applyReplicaSettings(request: ClientRequest, connection: BackendConnection): Promise<void> {
     const { state } = this.#parts;
     try {
       await applySettings(connection, state.settings.current);
     } catch (error) {
-      unit.primaryBecause = `${connection.member} does not take the session's settings: ${(error as Error).message}`;
+      request.primaryReason = `${connection.member} does not take the session's settings: ${(error as Error).message}`;
       // The replica rejects the session's settings, so reads stay on the primary.
       if (connection.lost) return;
-      if (connection.applied === SettingsSet.EMPTY) state.refusedByReplicas = state.settings.current;
+      if (connection.appliedSettings === SettingsSet.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
       else connection.destroy(error as Error);
     }
   }
 }
 
-const commitsUnasked = (unit: ClientUnit): boolean =>
-  mayCommitMidway(unit) || (unit.kind === 'query' && unit.statements.length > 1 && mayCommit(unit, 'I', false));
+const commitsUntracked = (request: ClientRequest): boolean =>
+  mayCommitMidway(request) || (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));
 
 /** Ignores the error if the connection was lost. The statement has not been sent yet, so another connection or the next primary can run it. */
-function unlessLost(connection: ServerConnection, error: Error): void {
+function rethrowUnlessLost(connection: BackendConnection, error: Error): void {
   if (!connection.lost) throw error;
 }
 
 /** Code with session side effects may run SQL that the router has not seen, including currval() and lastval(). */
-const runsTexts = ({ texts }: ClientUnit): boolean => texts.some(({ unit }) => unit.leaves === 'state' || unit.leaves === 'unknown');
+const mayRunDynamicSql = ({ texts }: ClientRequest): boolean => texts.some(({ parsed }) => parsed.sideEffects === 'state' || parsed.sideEffects === 'unknown');

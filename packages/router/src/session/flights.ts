@@ -2,100 +2,100 @@
 
 import { performance } from 'node:perf_hooks';
 import { Backend, backend, type ErrorFields, frontend, ProtocolError, readErrorFields, type TransactionStatus } from '@understudy/wire';
-import { MAX_DIGEST_BYTES, MAX_ROWS_BYTES } from './open-transaction.ts';
+import { MAX_DIGEST_BYTES, MAX_RETURNED_ROWS_BYTES } from './open-transaction.ts';
 import { digestError } from './answer-digest.ts';
 import type { ClientStream } from './client-stream.ts';
-import { type ClientUnit, mayCommitMidway } from '../units/client-unit.ts';
-import type { Resets } from './resets.ts';
+import { type ClientRequest, mayCommitMidway } from '../units/client-unit.ts';
+import type { ResetSettings } from './resets.ts';
 import { Deque } from '../servers/deque.ts';
-import { notReplicated } from '../errors.ts';
-import { type Answer, VISIBLE } from '../servers/expectations.ts';
-import { type Flight, isPreliminary, isSentInParts, mayHaveCommitted } from './flight.ts';
-import { parsesAnew, RESULT_CHANGED_FRAME } from '../units/prepare.ts';
-import { isOfReplica } from '../units/refusals.ts';
-import { renameInError, renameInNotice } from '../servers/prepared.ts';
+import { notReplicatedError } from '../errors.ts';
+import { type ResponseProgress, CLIENT_RESPONSES } from '../servers/expectations.ts';
+import { type InFlightRequest, isPreliminaryMessage, isConvertedToExtended, mayHaveCommitted } from './flight.ts';
+import { markForReparse, RESULT_CHANGED_FRAME } from '../units/prepare.ts';
+import { isReplicaSpecificError } from '../units/refusals.ts';
+import { restoreNamesInError, restoreNamesInNotice } from '../servers/prepared.ts';
 import { SessionEnded } from '../servers/refusals.ts';
-import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
+import type { BackendConnection, BackendConnectionOwner } from '../servers/server-connection.ts';
 
 /** A read that runs longer than this is one that an operator may look for and cancel. */
 export const LONG_READ_MS = 1_000;
 
 /** "invalid configuration parameter name": a loaded library has reserved the prefix (assignable_custom_variable_name in guc.c). */
-const RESERVED_NAME = '42602';
+const RESERVED_NAME_SQLSTATE = '42602';
 
 /** A request that has failed on this many servers is not retried. */
 export const MAX_ATTEMPTS = 3;
 
 /** Up to this much of the response to a committing request is withheld until the commit is confirmed. */
-const MAX_KEPT_BYTES = 64 * 1024;
+const MAX_WITHHELD_BYTES = 64 * 1024;
 
 /** Receives the events of a session's in-flight requests. */
-export interface FlightObserver {
+export interface InFlightObserver {
   /** The client is about to learn from the primary that a transaction has committed. */
   onCommitSeen(): void;
   /** A notification, which implies a commit, has arrived. Returns the `ClientStream` method that should deliver it. */
-  onNotified(): 'notify' | 'notifyLater';
+  onNotification(): 'notify' | 'notifyLater';
   /** The response to a request is complete. Called before its ReadyForQuery is sent to the client. */
-  onFinished(flight: Flight, status: TransactionStatus): void;
+  onFinished(entry: InFlightRequest, status: TransactionStatus): void;
   /** The ReadyForQuery has been queued for the client, so more requests may be sent. */
-  onSettled(flight: Flight, status: TransactionStatus): void;
+  onSettled(entry: InFlightRequest, status: TransactionStatus): void;
   /** A replica rejected a request that the primary may accept. */
-  onRefused(flight: Flight, cause: ErrorFields): void;
+  onRefused(entry: InFlightRequest, cause: ErrorFields): void;
   /** A request failed because of state that earlier clients left on the connection. It will be retried. */
-  onLeftover(flight: Flight): void;
+  onDirtyConnection(entry: InFlightRequest): void;
   /** The responses to these requests were discarded. The requests must be retried in this order. */
-  onAgain(units: readonly ClientUnit[], from: ServerConnection): void;
+  onRetry(requests: readonly ClientRequest[], from: BackendConnection): void;
   /** A connection was lost with the requests `inFlight` on it. `retrying` holds those that were already due for a retry. */
-  onConnectionLost(from: ServerConnection, flights: readonly Flight[], again: readonly ClientUnit[], why: Error): void;
+  onConnectionLost(from: BackendConnection, inFlight: readonly InFlightRequest[], retrying: readonly ClientRequest[], cause: Error): void;
   /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
   /** A backend connection accepts writes again. */
-  onServerDrained(): void;
+  onBackendDrained(): void;
   /** Returns true if the session would lose any state with this connection. */
-  holdsAnythingOn(connection: ServerConnection): boolean;
+  hasStateOn(connection: BackendConnection): boolean;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
   /** Returns the settings that the request resets to the client's startup values, which the backend does not know. */
-  resetBy(flight: Flight): Resets;
+  getResets(entry: InFlightRequest): ResetSettings;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
 }
 
-const nothing = (): void => undefined;
+const noop = (): void => undefined;
 /** Placeholder until `setObserver` is called. No request is in flight before that. */
-const NOBODY: FlightObserver = {
-  onCommitSeen: nothing,
-  onNotified: () => 'notify',
-  onFinished: nothing,
-  onSettled: nothing,
-  onRefused: nothing,
-  onLeftover: nothing,
-  onAgain: nothing,
-  onConnectionLost: nothing,
-  onSessionEnded: nothing,
-  onServerDrained: nothing,
-  holdsAnythingOn: () => true,
+const NOOP_OBSERVER: InFlightObserver = {
+  onCommitSeen: noop,
+  onNotification: () => 'notify',
+  onFinished: noop,
+  onSettled: noop,
+  onRefused: noop,
+  onDirtyConnection: noop,
+  onRetry: noop,
+  onConnectionLost: noop,
+  onSessionEnded: noop,
+  onBackendDrained: noop,
+  hasStateOn: () => true,
   hasCustomSetting: () => false,
-  resetBy: () => new Map(),
-  flushClient: nothing,
+  getResets: () => new Map(),
+  flushClient: noop,
 };
 
 /** Messages that the sender of a simple Query does not expect. */
-const OF_PARTS: ReadonlySet<number> = new Set([Backend.parseComplete, Backend.bindComplete, Backend.noData]);
+const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([Backend.parseComplete, Backend.bindComplete, Backend.noData]);
 
 /** Returns true if part of the request may have started to execute. */
-function isBound({ held }: Flight): boolean {
-  return held?.some(part => part[0] === Backend.bindComplete) ?? true;
+function hasStartedExecuting({ withheld }: InFlightRequest): boolean {
+  return withheld?.some(part => part[0] === Backend.bindComplete) ?? true;
 }
 
 /** A session's in-flight requests, in the order sent. At any time they are all on the same connection. */
-export class Flights implements ServerConnectionOwner {
+export class InFlightQueue implements BackendConnectionOwner {
   readonly isSession = true;
-  #observer: FlightObserver = NOBODY;
+  #observer: InFlightObserver = NOOP_OBSERVER;
   readonly #client: ClientStream;
-  readonly #flights = new Deque<Flight>();
+  readonly #entries = new Deque<InFlightRequest>();
   /** Requests whose responses were discarded, collected until the last of them has completed. */
-  #retrying: ClientUnit[] = [];
+  #retrying: ClientRequest[] = [];
   /** Returns true if the open transaction wrote before the requests now in flight. */
   readonly #wrote: () => boolean;
 
@@ -104,44 +104,44 @@ export class Flights implements ServerConnectionOwner {
     this.#wrote = wrote;
   }
 
-  tell(observer: FlightObserver): void {
+  setObserver(observer: InFlightObserver): void {
     this.#observer = observer;
   }
 
   get size(): number {
-    return this.#flights.size;
+    return this.#entries.size;
   }
 
-  get head(): Flight | undefined {
-    return this.#flights.peek();
+  get head(): InFlightRequest | undefined {
+    return this.#entries.peek();
   }
 
-  get last(): Flight | undefined {
-    return this.#flights.last();
+  get last(): InFlightRequest | undefined {
+    return this.#entries.last();
   }
 
-  [Symbol.iterator](): Iterator<Flight> {
-    return this.#flights[Symbol.iterator]();
+  [Symbol.iterator](): Iterator<InFlightRequest> {
+    return this.#entries[Symbol.iterator]();
   }
 
-  push(flight: Flight): void {
-    this.#flights.push(flight);
+  push(entry: InFlightRequest): void {
+    this.#entries.push(entry);
   }
 
   /** Removes the first request, after the router's own Sync for a split request has completed. */
   dropHead(): void {
-    this.#flights.shift();
+    this.#entries.shift();
   }
 
-  onAnswer(from: ServerConnection, answer: Answer, type: number, chunk: Buffer, start: number, end: number): void {
-    const flight = this.#flights.peek();
-    if (flight === undefined || flight.from !== from) {
+  onResponse(from: BackendConnection, answer: ResponseProgress, type: number, chunk: Buffer, start: number, end: number): void {
+    const entry = this.#entries.peek();
+    if (entry === undefined || entry.connection !== from) {
       from.destroy(new ProtocolError('an answer that no statement waits for'));
       return;
     }
-    if (flight.unit.isOutdated && answer !== 'ready') {
+    if (entry.request.resultTypeChanged && answer !== 'ready') {
       // The backend would return a result whose columns differ from those described to the client.
-      if (!flight.failed) this.#onError(flight, RESULT_CHANGED_FRAME, 0, RESULT_CHANGED_FRAME.length);
+      if (!entry.failed) this.#onError(entry, RESULT_CHANGED_FRAME, 0, RESULT_CHANGED_FRAME.length);
       return;
     }
     switch (answer) {
@@ -149,194 +149,194 @@ export class Flights implements ServerConnectionOwner {
       case 'completes':
         // A commit is complete when its CommandComplete arrives, except for the implicit commit at Sync. Later reads must account for the commit before the client can see it.
         if (type === Backend.commandComplete) {
-          flight.completed = true;
-          flight.tags += 1;
-          if (mayHaveCommitted(flight, this.#wrote())) this.#observer.onCommitSeen();
+          entry.hasCompletedStatement = true;
+          entry.completedCount += 1;
+          if (mayHaveCommitted(entry, this.#wrote())) this.#observer.onCommitSeen();
         }
-        if (type === Backend.bindComplete) flight.bound += 1;
-        if (!isSentInParts(flight)) this.#forward(flight, type, chunk, start, end);
-        else if (type === Backend.commandComplete) flight.tag = chunk.subarray(start, end);
-        else if (!OF_PARTS.has(type)) this.#forward(flight, type, chunk, start, end);
+        if (type === Backend.bindComplete) entry.bindCount += 1;
+        if (!isConvertedToExtended(entry)) this.#forward(entry, type, chunk, start, end);
+        else if (type === Backend.commandComplete) entry.withheldTag = chunk.subarray(start, end);
+        else if (!EXTENDED_ONLY_MESSAGES.has(type)) this.#forward(entry, type, chunk, start, end);
         return;
       case 'fails':
-        this.#onError(flight, chunk, start, end);
+        this.#onError(entry, chunk, start, end);
         // A command sent ahead of the request failed, so the backend skipped the simple Query behind it. Only a Sync ends the skipping.
-        if (from.expectations.size === 0 && flight.unit.kind !== 'extended' && !from.lost) {
-          from.expect(VISIBLE.sync);
+        if (from.pendingResponses.size === 0 && entry.request.kind !== 'extended' && !from.lost) {
+          from.expect(CLIENT_RESPONSES.sync);
           from.out.add(frontend.SYNC);
           from.out.flush();
         }
         return;
       case 'ready':
-        this.#onReady(flight, chunk, start, end);
+        this.#onReady(entry, chunk, start, end);
         return;
     }
   }
 
-  #forward(flight: Flight, type: number, chunk: Buffer, start: number, end: number): void {
-    if (flight.again || flight.replaced !== null) return;
-    flight.bytes += end - start;
-    if (flight.held !== null) {
-      if (isPreliminary(type) || (flight.commit !== null && flight.bytes <= MAX_KEPT_BYTES)) {
-        flight.held.push(chunk.subarray(start, end));
+  #forward(entry: InFlightRequest, type: number, chunk: Buffer, start: number, end: number): void {
+    if (entry.willRetry || entry.replacementError !== null) return;
+    entry.bytes += end - start;
+    if (entry.withheld !== null) {
+      if (isPreliminaryMessage(type) || (entry.commit !== null && entry.bytes <= MAX_WITHHELD_BYTES)) {
+        entry.withheld.push(chunk.subarray(start, end));
         return;
       }
-      this.#release(flight);
+      this.#release(entry);
     }
-    flight.answered = true;
-    this.#digest(flight, chunk, start, end);
+    entry.responseStarted = true;
+    this.#digest(entry, chunk, start, end);
     this.#client.range(chunk, start, end);
   }
 
-  #digest(flight: Flight, chunk: Buffer, start: number, end: number): void {
-    if (flight.digest === null) return;
-    flight.digest.add(chunk, start, end);
-    if (flight.digest.bytes > MAX_DIGEST_BYTES) flight.digest = null;
-    if (flight.rows === null || chunk[start] !== Backend.dataRow) return;
-    if (flight.digest === null || flight.digest.bytes > MAX_ROWS_BYTES) flight.rows = null;
-    else flight.rows.push(Buffer.from(chunk.subarray(start, end)));
+  #digest(entry: InFlightRequest, chunk: Buffer, start: number, end: number): void {
+    if (entry.digest === null) return;
+    entry.digest.add(chunk, start, end);
+    if (entry.digest.bytes > MAX_DIGEST_BYTES) entry.digest = null;
+    if (entry.rows === null || chunk[start] !== Backend.dataRow) return;
+    if (entry.digest === null || entry.digest.bytes > MAX_RETURNED_ROWS_BYTES) entry.rows = null;
+    else entry.rows.push(Buffer.from(chunk.subarray(start, end)));
   }
 
   /** Sends the withheld messages to the client. After this the request cannot be retried. */
-  #release(flight: Flight): void {
-    if (flight.held === null) return;
-    for (const part of flight.held) {
+  #release(entry: InFlightRequest): void {
+    if (entry.withheld === null) return;
+    for (const part of entry.withheld) {
       if (part[0] === Backend.parameterStatus) {
-        this.#tellSetting(flight, part, 0, part.length);
+        this.#forwardParameterStatus(entry, part, 0, part.length);
         continue;
       }
-      if (part[0] !== Backend.noticeResponse) this.#digest(flight, part, 0, part.length);
+      if (part[0] !== Backend.noticeResponse) this.#digest(entry, part, 0, part.length);
       this.#client.add(part);
     }
-    flight.answered ||= flight.held.length > 0;
-    flight.held = null;
+    entry.responseStarted ||= entry.withheld.length > 0;
+    entry.withheld = null;
   }
 
-  #onError(flight: Flight, chunk: Buffer, start: number, end: number): void {
+  #onError(entry: InFlightRequest, chunk: Buffer, start: number, end: number): void {
     const fields = readErrorFields(chunk, start, end);
     // The server is crashing, possibly in the middle of a commit. The statement's outcome is unknown, so it does not count as failed.
     if (fields.severity === 'PANIC') return;
-    flight.failed = true;
-    if (flight.again || flight.replaced !== null) return;
-    const mayRepeat = flight.held !== null && flight.unit.attempts < MAX_ATTEMPTS;
-    const isAlone = flight.before === 'I' && (flight.from.role === 'replica' || this.#flights.size === 1);
-    if (mayRepeat && isAlone && !isBound(flight) && parsesAnew(flight.unit)) {
-      this.#runAgain();
+    entry.failed = true;
+    if (entry.willRetry || entry.replacementError !== null) return;
+    const mayRetry = entry.withheld !== null && entry.request.attempts < MAX_ATTEMPTS;
+    const isOutsideTransaction = entry.statusBefore === 'I' && (entry.connection.role === 'replica' || this.#entries.size === 1);
+    if (mayRetry && isOutsideTransaction && !hasStartedExecuting(entry) && markForReparse(entry.request)) {
+      this.#markForRetry();
       return;
     }
-    if (flight.from.role === 'replica' && mayRepeat && isOfReplica(fields)) {
-      flight.unit.parsesAnew = true;
-      this.#observer.onRefused(flight, fields);
-      this.#runAgain();
+    if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields)) {
+      entry.request.mustReparse = true;
+      this.#observer.onRefused(entry, fields);
+      this.#markForRetry();
       return;
     }
-    if (fields.code === RESERVED_NAME && !flight.from.isNew && this.#isUnseen(flight)) {
-      this.#observer.onLeftover(flight);
-      this.#runAgain();
+    if (fields.code === RESERVED_NAME_SQLSTATE && !entry.connection.isNew && this.#canRetryUnnoticed(entry)) {
+      this.#observer.onDirtyConnection(entry);
+      this.#markForRetry();
       return;
     }
     if (fields.severity === 'FATAL') {
       // If a statement has completed, it may have been committed.
-      flight.fatal = !flight.completed && !(flight.before === 'I' && mayCommitMidway(flight.unit));
+      entry.abortedByFatal = !entry.hasCompletedStatement && !(entry.statusBefore === 'I' && mayCommitMidway(entry.request));
       // The server is shutting down. `onLost` decides what that means for the client.
       if (fields.code.startsWith('57P0') && fields.code !== '57P05') return;
-      this.#release(flight);
+      this.#release(entry);
       this.#client.range(chunk, start, end);
       this.#observer.onSessionEnded();
       return;
     }
-    if (isSentInParts(flight)) dropColumns(flight);
-    this.#release(flight);
-    flight.answered = true;
-    if (flight.digest !== null) digestError(flight.digest, chunk, start, end);
-    const renamed = renameInError(fields, flight.unit.messages, flight.bound);
+    if (isConvertedToExtended(entry)) dropRowDescription(entry);
+    this.#release(entry);
+    entry.responseStarted = true;
+    if (entry.digest !== null) digestError(entry.digest, chunk, start, end);
+    const renamed = restoreNamesInError(fields, entry.request.messages, entry.bindCount);
     if (renamed === null) this.#client.range(chunk, start, end);
     else this.#client.add(renamed);
   }
 
   /** Returns true for a single autocommit statement on the primary of which the client has seen nothing. It can be retried on another connection. */
-  #isUnseen({ from, before, answered, unit }: Flight): boolean {
+  #canRetryUnnoticed({ connection, statusBefore, responseStarted, request }: InFlightRequest): boolean {
     return (
-      from.role === 'primary' && before === 'I' && !answered && unit.complete && unit.statements.length === 1 && this.#flights.size === 1
+      connection.role === 'primary' && statusBefore === 'I' && !responseStarted && request.complete && request.statements.length === 1 && this.#entries.size === 1
     );
   }
 
   /** Marks all in-flight requests for a retry, which starts once the backend has responded to all of them. */
-  #runAgain(): void {
-    for (const other of this.#flights) {
-      other.again = true;
-      other.held = null;
+  #markForRetry(): void {
+    for (const other of this.#entries) {
+      other.willRetry = true;
+      other.withheld = null;
     }
   }
 
-  #onReady(flight: Flight, chunk: Buffer, start: number, end: number): void {
-    const { from } = flight;
-    from.isUntried = false;
-    if (flight.again) {
-      this.#flights.shift();
-      this.#retrying.push(flight.unit);
-      if (this.#flights.size === 0) this.#observer.onAgain(this.#takeRetrying(), from);
+  #onReady(entry: InFlightRequest, chunk: Buffer, start: number, end: number): void {
+    const { connection } = entry;
+    connection.awaitsFirstResponse = false;
+    if (entry.willRetry) {
+      this.#entries.shift();
+      this.#retrying.push(entry.request);
+      if (this.#entries.size === 0) this.#observer.onRetry(this.#takeRetrying(), connection);
       return;
     }
-    this.#release(flight);
-    if (flight.tag !== null && !flight.failed && flight.replaced === null) this.#client.add(flight.tag);
-    this.#flights.shift();
-    this.#observer.onFinished(flight, from.status);
+    this.#release(entry);
+    if (entry.withheldTag !== null && !entry.failed && entry.replacementError === null) this.#client.add(entry.withheldTag);
+    this.#entries.shift();
+    this.#observer.onFinished(entry, connection.status);
     // The backend ignores a Sync sent among COPY data, so such a request ends with the next ReadyForQuery.
-    for (let more = from.expectations.takeIgnoredSyncs(); more > 0; more--) {
-      const next = this.#flights.shift();
-      if (next !== undefined) this.#observer.onFinished(next, from.status);
+    for (let more = connection.pendingResponses.takeIgnoredSyncs(); more > 0; more--) {
+      const next = this.#entries.shift();
+      if (next !== undefined) this.#observer.onFinished(next, connection.status);
     }
-    if (flight.replaced !== null) this.#client.add(flight.replaced.frame());
-    const reset = this.#observer.resetBy(flight);
-    if (reset.size > 0) this.#client.tellReset(new Set(reset.keys()));
-    if (flight.unit.endsInFlush) flight.unit.skipped = flight.failed || flight.replaced !== null;
+    if (entry.replacementError !== null) this.#client.add(entry.replacementError.frame());
+    const reset = this.#observer.getResets(entry);
+    if (reset.size > 0) this.#client.sendResetParameters(new Set(reset.keys()));
+    if (entry.request.endsInFlush) entry.request.skipped = entry.failed || entry.replacementError !== null;
     else {
-      if (from.status === 'I') this.#client.transactionIsOver();
+      if (connection.status === 'I') this.#client.flushNotifications();
       this.#client.range(chunk, start, end);
     }
     // The read opened a transaction that its text did not show. It must not stay open without the session knowing.
-    if (from.role === 'replica' && from.status !== 'I' && flight.before === 'I' && flight.after === 'I' && !flight.failed)
-      from.destroy(new Error('a read opened a transaction on a replica'));
-    this.#observer.onSettled(flight, from.status);
+    if (connection.role === 'replica' && connection.status !== 'I' && entry.statusBefore === 'I' && entry.statusAfter === 'I' && !entry.failed)
+      connection.destroy(new Error('a read opened a transaction on a replica'));
+    this.#observer.onSettled(entry, connection.status);
   }
 
-  #takeRetrying(): readonly ClientUnit[] {
-    const units = this.#retrying;
+  #takeRetrying(): readonly ClientRequest[] {
+    const requests = this.#retrying;
     this.#retrying = [];
-    return units;
+    return requests;
   }
 
-  onAside(from: ServerConnection, type: number, chunk: Buffer, start: number, end: number): void {
-    const flight = this.#flights.peek();
-    const mine = flight?.from === from ? flight : undefined;
+  onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
+    const entry = this.#entries.peek();
+    const current = entry?.connection === from ? entry : undefined;
     // The client has received part of a row from another backend, so no message can be inserted now.
-    if (flight?.from.isMidRow && mine === undefined) {
+    if (entry?.connection.isMidRow && current === undefined) {
       if (type !== Backend.notificationResponse) return;
-      this.#observer.onNotified();
+      this.#observer.onNotification();
       return this.#client.notifyLater(chunk, start, end, from.key?.processId);
     }
     switch (type) {
       case Backend.noticeResponse:
         // Match on the routine name, which does not depend on the server's language.
-        if (mine !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN')) mine.replaced = notReplicated();
-        else if (mine === undefined ? from.role === 'primary' : !mine.again) this.#notice(mine, chunk, start, end);
+        if (current !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN')) current.replacementError = notReplicatedError();
+        else if (current === undefined ? from.role === 'primary' : !current.willRetry) this.#forwardNotice(current, chunk, start, end);
         return;
       case Backend.parameterStatus:
         // An idle replica may have reloaded its configuration at a different time than the primary.
-        if (mine === undefined && from.role === 'replica') return;
+        if (current === undefined && from.role === 'replica') return;
         // PostgreSQL sends ParameterStatus after the commit and after CommandComplete, so release the withheld tag first.
-        if (mine !== undefined && mine.tag !== null && !mine.failed && mine.replaced === null) {
-          if (mine.held === null) this.#client.add(mine.tag);
-          else mine.held.push(mine.tag);
-          mine.tag = null;
+        if (current !== undefined && current.withheldTag !== null && !current.failed && current.replacementError === null) {
+          if (current.withheld === null) this.#client.add(current.withheldTag);
+          else current.withheld.push(current.withheldTag);
+          current.withheldTag = null;
         }
-        if (mine !== undefined && mine.held !== null) mine.held.push(chunk.subarray(start, end));
-        else if (mine?.again !== true) this.#tellSetting(mine, chunk, start, end);
+        if (current !== undefined && current.withheld !== null) current.withheld.push(chunk.subarray(start, end));
+        else if (current?.willRetry !== true) this.#forwardParameterStatus(current, chunk, start, end);
         return;
       case Backend.notificationResponse:
         if (from.role !== 'primary') return;
-        this.#client[this.#observer.onNotified()](chunk, start, end, from.key?.processId);
+        this.#client[this.#observer.onNotification()](chunk, start, end, from.key?.processId);
         return;
       default:
         // An unsolicited error only explains why the connection is about to close. It does not concern the client.
@@ -344,76 +344,76 @@ export class Flights implements ServerConnectionOwner {
     }
   }
 
-  #tellSetting(flight: Flight | undefined, chunk: Buffer, start: number, end: number): void {
+  #forwardParameterStatus(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
     const { name, value } = backend.readParameterStatus(chunk, start, end);
     // The backend has reverted to its own default, not to the client's startup value.
-    if (flight !== undefined && this.#observer.resetBy(flight).has(name.toLowerCase())) return;
-    if (name !== 'in_hot_standby' && this.#client.isNews(name, value)) this.#client.range(chunk, start, end);
+    if (entry !== undefined && this.#observer.getResets(entry).has(name.toLowerCase())) return;
+    if (name !== 'in_hot_standby' && this.#client.updateParameter(name, value)) this.#client.range(chunk, start, end);
   }
 
-  #notice(flight: Flight | undefined, chunk: Buffer, start: number, end: number): void {
-    const removed = removedSetting(chunk, start, end);
+  #forwardNotice(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
+    const removed = parseRemovedSetting(chunk, start, end);
     if (removed !== null && !this.#observer.hasCustomSetting(removed)) return;
-    const renamed = flight === undefined ? null : renameInNotice(chunk, start, end, flight.unit.messages);
+    const renamed = entry === undefined ? null : restoreNamesInNotice(chunk, start, end, entry.request.messages);
     // Inside a transaction, deliver the primary's notices immediately, because they may report the progress of a long statement.
-    if (flight !== undefined && flight.before !== 'I' && flight.from.role === 'primary') this.#release(flight);
-    if (flight !== undefined && flight.held !== null)
-      flight.held.splice(flight.held.length - (hasEarlyColumns(flight) ? 1 : 0), 0, renamed ?? chunk.subarray(start, end));
+    if (entry !== undefined && entry.statusBefore !== 'I' && entry.connection.role === 'primary') this.#release(entry);
+    if (entry !== undefined && entry.withheld !== null)
+      entry.withheld.splice(entry.withheld.length - (hasEarlyRowDescription(entry) ? 1 : 0), 0, renamed ?? chunk.subarray(start, end));
     else if (renamed !== null) this.#client.add(renamed);
     else this.#client.range(chunk, start, end);
   }
 
-  onChunkEnd(from: ServerConnection): void {
-    const flight = this.#flights.peek();
+  onChunkEnd(from: BackendConnection): void {
+    const entry = this.#entries.peek();
     // A client that sent Flush before its Sync is waiting for these messages.
-    if (flight !== undefined && !flight.unit.complete) this.#release(flight);
+    if (entry !== undefined && !entry.request.complete) this.#release(entry);
     // The next queued request may hold the Sync that this COPY needs.
-    if (from.expectations.isMidCopy) this.#observer.onServerDrained();
+    if (from.pendingResponses.isMidCopy) this.#observer.onBackendDrained();
     this.#observer.flushClient();
   }
 
   onDrain(): void {
-    this.#observer.onServerDrained();
+    this.#observer.onBackendDrained();
   }
 
   /** Returns true if a pg_terminate_backend() was probably not aimed at this session. An operator terminates a backend because of what was running there earlier, not because of a statement just started by a client that may only now have received the connection. */
-  #isUnmeant(from: ServerConnection): boolean {
-    const flight = this.#flights.peek();
-    const holds = this.#observer.holdsAnythingOn(from);
-    if (flight === undefined) return !holds;
-    if (flight.answered || flight.completed || performance.now() - flight.sentAtMs >= LONG_READ_MS) return false;
-    return from.isUntried || !holds || (from.role === 'replica' && flight.before === 'I');
+  #isTerminationMisdirected(from: BackendConnection): boolean {
+    const entry = this.#entries.peek();
+    const hasState = this.#observer.hasStateOn(from);
+    if (entry === undefined) return !hasState;
+    if (entry.responseStarted || entry.hasCompletedStatement || performance.now() - entry.sentAtMs >= LONG_READ_MS) return false;
+    return from.awaitsFirstResponse || !hasState || (from.role === 'replica' && entry.statusBefore === 'I');
   }
 
-  onLost(from: ServerConnection, why: Error): void {
-    if (why instanceof SessionEnded && !this.#isUnmeant(from)) {
+  onLost(from: BackendConnection, cause: Error): void {
+    if (cause instanceof SessionEnded && !this.#isTerminationMisdirected(from)) {
       // No message may follow a partial row.
-      if (!from.isMidRow) this.#client.add(why.farewell);
+      if (!from.isMidRow) this.#client.add(cause.fatalError);
       this.#observer.onSessionEnded();
       return;
     }
-    const lost: Flight[] = [];
-    for (const flight of this.#flights.clear()) {
-      if (flight.from === from) lost.push(flight);
-      else this.#flights.push(flight);
+    const lost: InFlightRequest[] = [];
+    for (const entry of this.#entries.clear()) {
+      if (entry.connection === from) lost.push(entry);
+      else this.#entries.push(entry);
     }
-    this.#observer.onConnectionLost(from, lost, lost.length > 0 ? this.#takeRetrying() : [], why);
+    this.#observer.onConnectionLost(from, lost, lost.length > 0 ? this.#takeRetrying() : [], cause);
   }
 }
 
 /** Drops the RowDescription of a write that failed. For a simple Query, PostgreSQL describes the columns of a write only after it has run to completion (FillPortalStore in pquery.c). */
-function dropColumns(flight: Flight): void {
-  if (flight.completed || flight.held === null || flight.unit.statements[0]?.kind !== 'write') return;
-  flight.held = flight.held.filter(part => part[0] !== Backend.rowDescription);
+function dropRowDescription(entry: InFlightRequest): void {
+  if (entry.hasCompletedStatement || entry.withheld === null || entry.request.statements[0]?.kind !== 'write') return;
+  entry.withheld = entry.withheld.filter(part => part[0] !== Backend.rowDescription);
 }
 
 /** Returns true if the last withheld message is the RowDescription of an unfinished write. For a simple Query, notices from its triggers come before that message. */
-function hasEarlyColumns(flight: Flight): boolean {
+function hasEarlyRowDescription(entry: InFlightRequest): boolean {
   return (
-    isSentInParts(flight) &&
-    !flight.completed &&
-    flight.unit.statements[0]?.kind === 'write' &&
-    flight.held?.at(-1)?.[0] === Backend.rowDescription
+    isConvertedToExtended(entry) &&
+    !entry.hasCompletedStatement &&
+    entry.request.statements[0]?.kind === 'write' &&
+    entry.withheld?.at(-1)?.[0] === Backend.rowDescription
   );
 }
 
@@ -422,7 +422,7 @@ function hasEarlyColumns(flight: Flight): boolean {
  *
  * Source: MarkGUCPrefixReserved in src/backend/utils/misc/guc.c, EmitWarningsOnPlaceholders before PostgreSQL 15
  */
-function removedSetting(chunk: Buffer, start: number, end: number): string | null {
+function parseRemovedSetting(chunk: Buffer, start: number, end: number): string | null {
   const notice = chunk.subarray(start, end);
   if (!notice.includes('MarkGUCPrefixReserved') && !notice.includes('EmitWarningsOnPlaceholders')) return null;
   return /"([^"]+)"/.exec(readErrorFields(notice).message)?.[1]?.toLowerCase() ?? null;

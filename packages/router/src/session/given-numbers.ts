@@ -1,27 +1,27 @@
 // Preserves sequence values across a transaction replay. An INSERT … RETURNING has shown the client the IDs of its new rows, and on another server the sequence would generate different ones. The INSERT is therefore rewritten to use the original values. As for every replayed statement, the response digest decides whether the result is the same.
 
-import { insertWith } from '@understudy/core/sql';
+import { rewriteInsertWithValues } from '@understudy/core/sql';
 import { Backend, backend, Frontend, frontend, HEADER_BYTES, MessageReader } from '@understudy/wire';
-import { VISIBLE } from '../servers/expectations.ts';
+import { CLIENT_RESPONSES } from '../servers/expectations.ts';
 import { StatementRefused } from '../servers/refusals.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import { literal } from '../servers/settings-set.ts';
-import type { KnownText } from '../servers/statements.ts';
-import type { ClientMessage, ClientUnit } from '../units/client-unit.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import { quoteAsciiLiteral } from '../servers/settings-set.ts';
+import type { CachedQueryText } from '../servers/statements.ts';
+import type { ClientMessage, ClientRequest } from '../units/client-unit.ts';
 import { HIDDEN_PARSE } from '../units/prepare.ts';
-import { changesNames } from '../units/send-unit.ts';
-import type { DoneUnit } from './open-transaction.ts';
+import { changesNameResolution } from '../units/send-unit.ts';
+import type { RecordedRequest } from './open-transaction.ts';
 
 
 /** Returns true if the request is exactly one INSERT, whose returned rows should be kept. A leading BEGIN is allowed, because drivers send it with the first statement. */
-export function drawsNumbers({ complete, runs, runsUnknown, statements }: ClientUnit): boolean {
+export function mayReturnSequenceValues({ complete, executedTexts, runsUnknown, statements }: ClientRequest): boolean {
   const [first] = statements;
   const count = first?.kind === 'transaction' && first.control.kind === 'begin' ? 2 : 1;
   const last = statements[count - 1];
   return (
     complete &&
     !runsUnknown &&
-    runs.length === count &&
+    executedTexts.length === count &&
     statements.length === count &&
     last?.kind === 'write' &&
     last.reason.code === 'insert'
@@ -29,39 +29,39 @@ export function drawsNumbers({ complete, runs, runsUnknown, statements }: Client
 }
 
 /** Returns rewritten INSERT requests that reuse the sequence values the client has seen. The connection must be idle. Requests that cannot be rewritten are absent from the map and are replayed unchanged. Throws if the connection is lost. */
-export async function withGivenNumbers(done: readonly DoneUnit[], on: ServerConnection): Promise<ReadonlyMap<DoneUnit, ClientUnit>> {
-  const changed = new Map<DoneUnit, ClientUnit>();
+export async function preserveSequenceValues(recorded: readonly RecordedRequest[], connection: BackendConnection): Promise<ReadonlyMap<RecordedRequest, ClientRequest>> {
+  const rewritten = new Map<RecordedRequest, ClientRequest>();
   // The transaction changed name resolution, so its texts could refer to other tables outside it.
-  if (done.some(({ unit }) => unit.effects.some(changesNames))) return changed;
-  for (const each of done) {
+  if (recorded.some(({ request }) => request.effects.some(changesNameResolution))) return rewritten;
+  for (const each of recorded) {
     if (each.rows.length === 0) continue;
     try {
-      const unit = await numbered(each, on);
-      if (unit !== null) changed.set(each, unit);
+      const request = await rewriteInsert(each, connection);
+      if (request !== null) rewritten.set(each, request);
     } catch (error) {
       if (!(error instanceof StatementRefused)) throw error;
     }
   }
-  return changed;
+  return rewritten;
 }
 
-async function numbered({ unit, rows }: DoneUnit, on: ServerConnection): Promise<ClientUnit | null> {
-  const text = textOf(unit);
+async function rewriteInsert({ request, rows }: RecordedRequest, connection: BackendConnection): Promise<ClientRequest | null> {
+  const text = getParseBody(request);
   if (text === null) return null;
-  const columns = await describe(text, on);
+  const columns = await describeColumns(text, connection);
   const table = columns.find(column => column.table !== 0)?.table;
   if (table === undefined) return null;
-  const given: { name: string; values: string[] }[] = [];
-  for (const [attribute, name, sequence] of await on.ask(askSequences(table))) {
+  const generated: { name: string; values: string[] }[] = [];
+  for (const [attribute, name, sequence] of await connection.query(buildSequenceColumnsQuery(table))) {
     const at = columns.findIndex(column => column.table === table && column.attribute === Number(attribute));
     if (at < 0 || name == null || sequence == null) continue;
-    const values = rows.map(row => numberIn(row, at));
+    const values = rows.map(row => readIntegerColumn(row, at));
     if (values.includes(null)) return null;
-    if (!(await areFree(values as string[], sequence, on))) return null;
-    given.push({ name, values: values as string[] });
+    if (!(await reserveSequenceValues(values as string[], sequence, connection))) return null;
+    generated.push({ name, values: values as string[] });
   }
-  const sql = given.length === 0 ? null : insertWith(text.tail.subarray(0, text.textBytes - 1), given);
-  return sql === null ? null : withText(unit, Buffer.concat([sql, text.tail.subarray(text.textBytes - 1)]), sql.length + 1);
+  const sql = generated.length === 0 ? null : rewriteInsertWithValues(text.tail.subarray(0, text.textBytes - 1), generated);
+  return sql === null ? null : withText(request, Buffer.concat([sql, text.tail.subarray(text.textBytes - 1)]), sql.length + 1);
 }
 
 /**
@@ -69,28 +69,28 @@ async function numbered({ unit, rows }: DoneUnit, on: ServerConnection): Promise
  *
  * An advisory lock serializes the sessions that do this. A later session then finds the sequence past its values, which the earlier one consumed but does not use.
  */
-async function areFree(values: readonly string[], sequence: string, on: ServerConnection): Promise<boolean> {
+async function reserveSequenceValues(values: readonly string[], sequence: string, connection: BackendConnection): Promise<boolean> {
   const wanted = values.map(BigInt);
   const last = wanted.reduce((most, value) => (value > most ? value : most));
-  const name = `${literal(sequence)}::pg_catalog.regclass`;
-  const drawn = await on.ask(
-    `WITH RECURSIVE turn AS MATERIALIZED (SELECT pg_catalog.pg_advisory_xact_lock(${TURNS}, ${name}::pg_catalog.oid::pg_catalog.int4)),
+  const name = `${quoteAsciiLiteral(sequence)}::pg_catalog.regclass`;
+  const rows = await connection.query(
+    `WITH RECURSIVE turn AS MATERIALIZED (SELECT pg_catalog.pg_advisory_xact_lock(${ADVISORY_LOCK_KEY}, ${name}::pg_catalog.oid::pg_catalog.int4)),
       drawn(value) AS (SELECT pg_catalog.nextval(${name}) FROM turn
         UNION ALL SELECT pg_catalog.nextval(${name}) FROM drawn WHERE value OPERATOR(pg_catalog.<) ${last})
-      SELECT value FROM drawn LIMIT ${MAX_DRAWN}`,
+      SELECT value FROM drawn LIMIT ${MAX_NEXTVAL_CALLS}`,
   );
-  const numbers = new Set(drawn.map(([value]) => BigInt(value ?? 0)));
+  const numbers = new Set(rows.map(([value]) => BigInt(value ?? 0)));
   const [first = 0n] = numbers;
   return wanted.every(value => value < first || numbers.has(value));
 }
 
 /** Maximum number of values consumed to catch up with those that the client has seen. */
-const MAX_DRAWN = 1_000;
+const MAX_NEXTVAL_CALLS = 1_000;
 /** First key of the advisory lock: `usdy` in ASCII, which applications are unlikely to use. */
-const TURNS = 0x75_73_64_79;
+const ADVISORY_LOCK_KEY = 0x75_73_64_79;
 
 /** Builds the query for a table's uniquely indexed columns, each with the sequence that it owns, if any. */
-const askSequences = (table: number): string => `SELECT a.attnum, a.attname,
+const buildSequenceColumnsQuery = (table: number): string => `SELECT a.attnum, a.attname,
     pg_catalog.pg_get_serial_sequence(a.attrelid::pg_catalog.regclass::pg_catalog.text, a.attname::pg_catalog.text)
   FROM pg_catalog.pg_attribute AS a
   WHERE a.attrelid OPERATOR(pg_catalog.=) ${table}::pg_catalog.oid AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped AND EXISTS (
@@ -100,7 +100,7 @@ const askSequences = (table: number): string => `SELECT a.attnum, a.attname,
 const NO_TYPES: Buffer = Buffer.alloc(2);
 
 /** Returns the statement's text and parameter types, as they follow the name in a Parse message. */
-function textOf({ kind, messages }: ClientUnit): Pick<KnownText, 'tail' | 'textBytes'> | null {
+function getParseBody({ kind, messages }: ClientRequest): Pick<CachedQueryText, 'tail' | 'textBytes'> | null {
   if (kind === 'extended') return messages.findLast(({ type }) => type === Frontend.execute)?.statement?.text ?? null;
   const [only] = messages;
   if (only?.type !== Frontend.query) return null;
@@ -114,27 +114,27 @@ interface Column {
 }
 
 /** Returns the source table and attribute number of each result column. */
-function describe({ tail }: Pick<KnownText, 'tail'>, on: ServerConnection): Promise<readonly Column[]> {
+function describeColumns({ tail }: Pick<CachedQueryText, 'tail'>, connection: BackendConnection): Promise<readonly Column[]> {
   return new Promise((resolve, reject) => {
     let columns: readonly Column[] = [];
-    const refused = (): void => undefined;
-    on.prepared.dropUnnamed();
-    on.out.add(frontend.parseWithTail('', tail));
-    on.expect({ ...HIDDEN_PARSE, refused });
-    on.out.add(frontend.describe({ kind: 'statement', name: '' }));
-    on.expect({
-      ...VISIBLE.describe,
+    const onError = (): void => undefined;
+    connection.prepared.dropUnnamed();
+    connection.out.add(frontend.parseWithTail('', tail));
+    connection.expect({ ...HIDDEN_PARSE, onError });
+    connection.out.add(frontend.describe({ kind: 'statement', name: '' }));
+    connection.expect({
+      ...CLIENT_RESPONSES.describe,
       hidden: true,
-      refused,
+      onError,
       read: (type, chunk, start, end) => {
         if (type === Backend.rowDescription) columns = readColumns(chunk, start, end);
       },
     });
     const settle = (ok: boolean): void => (ok ? resolve(columns) : reject(new Error('the connection was lost')));
-    on.expect({ ...VISIBLE.sync, hidden: true, settle });
-    on.prepared.groupEnds();
-    on.out.add(frontend.SYNC);
-    on.out.flush();
+    connection.expect({ ...CLIENT_RESPONSES.sync, hidden: true, settle });
+    connection.prepared.endGroup();
+    connection.out.add(frontend.SYNC);
+    connection.out.flush();
   });
 }
 
@@ -153,7 +153,7 @@ function readColumns(chunk: Buffer, start: number, end: number): readonly Column
 }
 
 /** Reads a non-negative integer column in text format or as a binary integer of 2, 4 or 8 bytes. Returns null for any other value. If one format is mistaken for the other, the response digest will differ. */
-function numberIn(row: Buffer, at: number): string | null {
+function readIntegerColumn(row: Buffer, at: number): string | null {
   const value = backend.readRawRow(row)[at] ?? null;
   if (value === null) return null;
   if (value.every(byte => byte >= 0x30 && byte <= 0x39)) return value.toString('latin1');
@@ -163,22 +163,22 @@ function numberIn(row: Buffer, at: number): string | null {
 }
 
 /** Returns a copy of the request with its statement text replaced. */
-function withText(unit: ClientUnit, tail: Buffer, textBytes: number): ClientUnit {
-  if (unit.kind !== 'extended') {
+function withText(request: ClientRequest, tail: Buffer, textBytes: number): ClientRequest {
+  if (request.kind !== 'extended') {
     const chunk = Buffer.concat([Buffer.from([Frontend.query, 0, 0, 0, 0]), tail.subarray(0, textBytes)]);
     chunk.writeInt32BE(chunk.length - 1, 1);
-    return { ...unit, messages: unit.messages.map(message => ({ ...message, chunk, start: 0, end: chunk.length })) };
+    return { ...request, messages: request.messages.map(message => ({ ...message, chunk, start: 0, end: chunk.length })) };
   }
-  const before = unit.messages.findLast(({ type }) => type === Frontend.execute)?.statement;
-  if (before == null) return unit;
-  const text: KnownText = { ...before.text, tail, textBytes, uses: 0, statements: [], readings: new Map() };
-  const isParsed = unit.messages.some(({ type, statement }) => type === Frontend.parse && statement === before);
-  const statement = { ...before, text, onServers: null, state: isParsed ? ('pending' as const) : before.state, taken: false };
-  const messages = unit.messages.map((message): ClientMessage => {
+  const before = request.messages.findLast(({ type }) => type === Frontend.execute)?.statement;
+  if (before == null) return request;
+  const text: CachedQueryText = { ...before.text, tail, textBytes, uses: 0, statements: [], parseResults: new Map() };
+  const isParsed = request.messages.some(({ type, statement }) => type === Frontend.parse && statement === before);
+  const statement = { ...before, text, backendStatement: null, state: isParsed ? ('pending' as const) : before.state, parsedFromCache: false };
+  const messages = request.messages.map((message): ClientMessage => {
     if (message.statement !== before) return message;
     if (message.type !== Frontend.parse) return { ...message, statement };
     const chunk = frontend.parseWithTail(before.clientName, tail);
     return { ...message, statement, chunk, start: 0, end: chunk.length };
   });
-  return { ...unit, messages };
+  return { ...request, messages };
 }

@@ -5,182 +5,182 @@
 import { performance } from 'node:perf_hooks';
 import type { RoutableServer } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
-import type { Foreseen } from '../freshness/freshness.ts';
-import type { LaneRead, LaneRider, LeavingLane } from '../lanes/lane.ts';
-import { learnRun, mayRide, type OpeningOutcome } from '../lanes/lanes.ts';
+import type { SpeculativeRead } from '../freshness/freshness.ts';
+import type { LaneRead, LaneReadListener, LaneEvictionReason } from '../lanes/lane.ts';
+import { recordExecution, canMultiplex, type LaneOpenOutcome } from '../lanes/lanes.ts';
 import type { ServerRole } from '../servers/open-pooled.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import { type ClientUnit, noteLoss } from '../units/client-unit.ts';
-import { leavesPlans } from '../units/send-unit.ts';
-import { answeredStatement } from './flight.ts';
-import type { HeadWait } from './head-wait.ts';
-import { noteRefusal } from './refused.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import { type ClientRequest, recordConnectionLoss } from '../units/client-unit.ts';
+import { mayLeavePrivatePlans } from '../units/send-unit.ts';
+import { toStatementSample } from './flight.ts';
+import type { RequestWaiter } from './head-wait.ts';
+import { recordReplicaRefusal } from './refused.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
-import { asksForSettings, hasNamesLeft } from './setting-names.ts';
+import { mayReadCustomSettings, hasUnsetCustomNames } from './setting-names.ts';
 
 /** A client counts as pipelining for this many requests after the last one that it sent without waiting for a response. */
-const PIPELINED_UNITS = 64;
+const PIPELINING_WINDOW = 64;
 /** Size recorded for a response that was too large for a lane. The real size is unknown. */
 const TOO_LARGE_BYTES = 1024 * 1024;
 
 /** Sends a session's quick reads on lanes, one at a time. */
-export class LaneRide implements LaneRider {
+export class MultiplexedRead implements LaneReadListener {
   readonly #parts: SessionParts;
-  readonly #wait: HeadWait;
+  readonly #wait: RequestWaiter;
   readonly #loop: SessionLoop;
   #read: LaneRead | null = null;
-  #foreseen: Foreseen | null = null;
+  #speculation: SpeculativeRead | null = null;
   /** Above zero while the client pipelines. A dedicated connection serves a pipeline better than a lane. */
-  #pipelined = 0;
+  #pipeliningCountdown = 0;
 
-  constructor(parts: SessionParts, wait: HeadWait, loop: SessionLoop) {
+  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop) {
     this.#parts = parts;
     this.#wait = wait;
     this.#loop = loop;
   }
 
   /** True while a lane is running a read for this client. */
-  get isUnderWay(): boolean {
+  get isInFlight(): boolean {
     return this.#read !== null;
   }
 
   /** Records a new request. `isPipelined` means that it arrived before the previous one completed. */
-  noteArrival(isAhead: boolean): void {
-    if (isAhead) this.#pipelined = PIPELINED_UNITS;
-    else if (this.#pipelined > 0) this.#pipelined -= 1;
+  recordArrival(isPipelined: boolean): void {
+    if (isPipelined) this.#pipeliningCountdown = PIPELINING_WINDOW;
+    else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
   }
 
   /** Returns true if the request may use a lane. A read in a transaction may not, even if the transaction has not started on a backend yet. */
-  mayCarry(unit: ClientUnit): boolean {
-    const { state, evidence } = this.#parts;
+  canSend(request: ClientRequest): boolean {
+    const { state, catalog } = this.#parts;
     const { status, settings } = state;
-    if (status !== 'I' || this.#pipelined !== 0 || !mayRide(unit, settings.current)) return false;
-    const { keepsPast = false, namesRows = false } = evidence.facts.evidence ?? {};
-    if (keepsPast || namesRows || leavesPlans(unit, evidence.facts)) return false;
+    if (status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings.current)) return false;
+    const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.facts.snapshot ?? {};
+    if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayLeavePrivatePlans(request, catalog.facts)) return false;
     // A lane's connection defines only the custom setting names that are currently set.
-    return !hasNamesLeft(state) || !asksForSettings(unit, false, evidence.facts.evidence?.asksForSettings ?? false);
+    return !hasUnsetCustomNames(state) || !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false);
   }
 
   /** Sends the read on a lane. Returns a promise if a lane is being opened; the request must be dispatched again when it resolves. With `speculation`, the response is withheld until it is known to be fresh enough. */
-  carry(
-    unit: ClientUnit,
+  send(
+    request: ClientRequest,
     server: RoutableServer,
     role: ServerRole,
-    because: string,
-    foreseen: Foreseen | null = null,
-  ): 'rides' | 'no-room' | Promise<void> {
-    const { context, state, servers, sending, noteRoute } = this.#parts;
+    reason: string,
+    speculation: SpeculativeRead | null = null,
+  ): 'sent' | 'no-capacity' | Promise<void> {
+    const { context, state, backends, sendContext, recordRoute } = this.#parts;
     const { term } = context.watch.topology;
     const settings = state.settings.current;
-    const ride = context.lanes.send({ unit, rider: this, server, role, term, user: servers.user, settings, sending });
-    if (ride === null) return 'no-room';
-    if (ride instanceof Promise) return this.#awaitLane(unit, server, ride);
-    this.#read = ride;
-    this.#foreseen = foreseen;
-    if (foreseen !== null) context.freshness.confirm(foreseen);
-    context.freshness.started(server.id);
-    unit.attempts += 1;
-    noteRoute(unit, { member: server.id, because });
-    return 'rides';
+    const result = context.lanes.send({ request, listener: this, server, role, term, user: backends.user, settings, sendContext });
+    if (result === null) return 'no-capacity';
+    if (result instanceof Promise) return this.#awaitLane(request, server, result);
+    this.#read = result;
+    this.#speculation = speculation;
+    if (speculation !== null) context.freshness.startValidation(speculation);
+    context.freshness.onReadStarted(server.id);
+    request.attempts += 1;
+    recordRoute(request, { member: server.id, reason });
+    return 'sent';
   }
 
   /** Waits for a lane that is being opened. If it does not open, the read uses a dedicated connection. */
-  async #awaitLane(unit: ClientUnit, server: RoutableServer, opening: Promise<OpeningOutcome>): Promise<void> {
+  async #awaitLane(request: ClientRequest, server: RoutableServer, opening: Promise<LaneOpenOutcome>): Promise<void> {
     let withdraw = (): void => undefined;
-    const withdrawn = new Promise<OpeningOutcome>(resolve => {
+    const withdrawn = new Promise<LaneOpenOutcome>(resolve => {
       withdraw = () => resolve('withdrawn');
     });
-    const outcome = await this.#wait.cancellable(unit, Promise.race([opening, withdrawn]), withdraw);
+    const outcome = await this.#wait.cancellable(request, Promise.race([opening, withdrawn]), withdraw);
     if (outcome === 'open') return;
-    unit.alone = true;
+    request.needsOwnConnection = true;
     if (outcome !== 'failed') return;
-    this.#parts.context.freshness.failed(server.id, 'not-started');
-    unit.openingsFailed += 1;
+    this.#parts.context.freshness.onReadFailed(server.id, 'not-started');
+    request.connectFailures += 1;
   }
 
   /** Detaches from the read in flight, so that its response is discarded. Returns its request, or null if there is none. */
-  leave(): ClientUnit | null {
+  abandon(): ClientRequest | null {
     const read = this.#read;
     if (read === null) return null;
     this.#read = null;
-    read.rider = null;
-    this.#parts.context.freshness.abandoned(this.#parts.state.last?.member ?? '');
-    return read.unit;
+    read.listener = null;
+    this.#parts.context.freshness.onReadAbandoned(this.#parts.state.lastRoute?.member ?? '');
+    return read.request;
   }
 
-  onLaneAnswer(read: LaneRead, from: ServerConnection, serviceMs: number): void {
-    const foreseen = this.#foreseen;
+  onLaneResponse(read: LaneRead, from: BackendConnection, serviceMs: number): void {
+    const speculation = this.#speculation;
     const { freshness } = this.#parts.context;
-    const verdict = foreseen === null ? 'right' : freshness.judge(foreseen);
-    if (verdict === 'right') return this.#answer(read, from, serviceMs);
-    if (verdict === 'wrong' || foreseen === null) return this.#runAgain(read, from);
-    void freshness.untilTold(foreseen.need).then(() => {
+    const outcome = speculation === null ? 'right' : freshness.validateSpeculativeRead(speculation);
+    if (outcome === 'right') return this.#deliver(read, from, serviceMs);
+    if (outcome === 'wrong' || speculation === null) return this.#retryStaleRead(read, from);
+    void freshness.waitForBarrier(speculation.barrier).then(() => {
       // The client may have cancelled or disconnected meanwhile.
       if (this.#read !== read) return;
-      if (freshness.judge(foreseen) === 'right') this.#answer(read, from, serviceMs);
-      else this.#runAgain(read, from);
+      if (freshness.validateSpeculativeRead(speculation) === 'right') this.#deliver(read, from, serviceMs);
+      else this.#retryStaleRead(read, from);
     });
   }
 
   /** The response was not fresh enough. Requeues the read, whose floor is known by now. */
-  #runAgain(read: LaneRead, from: ServerConnection): void {
-    this.#parts.context.freshness.abandoned(from.member);
-    read.unit.attempts -= 1;
-    this.#putBack(read);
+  #retryStaleRead(read: LaneRead, from: BackendConnection): void {
+    this.#parts.context.freshness.onReadAbandoned(from.member);
+    read.request.attempts -= 1;
+    this.#requeue(read);
   }
 
-  #answer(read: LaneRead, from: ServerConnection, serviceMs: number): void {
+  #deliver(read: LaneRead, connection: BackendConnection, serviceMs: number): void {
     const { context, client, state } = this.#parts;
     const { stats, statements, freshness } = context;
     this.#read = null;
     const now = performance.now();
     if (statements.active) {
-      const { unit, sentAtMs } = read;
-      statements.note(answeredStatement({ unit, from, before: 'I', because: state.last?.because ?? '', sentAtMs }, now));
+      const { request, sentAtMs } = read;
+      statements.record(toStatementSample({ request, connection, statusBefore: 'I', reason: state.lastRoute?.reason ?? '', sentAtMs }, now));
     }
-    stats.countRead(from.member);
+    stats.countRead(connection.member);
     stats.laneReads += 1;
     const tookMs = now - read.sentAtMs;
-    freshness.finished(from.member, tookMs);
-    stats.answered(from.member, tookMs);
-    if (from.role === 'replica') freshness.noteReplicaRead(from.member, state.causality);
+    freshness.onReadFinished(connection.member, tookMs);
+    stats.recordResponseTime(connection.member, tookMs);
+    if (connection.role === 'replica') freshness.noteReplicaRead(connection.member, state.causality);
     else freshness.notePrimaryRead(state.causality);
-    const [text] = read.unit.texts;
-    if (text !== undefined) learnRun(text, serviceMs, read.bytes);
+    const [text] = read.request.texts;
+    if (text !== undefined) recordExecution(text, serviceMs, read.bytes);
     for (const part of read.parts) client.add(part);
     this.#loop.pump();
     this.#loop.flushClient();
   }
 
-  onLaneRefusal(read: LaneRead, from: ServerConnection, cause: ErrorFields): void {
-    this.#parts.context.freshness.abandoned(from.member);
-    noteRefusal(this.#parts, read.unit, from, cause);
-    this.#runAlone(read);
+  onLaneRefusal(read: LaneRead, from: BackendConnection, cause: ErrorFields): void {
+    this.#parts.context.freshness.onReadAbandoned(from.member);
+    recordReplicaRefusal(this.#parts, read.request, from, cause);
+    this.#retryOnOwnConnection(read);
   }
 
-  onLaneLeft(read: LaneRead, from: ServerConnection, why: LeavingLane): void {
+  onLaneEviction(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void {
     const { stats, freshness } = this.#parts.context;
-    stats.countRetry(`lane-${why}`);
-    if (why === 'lost') {
-      freshness.failed(from.member, 'started');
-      noteLoss(read.unit, from.member, performance.now());
+    stats.countRetry(`lane-${reason}`);
+    if (reason === 'lost') {
+      freshness.onReadFailed(from.member, 'started');
+      recordConnectionLoss(read.request, from.member, performance.now());
     } else {
-      freshness.abandoned(from.member);
-      read.unit.attempts -= 1;
+      freshness.onReadAbandoned(from.member);
+      read.request.attempts -= 1;
     }
-    const [text] = read.unit.texts;
-    if (why === 'too-large' && text !== undefined) learnRun(text, 0, TOO_LARGE_BYTES);
-    this.#runAlone(read);
+    const [text] = read.request.texts;
+    if (reason === 'too-large' && text !== undefined) recordExecution(text, 0, TOO_LARGE_BYTES);
+    this.#retryOnOwnConnection(read);
   }
 
-  #runAlone(read: LaneRead): void {
-    read.unit.alone = true;
-    this.#putBack(read);
+  #retryOnOwnConnection(read: LaneRead): void {
+    read.request.needsOwnConnection = true;
+    this.#requeue(read);
   }
 
-  #putBack(read: LaneRead): void {
+  #requeue(read: LaneRead): void {
     this.#read = null;
-    this.#parts.queue.putBack([read.unit]);
+    this.#parts.queue.requeue([read.request]);
     this.#loop.pump();
     this.#loop.flushClient();
   }

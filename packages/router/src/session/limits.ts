@@ -1,30 +1,30 @@
 // Enforces the idle, idle-in-transaction and query timeouts of clients.
 
 import { performance } from 'node:perf_hooks';
-import { idleInTransactionTooLong, idleTooLong, type RouterFailure } from '../errors.ts';
+import { idleInTransactionTimeoutError, idleSessionTimeoutError, type RouterFailure } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 
 /** A client's current state: idle, idle in a transaction, or waiting for a response. */
-export type Activity = 'idle' | 'in-transaction' | 'active';
+export type ClientActivity = 'idle' | 'in-transaction' | 'active';
 
 /** A client that is subject to timeouts. */
 export interface TimedClient {
-  readonly activity: Activity;
+  readonly activity: ClientActivity;
   /** Number of requests received so far. A change restarts the timeout even if the activity is the same. */
-  readonly unitsSent: number;
+  readonly requestCount: number;
   fail(failure: RouterFailure): void;
   cancel(): Promise<void>;
 }
 
-type TimeLimitOptions = Pick<RouterOptions, 'idleTimeoutMs' | 'idleInTransactionTimeoutMs' | 'queryTimeoutMs'>;
+type TimeoutOptions = Pick<RouterOptions, 'idleTimeoutMs' | 'idleInTransactionTimeoutMs' | 'queryTimeoutMs'>;
 
-function limitsOf({ idleTimeoutMs, idleInTransactionTimeoutMs, queryTimeoutMs }: TimeLimitOptions): Readonly<Record<Activity, number>> {
+function timeoutsByActivity({ idleTimeoutMs, idleInTransactionTimeoutMs, queryTimeoutMs }: TimeoutOptions): Readonly<Record<ClientActivity, number>> {
   return { idle: idleTimeoutMs, 'in-transaction': idleInTransactionTimeoutMs, active: queryTimeoutMs };
 }
 
-interface Seen {
-  activity: Activity;
-  unitsSent: number;
+interface Observation {
+  activity: ClientActivity;
+  requestCount: number;
   sinceMs: number;
 }
 
@@ -32,13 +32,13 @@ const MAX_SWEEP_MS = 1_000;
 const MIN_SWEEP_MS = 20;
 
 /** Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the shortest timeout, and at most one second. */
-export class TimeLimits {
-  readonly #options: TimeLimitOptions;
+export class ClientTimeouts {
+  readonly #options: TimeoutOptions;
   readonly #clients: () => Iterable<TimedClient>;
-  readonly #seen = new WeakMap<TimedClient, Seen>();
+  readonly #observations = new WeakMap<TimedClient, Observation>();
   #timer: NodeJS.Timeout | null = null;
 
-  constructor(options: TimeLimitOptions, clients: () => Iterable<TimedClient>) {
+  constructor(options: TimeoutOptions, clients: () => Iterable<TimedClient>) {
     this.#options = options;
     this.#clients = clients;
   }
@@ -46,10 +46,10 @@ export class TimeLimits {
   /** Starts the periodic check, or restarts it after the options have changed. */
   start(): void {
     this.stop();
-    const set = Object.values(limitsOf(this.#options)).filter(limitMs => limitMs > 0);
-    if (set.length === 0) return;
-    const everyMs = Math.max(MIN_SWEEP_MS, Math.min(MAX_SWEEP_MS, ...set.map(limitMs => limitMs / 4)));
-    this.#timer = setInterval(() => this.sweep(performance.now()), everyMs);
+    const enabled = Object.values(timeoutsByActivity(this.#options)).filter(timeoutMs => timeoutMs > 0);
+    if (enabled.length === 0) return;
+    const intervalMs = Math.max(MIN_SWEEP_MS, Math.min(MAX_SWEEP_MS, ...enabled.map(timeoutMs => timeoutMs / 4)));
+    this.#timer = setInterval(() => this.sweep(performance.now()), intervalMs);
     this.#timer.unref();
   }
 
@@ -59,30 +59,30 @@ export class TimeLimits {
   }
 
   sweep(nowMs: number): void {
-    const limits = limitsOf(this.#options);
+    const timeouts = timeoutsByActivity(this.#options);
     for (const client of this.#clients()) {
-      const { activity, unitsSent } = client;
-      const seen = this.#seen.get(client);
-      if (seen === undefined || seen.activity !== activity || seen.unitsSent !== unitsSent) {
-        this.#seen.set(client, { activity, unitsSent, sinceMs: nowMs });
+      const { activity, requestCount } = client;
+      const previous = this.#observations.get(client);
+      if (previous === undefined || previous.activity !== activity || previous.requestCount !== requestCount) {
+        this.#observations.set(client, { activity, requestCount, sinceMs: nowMs });
         continue;
       }
-      const limitMs = limits[activity];
-      if (limitMs === 0 || nowMs - seen.sinceMs < limitMs) continue;
+      const timeoutMs = timeouts[activity];
+      if (timeoutMs === 0 || nowMs - previous.sinceMs < timeoutMs) continue;
       // If the statement survives the cancel, it is cancelled again after another timeout.
-      seen.sinceMs = nowMs;
-      act(client, activity);
+      previous.sinceMs = nowMs;
+      enforceTimeout(client, activity);
     }
   }
 }
 
-function act(client: TimedClient, activity: Activity): void {
+function enforceTimeout(client: TimedClient, activity: ClientActivity): void {
   switch (activity) {
     case 'idle':
-      client.fail(idleTooLong());
+      client.fail(idleSessionTimeoutError());
       return;
     case 'in-transaction':
-      client.fail(idleInTransactionTooLong());
+      client.fail(idleInTransactionTimeoutError());
       return;
     case 'active':
       void client.cancel().catch(() => undefined);

@@ -1,7 +1,7 @@
 // Encodes protocol responses for statements that the router handles without a backend.
 
 import { backend, Frontend, type TransactionStatus } from '@understudy/wire';
-import type { ClientUnit } from '../units/client-unit.ts';
+import type { ClientRequest } from '../units/client-unit.ts';
 
 /** The result of a statement that the router handles itself: a table of text values, or only a command tag. */
 export interface LocalResult {
@@ -10,24 +10,24 @@ export interface LocalResult {
   readonly tag: string;
 }
 
-export const isReady = (result: LocalResult | Promise<LocalResult>): result is LocalResult => !(result instanceof Promise);
+export const isResolvedResult = (result: LocalResult | Promise<LocalResult>): result is LocalResult => !(result instanceof Promise);
 
-export const tagOnly = (tag: string): LocalResult => ({ columns: [], rows: [], tag });
+export const tagOnlyResult = (tag: string): LocalResult => ({ columns: [], rows: [], tag });
 
 /** Returns all the messages that PostgreSQL would send in response to the request. `results` has one element per execution, in order. */
-export function answerLocally(unit: ClientUnit, results: readonly LocalResult[], status: TransactionStatus): Buffer[] {
+export function encodeLocalResponse(request: ClientRequest, results: readonly LocalResult[], status: TransactionStatus): Buffer[] {
   const out: Buffer[] = [];
-  if (unit.kind !== 'extended') {
+  if (request.kind !== 'extended') {
     for (const result of results) {
       if (result.columns.length > 0) out.push(backend.rowDescription(result.columns));
       pushRows(out, result);
     }
-    out.push(backend.READY[status]);
+    out.push(backend.READY_FOR_QUERY[status]);
     return out;
   }
   let next = 0;
-  for (const message of unit.messages) {
-    const result = results[Math.min(next, results.length - 1)] ?? tagOnly('');
+  for (const message of request.messages) {
+    const result = results[Math.min(next, results.length - 1)] ?? tagOnlyResult('');
     switch (message.type) {
       case Frontend.parse:
         out.push(backend.PARSE_COMPLETE);
@@ -39,7 +39,7 @@ export function answerLocally(unit: ClientUnit, results: readonly LocalResult[],
         out.push(backend.CLOSE_COMPLETE);
         break;
       case Frontend.describe:
-        if (!message.ofPortal) out.push(backend.parameterDescription([]));
+        if (!message.targetsPortal) out.push(backend.parameterDescription([]));
         out.push(result.columns.length > 0 ? backend.rowDescription(result.columns) : backend.NO_DATA);
         break;
       case Frontend.execute:
@@ -47,7 +47,7 @@ export function answerLocally(unit: ClientUnit, results: readonly LocalResult[],
         next += 1;
         break;
       case Frontend.sync:
-        out.push(backend.READY[status]);
+        out.push(backend.READY_FOR_QUERY[status]);
         break;
     }
   }

@@ -3,43 +3,43 @@
 import { performance } from 'node:perf_hooks';
 import { applySettings } from '../servers/server-settings.ts';
 import { RouterFailure } from '../errors.ts';
-import type { Flight } from './flight.ts';
+import type { InFlightRequest } from './flight.ts';
 import { LONG_READ_MS } from './flights.ts';
 import type { SessionContext } from './session-context.ts';
 import type { SessionParts } from './session-parts.ts';
-import { settingsAfter, StandIn, standInMessages, standInSettings } from './stand-in.ts';
+import { settingsInTransaction, ShadowQuery, buildShadowMessages, shadowQuerySettings } from './stand-in.ts';
 
 /** The parts of a session that the monitor needs. */
-export interface LongReader {
-  readonly parts: Pick<SessionParts, 'flights' | 'servers' | 'state'>;
+export interface MonitoredSession {
+  readonly parts: Pick<SessionParts, 'inFlight' | 'backends' | 'state'>;
   cancel(): Promise<void>;
   fail(failure: RouterFailure): void;
 }
 
 const SWEEP_MS = 250;
 /** Each shadow query uses one connection to the primary. */
-const MAX_SHOWN = 20;
+const MAX_SHADOW_QUERIES = 20;
 /** WAL replay waits longer than this for a conflicting read, so only slower reads need a shadow query before DDL. */
-const QUICK_MS = 20;
+const QUICK_READ_MS = 20;
 /** Maximum time that DDL waits for shadow queries to start, since they benefit only the reads. */
-const HOLD_WITHIN_MS = 500;
+const DDL_WAIT_TIMEOUT_MS = 500;
 
-interface Shown {
+interface ShadowedRead {
   /** Null while the shadow query is starting, or if it could not be started. */
-  standIn: StandIn | null;
-  begun: Promise<void>;
+  shadowQuery: ShadowQuery | null;
+  started: Promise<void>;
 }
 
 /** Periodically starts and ends a {@link ShadowQuery} for each long read on a replica. Quick reads are unaffected. */
-export class LongReads {
+export class LongReadMonitor {
   readonly #context: SessionContext;
-  readonly #readers: () => Iterable<LongReader>;
-  readonly #shown = new Map<Flight, Shown>();
+  readonly #sessions: () => Iterable<MonitoredSession>;
+  readonly #shadowed = new Map<InFlightRequest, ShadowedRead>();
   #timer: NodeJS.Timeout | null = null;
 
-  constructor(context: SessionContext, readers: () => Iterable<LongReader>) {
+  constructor(context: SessionContext, sessions: () => Iterable<MonitoredSession>) {
     this.#context = context;
-    this.#readers = readers;
+    this.#sessions = sessions;
   }
 
   start(): void {
@@ -48,76 +48,76 @@ export class LongReads {
 
   stop(): void {
     if (this.#timer !== null) clearInterval(this.#timer);
-    for (const { standIn } of this.#shown.values()) standIn?.abandon();
-    this.#shown.clear();
+    for (const { shadowQuery } of this.#shadowed.values()) shadowQuery?.abandon();
+    this.#shadowed.clear();
   }
 
   /** Makes running replica reads lock their tables on the primary too. Call this before DDL. Returns null if there are no such reads. */
-  hold(): Promise<void> | null {
-    const begun = this.#show(QUICK_MS).map(flight => this.#shown.get(flight)?.begun);
-    if (begun.length === 0) return null;
-    const impatient = new Promise<void>(resolve => setTimeout(resolve, HOLD_WITHIN_MS).unref());
-    return Promise.race([Promise.all(begun).then(() => undefined), impatient]);
+  protectFromDdl(): Promise<void> | null {
+    const started = this.#shadowLongReads(QUICK_READ_MS).map(entry => this.#shadowed.get(entry)?.started);
+    if (started.length === 0) return null;
+    const timeout = new Promise<void>(resolve => setTimeout(resolve, DDL_WAIT_TIMEOUT_MS).unref());
+    return Promise.race([Promise.all(started).then(() => undefined), timeout]);
   }
 
   #sweep(): void {
-    this.#show(LONG_READ_MS);
-    if (this.#shown.size === 0) return;
-    const running = new Set([...this.#readers()].map(({ parts }) => parts.flights.head));
-    for (const [flight, { standIn }] of this.#shown) {
-      if (running.has(flight)) continue;
-      this.#shown.delete(flight);
-      standIn?.end(this.#context.options.connectTimeoutMs);
+    this.#shadowLongReads(LONG_READ_MS);
+    if (this.#shadowed.size === 0) return;
+    const running = new Set([...this.#sessions()].map(({ parts }) => parts.inFlight.head));
+    for (const [entry, { shadowQuery }] of this.#shadowed) {
+      if (running.has(entry)) continue;
+      this.#shadowed.delete(entry);
+      shadowQuery?.end(this.#context.options.connectTimeoutMs);
     }
   }
 
   /** Shadows the replica reads that have run for at least `minAgeMs`, and returns them. */
-  #show(forMs: number): readonly Flight[] {
-    const before = performance.now() - forMs;
-    const long: Flight[] = [];
-    for (const reader of this.#readers()) {
-      const flight = reader.parts.flights.head;
-      if (flight === undefined || flight.from.role !== 'replica' || flight.sentAtMs > before) continue;
-      long.push(flight);
-      if (this.#shown.has(flight) || this.#shown.size >= MAX_SHOWN) continue;
-      const shown: Shown = { standIn: null, begun: Promise.resolve() };
-      this.#shown.set(flight, shown);
-      shown.begun = this.#stand(reader, flight, shown);
+  #shadowLongReads(minAgeMs: number): readonly InFlightRequest[] {
+    const cutoffMs = performance.now() - minAgeMs;
+    const longReads: InFlightRequest[] = [];
+    for (const session of this.#sessions()) {
+      const entry = session.parts.inFlight.head;
+      if (entry === undefined || entry.connection.role !== 'replica' || entry.sentAtMs > cutoffMs) continue;
+      longReads.push(entry);
+      if (this.#shadowed.has(entry) || this.#shadowed.size >= MAX_SHADOW_QUERIES) continue;
+      const shadowed: ShadowedRead = { shadowQuery: null, started: Promise.resolve() };
+      this.#shadowed.set(entry, shadowed);
+      shadowed.started = this.#startShadowQuery(session, entry, shadowed);
     }
-    return long;
+    return longReads;
   }
 
   /** Resolves when the shadow query holds its locks and snapshot, or could not be started. */
-  async #stand(reader: LongReader, flight: Flight, shown: Shown): Promise<void> {
+  async #startShadowQuery(session: MonitoredSession, entry: InFlightRequest, shadowed: ShadowedRead): Promise<void> {
     const { pools, watch, options } = this.#context;
     const { primary, term } = watch.topology;
-    const messages = standInMessages(flight.unit);
+    const messages = buildShadowMessages(entry.request);
     if (messages === null || primary.kind !== 'open') return;
-    const pool = pools.of(primary.server, 'primary', term, reader.parts.servers.user);
+    const pool = pools.getPool(primary.server, 'primary', term, session.parts.backends.user);
     // Writers have priority for the pool's connections.
-    if (!pool.canSpare) return;
+    if (!pool.canSpareForLane) return;
     const connection = await pool.acquire().connection.catch(() => null);
     if (connection === null) return;
     connection.owner = connection.pool;
-    const { transaction, settings } = reader.parts.state;
+    const { transaction, settings } = session.parts.state;
     try {
-      await applySettings(connection, standInSettings(connection, settingsAfter(transaction?.done ?? [], settings)));
+      await applySettings(connection, shadowQuerySettings(connection, settingsInTransaction(transaction?.recorded ?? [], settings)));
     } catch (error) {
       connection.destroy(error as Error);
       return;
     }
-    if (!this.#shown.has(flight)) return pool.release(connection);
-    const standIn = new StandIn(connection, messages, {
+    if (!this.#shadowed.has(entry)) return pool.release(connection);
+    const shadowQuery = new ShadowQuery(connection, messages, {
       onCancel: () => {
-        if (reader.parts.flights.head === flight) void reader.cancel();
+        if (session.parts.inFlight.head === entry) void session.cancel();
       },
       onTerminate: why => {
-        if (reader.parts.flights.head !== flight) return;
-        void flight.from.cancel(options.connectTimeoutMs);
-        reader.fail(new RouterFailure(why));
+        if (session.parts.inFlight.head !== entry) return;
+        void entry.connection.cancel(options.connectTimeoutMs);
+        session.fail(new RouterFailure(why));
       },
     });
-    shown.standIn = standIn;
-    await standIn.begun;
+    shadowed.shadowQuery = shadowQuery;
+    await shadowQuery.started;
   }
 }

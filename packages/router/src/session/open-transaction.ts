@@ -1,29 +1,29 @@
 // Records a client's open transaction: its modes, its requests and a digest of each response. With this record the transaction can be replayed on another server after a failover, or when it must leave a replica.
 
 import {
-  beginStatements,
-  type Hints,
+  buildBeginStatements,
+  type RoutingHints,
   isEndOfTransaction,
-  mergeModes,
-  NO_MODES,
+  mergeTransactionModes,
+  NO_TRANSACTION_MODES,
   type Statement,
   takesSnapshot,
   type TransactionModes,
 } from '@understudy/core/sql';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import type { ClientUnit } from '../units/client-unit.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import type { ClientRequest } from '../units/client-unit.ts';
 
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
-const MAX_UNITS = 1_000;
-const MAX_BYTES = 1024 * 1024;
+const MAX_RECORDED_REQUESTS = 1_000;
+const MAX_RECORDED_BYTES = 1024 * 1024;
 /** A longer response gets no digest, because fetching it again would take longer than a client is willing to wait. */
 export const MAX_DIGEST_BYTES: number = 4 * 1024 * 1024;
 /** Maximum size of the rows kept from an INSERT … RETURNING. */
-export const MAX_ROWS_BYTES: number = 16 * 1024;
+export const MAX_RETURNED_ROWS_BYTES: number = 16 * 1024;
 
 /** A completed request of the transaction, with a summary of the response that the client received. */
-export interface DoneUnit {
-  readonly unit: ClientUnit;
+export interface RecordedRequest {
+  readonly request: ClientRequest;
   /** Checksum of the response; see `ResponseDigest`. */
   readonly digest: string;
   /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
@@ -37,42 +37,42 @@ export class OpenTransaction {
   /** The modes that the client declared. Null if BEGIN came together with other statements; that request is then the first one recorded. */
   #modes: TransactionModes | null;
   /** Routing hints from the text that began the transaction. */
-  readonly hints: Hints;
+  readonly hints: RoutingHints;
   /** Modes inherited from the previous transaction of a chain, which a failure does not undo. Null if they are unknown. */
   readonly inherited: TransactionModes | null;
-  #on: ServerConnection | null = null;
+  #connection: BackendConnection | null = null;
   #hasBeenOnPrimary = false;
   #hasRead = false;
   #laterIsolation: TransactionModes['isolation'] = null;
-  readonly #done: DoneUnit[] = [];
+  readonly #recorded: RecordedRequest[] = [];
   #bytes = 0;
-  #unrepeatable: string | null = null;
+  #replayObstacle: string | null = null;
   /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
   id: string | null = null;
   /** The current backend has been queried for the transaction ID. */
-  isAsked = false;
+  isIdRequested = false;
   /** A replay reused sequence values from another server, so currval() on the current backend does not return them. */
-  hasGivenNumbers = false;
+  hasReusedSequenceValues = false;
   /** Set when the commit was lost: the transaction's requests that may have changed session state. */
-  suspects: readonly ClientUnit[] = [];
+  unauditedRequests: readonly ClientRequest[] = [];
 
-  constructor(modes: TransactionModes | null, hints: Hints, inherited: TransactionModes | null = NO_MODES) {
+  constructor(modes: TransactionModes | null, hints: RoutingHints, inherited: TransactionModes | null = NO_TRANSACTION_MODES) {
     this.#modes = modes;
     this.hints = hints;
     this.inherited = inherited;
   }
 
   /** The connection on which the transaction is open. Null before it starts on a backend, and after it has left one. */
-  get on(): ServerConnection | null {
-    return this.#on;
+  get connection(): BackendConnection | null {
+    return this.#connection;
   }
 
-  set on(connection: ServerConnection | null) {
-    if (connection !== this.#on) {
+  set connection(connection: BackendConnection | null) {
+    if (connection !== this.#connection) {
       this.id = null;
-      this.isAsked = false;
+      this.isIdRequested = false;
     }
-    this.#on = connection;
+    this.#connection = connection;
     this.#hasBeenOnPrimary ||= connection?.role === 'primary';
   }
 
@@ -87,16 +87,16 @@ export class OpenTransaction {
 
   /** Applies a SET TRANSACTION that precedes all other statements. */
   setModes(modes: TransactionModes): void {
-    if (this.#modes !== null) this.#modes = mergeModes(this.#modes, modes);
+    if (this.#modes !== null) this.#modes = mergeTransactionModes(this.#modes, modes);
   }
 
   /** The statements that begin the transaction on a backend. Empty if the first of {@link recorded} does that. */
   get beginStatements(): readonly string[] {
-    return this.#modes === null ? [] : beginStatements(this.#modes, this.inherited ?? NO_MODES);
+    return this.#modes === null ? [] : buildBeginStatements(this.#modes, this.inherited ?? NO_TRANSACTION_MODES);
   }
 
-  get done(): readonly DoneUnit[] {
-    return this.#done;
+  get recorded(): readonly RecordedRequest[] {
+    return this.#recorded;
   }
 
   /** True if the transaction has run a query. SET, SHOW and similar commands do not count. */
@@ -110,33 +110,33 @@ export class OpenTransaction {
   }
 
   /** Why the transaction cannot be replayed, or null if it can. */
-  get unrepeatable(): string | null {
-    return this.#unrepeatable;
+  get replayObstacle(): string | null {
+    return this.#replayObstacle;
   }
 
   /** Records a completed request. `digest` is null if the response was too long. */
-  note(unit: ClientUnit, digest: string | null, rows: readonly Buffer[] = [], followsFailure: boolean = false): void {
-    if (this.#unrepeatable !== null) return;
-    if (digest === null) return this.forget('one of its answers was too long');
-    this.#bytes += rows.reduce((sum, { length }) => sum + length, unit.bytes);
-    if (this.#done.length >= MAX_UNITS || this.#bytes > MAX_BYTES) return this.forget('it has done too much');
-    this.#done.push({ unit, digest, rows, followsFailure });
+  record(request: ClientRequest, digest: string | null, rows: readonly Buffer[] = [], followsFailure: boolean = false): void {
+    if (this.#replayObstacle !== null) return;
+    if (digest === null) return this.disableReplay('one of its answers was too long');
+    this.#bytes += rows.reduce((sum, { length }) => sum + length, request.bytes);
+    if (this.#recorded.length >= MAX_RECORDED_REQUESTS || this.#bytes > MAX_RECORDED_BYTES) return this.disableReplay('it has done too much');
+    this.#recorded.push({ request, digest, rows, followsFailure });
   }
 
   /** Updates the snapshot state and isolation level from these statements. When uncertain, it assumes no snapshot, so that each read is checked for freshness. */
-  noteSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
+  trackSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
     // If the statements also end a transaction, a read among them may have belonged to that earlier one.
     this.#hasRead ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
     for (const each of statements) {
-      const said = each.kind === 'transaction' ? each.control : each.kind === 'session' ? each.effect : null;
-      const level = said?.kind === 'begin' || said?.kind === 'set-transaction' ? said.modes.isolation : null;
+      const command = each.kind === 'transaction' ? each.control : each.kind === 'session' ? each.effect : null;
+      const level = command?.kind === 'begin' || command?.kind === 'set-transaction' ? command.modes.isolation : null;
       if (level !== null && (outcome === 'done' || level !== 'repeatable read')) this.#laterIsolation = level;
     }
   }
 
   /** Drops the record. The transaction can no longer move to another server. */
-  forget(why: string): void {
-    this.#unrepeatable ??= why;
-    this.#done.length = 0;
+  disableReplay(reason: string): void {
+    this.#replayObstacle ??= reason;
+    this.#recorded.length = 0;
   }
 }

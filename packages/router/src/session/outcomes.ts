@@ -3,67 +3,67 @@
 // When a connection is lost, it chooses one of three paths. If nothing can have committed and the transaction is replayable, the requests are requeued. If each in-doubt commit can be resolved, they are requeued with a marker for `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
 
 import { performance } from 'node:perf_hooks';
-import type { Leftover, Statement, TransactionControl } from '@understudy/core/sql';
+import type { SessionSideEffect, Statement, TransactionControl } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
-import { noServer } from '../errors.ts';
-import { aloneMs, learnRun } from '../lanes/lanes.ts';
+import { noServerError } from '../errors.ts';
+import { estimateUnloadedMs, recordExecution } from '../lanes/lanes.ts';
 import { SessionEnded, StatementRefused } from '../servers/refusals.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
 import { SettingsSet } from '../servers/settings-set.ts';
 import {
-  type ClientUnit,
-  commits,
-  isAboutSettings,
-  isRepeatable,
-  leftovers,
+  type ClientRequest,
+  isCommit,
+  onlyTouchesSettings,
+  isReplayable,
+  hiddenSideEffects,
   looksLikeRead,
   mayCommit,
   mayCommitMidway,
-  mayReachBeyond,
+  mayHaveExternalEffects,
   mayWrite,
-  noteLoss,
-  runsCode,
-  unknownNames,
+  recordConnectionLoss,
+  runsUserCode,
+  unresolvedNames,
 } from '../units/client-unit.ts';
 import type { LostCommit } from '../units/pending-commit.ts';
-import { committedAtOnce, reachedBy } from './done.ts';
-import { answeredStatement, type Flight } from './flight.ts';
-import { type FlightObserver, MAX_ATTEMPTS } from './flights.ts';
-import type { HeadWait } from './head-wait.ts';
-import { haveLeftSomething } from './hindsight.ts';
-import { judgeLoss, onlyBegin } from './loss.ts';
-import { noteRefusal } from './refused.ts';
-import { lapsedBy, lastingResets, type Resets, resetsOf } from './resets.ts';
+import { selfCommittedEffects, reachedEffects } from './done.ts';
+import { toStatementSample, type InFlightRequest } from './flight.ts';
+import { type InFlightObserver, MAX_ATTEMPTS } from './flights.ts';
+import type { RequestWaiter } from './head-wait.ts';
+import { mayHaveChangedSession } from './hindsight.ts';
+import { classifyLostRequests, isSingleNewTransaction } from './loss.ts';
+import { recordReplicaRefusal } from './refused.ts';
+import { findLapsedSettings, findSurvivingResets, type ResetSettings, findResets } from './resets.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
-import { namedBy } from './setting-names.ts';
-import { auditSession, auditSettings, learnSettings } from './session-servers.ts';
+import { customNamesDefinedBy } from './setting-names.ts';
+import { auditSession, auditSettings, readBackSettings } from './session-servers.ts';
 
 /** Maximum number of requests kept for reclassification after a loss. */
-const MAX_SUSPECTS = 100;
+const MAX_UNAUDITED_REQUESTS = 100;
 
 /** Applies the results of in-flight requests to the session, the read floors and the state that all sessions share. */
-export class Outcomes implements FlightObserver {
+export class OutcomeHandler implements InFlightObserver {
   readonly #parts: SessionParts;
-  readonly #wait: HeadWait;
+  readonly #wait: RequestWaiter;
   readonly #loop: SessionLoop;
   /** True while the primary is being queried for the session state that a finished transaction left. */
-  isAskingPrimary = false;
+  isAuditingPrimary = false;
   /** Code that ran on a replica may have changed session settings there. */
-  #replicaInDoubt = false;
+  #replicaNeedsAudit = false;
   /** Requests that may have changed session state since the last audit. */
-  #suspects: ClientUnit[] = [];
+  #unauditedRequests: ClientRequest[] = [];
   /** Number of leading entries in `#unauditedRequests` that belong to finished transactions whose connection has not been audited yet. */
-  #endedSuspects = 0;
+  #finishedUnauditedCount = 0;
   /** A finished transaction may have changed settings, and its backend has been too busy since to be queried. */
-  #isUnlearned = false;
+  #hasUnreadSettings = false;
   /** The requests being retried need a connection that no client has used. */
-  #mustRenew = false;
+  #needsNewConnection = false;
   /** Number of connections lost so far. The session loop compares it to detect a loss during a dispatch. */
-  losses = 0;
+  lostConnectionCount = 0;
   /** The open transaction has run DDL. Other sessions see the change when it commits. */
-  #hasRedefined = false;
+  #hasChangedCatalog = false;
 
-  constructor(parts: SessionParts, wait: HeadWait, loop: SessionLoop) {
+  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop) {
     this.#parts = parts;
     this.#wait = wait;
     this.#loop = loop;
@@ -73,316 +73,316 @@ export class Outcomes implements FlightObserver {
     this.#parts.context.freshness.noteCommit(this.#parts.state.causality);
   }
 
-  onNotified(): 'notify' | 'notifyLater' {
+  onNotification(): 'notify' | 'notifyLater' {
     const { context, state } = this.#parts;
     context.freshness.notePrimaryRead(state.causality);
     return state.status === 'I' ? 'notify' : 'notifyLater';
   }
 
-  onFinished(flight: Flight, status: TransactionStatus): void {
+  onFinished(entry: InFlightRequest, status: TransactionStatus): void {
     const { context, state } = this.#parts;
     const { stats, statements, freshness } = context;
-    const { unit, from } = flight;
+    const { request, connection } = entry;
     const now = performance.now();
-    if (statements.active) statements.note(answeredStatement(flight, now));
-    if (unit.demand === 'replica' && (flight.before === 'I' || from.role === 'replica')) stats.countRead(from.member);
-    const tookMs = now - flight.sentAtMs;
-    freshness.finished(from.member, tookMs);
-    stats.answered(from.member, tookMs);
-    for (const name of namedBy(reachedBy(flight))) {
-      from.settingNames.add(name);
+    if (statements.active) statements.record(toStatementSample(entry, now));
+    if (request.demand === 'replica' && (entry.statusBefore === 'I' || connection.role === 'replica')) stats.countRead(connection.member);
+    const tookMs = now - entry.sentAtMs;
+    freshness.onReadFinished(connection.member, tookMs);
+    stats.recordResponseTime(connection.member, tookMs);
+    for (const name of customNamesDefinedBy(reachedEffects(entry))) {
+      connection.customSettingNames.add(name);
       state.settingNames.add(name);
     }
-    const leaves = leftovers(unit);
-    from.tainted ||= leaves !== 'nothing';
-    if (leaves !== 'nothing' || unit.effects.length > 0)
-      state.settings.mayHaveLapsed(lapsedBy(flight, this.#parts.evidence.facts.evidence?.resets, state.settings.base));
-    if (from.role === 'replica') this.#finishedOnReplica(flight, status, tookMs, leaves);
-    else this.#finishedOnPrimary(flight, status, tookMs, leaves);
+    const sideEffects = hiddenSideEffects(request);
+    connection.dirty ||= sideEffects !== 'nothing';
+    if (sideEffects !== 'nothing' || request.effects.length > 0)
+      state.settings.markPossiblyLapsed(findLapsedSettings(entry, this.#parts.catalog.facts.snapshot?.resets, state.settings.base));
+    if (connection.role === 'replica') this.#finishedOnReplica(entry, status, tookMs, sideEffects);
+    else this.#finishedOnPrimary(entry, status, tookMs, sideEffects);
   }
 
-  #finishedOnReplica(flight: Flight, status: TransactionStatus, tookMs: number, leaves: Leftover): void {
+  #finishedOnReplica(entry: InFlightRequest, status: TransactionStatus, tookMs: number, sideEffects: SessionSideEffect): void {
     const { context, state } = this.#parts;
-    const { unit, from } = flight;
-    learn(flight, tookMs);
-    context.freshness.noteReplicaRead(from.member, state.causality);
-    const inTransaction = flight.before !== 'I' || status !== 'I' || (unit.effects.length > 0 && isAboutSettings(unit));
-    if (inTransaction && state.finishedOnReplica(flight, status) === 'spoiled') from.tainted = true;
-    this.#replicaInDoubt ||= leaves !== 'nothing';
-    if (leaves !== 'nothing') this.#suspect(unit);
+    const { request, connection } = entry;
+    recordRequestExecution(entry, tookMs);
+    context.freshness.noteReplicaRead(connection.member, state.causality);
+    const inTransaction = entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && onlyTouchesSettings(request));
+    if (inTransaction && state.finishedOnReplica(entry, status) === 'spoiled') connection.dirty = true;
+    this.#replicaNeedsAudit ||= sideEffects !== 'nothing';
+    if (sideEffects !== 'nothing') this.#addUnaudited(request);
   }
 
-  #finishedOnPrimary(flight: Flight, status: TransactionStatus, tookMs: number, leaves: Leftover): void {
-    const { context, database, state, sending } = this.#parts;
+  #finishedOnPrimary(entry: InFlightRequest, status: TransactionStatus, tookMs: number, sideEffects: SessionSideEffect): void {
+    const { context, database, state, sendContext } = this.#parts;
     const { stats, freshness, databases, peers } = context;
-    const { unit } = flight;
-    if (mayWrite(unit)) stats.writes += 1;
-    else learn(flight, tookMs);
-    const redefines = unit.statements.some(changesDefinitions);
-    this.#hasRedefined ||= redefines;
-    for (const statement of unit.statements) if (statement.kind === 'transaction') this.#followPhases(statement.control, flight);
-    if (leaves !== 'nothing') this.#suspect(unit);
-    if (leaves !== 'nothing' || unit.statements.some(runsCode)) {
-      state.mayHaveRedefined(performance.now());
-      sending.texts.definitionChanged();
+    const { request } = entry;
+    if (mayWrite(request)) stats.writes += 1;
+    else recordRequestExecution(entry, tookMs);
+    const changesCatalog = request.statements.some(changesDefinitions);
+    this.#hasChangedCatalog ||= changesCatalog;
+    for (const statement of request.statements) if (statement.kind === 'transaction') this.#trackTwoPhaseCommit(statement.control, entry);
+    if (sideEffects !== 'nothing') this.#addUnaudited(request);
+    if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
+      state.recordPossibleDdl(performance.now());
+      sendContext.texts.invalidateParseResults();
     }
-    if (this.#hasRedefined && (status === 'I' || unit.statements.some(commits))) {
+    if (this.#hasChangedCatalog && (status === 'I' || request.statements.some(isCommit))) {
       // Statements after the COMMIT may have run DDL in the next transaction.
-      this.#hasRedefined = status !== 'I' && redefines;
-      databases.definitionChanged(database);
-      peers.tell({ kind: 'definition-changed', database });
+      this.#hasChangedCatalog = status !== 'I' && changesCatalog;
+      databases.onSchemaChange(database);
+      peers.broadcast({ kind: 'definition-changed', database });
     }
-    if (state.finishedOnPrimary(flight, status, leaves)) freshness.noteCommit(state.causality);
-    else if (status === 'I' && !isAboutSettings(unit)) freshness.notePrimaryRead(state.causality);
+    if (state.finishedOnPrimary(entry, status, sideEffects)) freshness.noteCommit(state.causality);
+    else if (status === 'I' && !onlyTouchesSettings(request)) freshness.notePrimaryRead(state.causality);
   }
 
   /** COMMIT PREPARED counts as a catalog change only if the prepared transaction ran DDL. Counting every one would invalidate the cache too often. */
-  #followPhases(control: TransactionControl, { failed }: Flight): void {
+  #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
     const { databases, peers } = this.#parts.context;
-    if (control.kind === 'commit-prepared') this.#hasRedefined ||= databases.hasPreparedDefinitions(control.name);
+    if (control.kind === 'commit-prepared') this.#hasChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
     // Names can be reused. If PREPARE TRANSACTION failed, the name still belongs to the earlier transaction.
-    if (control.kind !== 'prepare-transaction' || (failed && !this.#hasRedefined)) return;
-    if (databases.notePrepared(control.name, this.#hasRedefined))
-      peers.tell({ kind: 'prepared', name: control.name, hasRedefined: this.#hasRedefined });
+    if (control.kind !== 'prepare-transaction' || (failed && !this.#hasChangedCatalog)) return;
+    if (databases.recordPreparedTransaction(control.name, this.#hasChangedCatalog))
+      peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#hasChangedCatalog });
   }
 
-  #suspect(unit: ClientUnit): void {
-    if (this.#suspects.length < MAX_SUSPECTS) this.#suspects.push(unit);
+  #addUnaudited(request: ClientRequest): void {
+    if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS) this.#unauditedRequests.push(request);
   }
 
-  onSettled({ from, unit }: Flight, status: TransactionStatus): void {
-    const { flights, state } = this.#parts;
-    if (status === 'I' && flights.size === 0) this.#settle(from);
-    else if (status === 'I' || unit.statements.some(commits)) {
-      this.#isUnlearned ||= state.settings.hasTouched || this.#suspects.some(isKnownToLeave);
-      this.#endedSuspects = this.#suspects.length;
+  onSettled({ connection, request }: InFlightRequest, status: TransactionStatus): void {
+    const { inFlight, state } = this.#parts;
+    if (status === 'I' && inFlight.size === 0) this.#afterTransaction(connection);
+    else if (status === 'I' || request.statements.some(isCommit)) {
+      this.#hasUnreadSettings ||= state.settings.hasTouched || this.#unauditedRequests.some(hasReliableClassification);
+      this.#finishedUnauditedCount = this.#unauditedRequests.length;
     }
     this.#loop.pump();
   }
 
-  #settle(on: ServerConnection): void {
-    this.#isUnlearned = false;
-    if (on.role === 'primary') this.#settlePrimary(on);
-    else this.#settleReplica(on);
-    this.#suspects.length = 0;
-    this.#endedSuspects = 0;
+  #afterTransaction(connection: BackendConnection): void {
+    this.#hasUnreadSettings = false;
+    if (connection.role === 'primary') this.#afterPrimaryTransaction(connection);
+    else this.#afterReplicaTransaction(connection);
+    this.#unauditedRequests.length = 0;
+    this.#finishedUnauditedCount = 0;
   }
 
   /** After a transaction, blocks the queue until its effect on the session state is known. */
-  #settlePrimary(primary: ServerConnection): void {
+  #afterPrimaryTransaction(primary: BackendConnection): void {
     const { state } = this.#parts;
-    primary.prepared.transactionIsOver();
-    if (state.pins.inDoubt || state.settings.hasTouched) this.#wait.during(this.#askPrimary(primary));
+    primary.prepared.onTransactionEnd();
+    if (state.pins.needsAudit || state.settings.hasTouched) this.#wait.blockOn(this.#auditPrimary(primary));
   }
 
-  async #askPrimary(primary: ServerConnection): Promise<void> {
-    const { state, servers, evidence } = this.#parts;
-    this.isAskingPrimary = true;
+  async #auditPrimary(primary: BackendConnection): Promise<void> {
+    const { state, backends, catalog } = this.#parts;
+    this.isAuditingPrimary = true;
     try {
-      await this.#learn(() =>
-        state.pins.inDoubt ? auditSession(primary, state, servers.user, evidence.settings) : learnSettings(primary, state),
+      await this.#runAudit(() =>
+        state.pins.needsAudit ? auditSession(primary, state, backends.user, catalog.settings) : readBackSettings(primary, state),
       );
     } finally {
-      this.isAskingPrimary = false;
+      this.isAuditingPrimary = false;
     }
   }
 
   /** Runs a query for the session state that a transaction left. If the connection is lost meanwhile, the settings count as lost, unless the transaction certainly changed nothing. */
-  async #learn(ask: () => Promise<unknown>): Promise<void> {
+  async #runAudit(query: () => Promise<unknown>): Promise<void> {
     const { state } = this.#parts;
-    const suspects = this.#suspects;
-    this.#suspects = [];
-    this.#endedSuspects = 0;
-    this.#isUnlearned = false;
-    const hasSet = state.settings.hasTouched || suspects.length === MAX_SUSPECTS;
+    const unaudited = this.#unauditedRequests;
+    this.#unauditedRequests = [];
+    this.#finishedUnauditedCount = 0;
+    this.#hasUnreadSettings = false;
+    const hasSet = state.settings.hasTouched || unaudited.length === MAX_UNAUDITED_REQUESTS;
     try {
-      await ask();
+      await query();
     } catch (error) {
       if (error instanceof StatementRefused) state.pins.add('settings that cannot be known');
-      else if (hasSet || (await haveLeftSomething(suspects, this.#parts))) state.settingsLost();
+      else if (hasSet || (await mayHaveChangedSession(unaudited, this.#parts))) state.settingsLost();
     }
   }
 
   /** Rolls back the transaction on a connection that the session's transaction has left. */
-  rollBack(connection: ServerConnection): void {
-    connection.prepared.transactionIsOver();
-    const work = connection.ask('ROLLBACK').then(() => (connection.role === 'primary' ? this.#askPrimary(connection) : undefined));
-    this.#wait.during(work.catch((error: unknown) => connection.destroy(error as Error)));
+  rollBack(connection: BackendConnection): void {
+    connection.prepared.onTransactionEnd();
+    const work = connection.query('ROLLBACK').then(() => (connection.role === 'primary' ? this.#auditPrimary(connection) : undefined));
+    this.#wait.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
   }
 
   /** After a read-only transaction on a replica, queries that replica for any session settings that it changed. */
-  #settleReplica(replica: ServerConnection): void {
-    const { state, servers, evidence } = this.#parts;
+  #afterReplicaTransaction(replica: BackendConnection): void {
+    const { state, backends, catalog } = this.#parts;
     const { settings } = state;
-    replica.prepared.transactionIsOver();
-    const part = (): void => {
-      if (replica.tainted) replica.destroy(new Error('a read-only transaction left state on its connection'));
+    replica.prepared.onTransactionEnd();
+    const discardIfDirty = (): void => {
+      if (replica.dirty) replica.destroy(new Error('a read-only transaction left state on its connection'));
     };
-    const isInDoubt = this.#replicaInDoubt;
-    this.#replicaInDoubt = false;
-    if (!isInDoubt && !settings.hasTouched) return part();
-    const answer = this.#learn(() =>
-      isInDoubt ? auditSettings(replica, state, servers.user, evidence.settings) : learnSettings(replica, state),
+    const needsAudit = this.#replicaNeedsAudit;
+    this.#replicaNeedsAudit = false;
+    if (!needsAudit && !settings.hasTouched) return discardIfDirty();
+    const audit = this.#runAudit(() =>
+      needsAudit ? auditSettings(replica, state, backends.user, catalog.settings) : readBackSettings(replica, state),
     );
-    this.#wait.during(answer.then(part));
+    this.#wait.blockOn(audit.then(discardIfDirty));
   }
 
-  onRefused({ unit, from }: Flight, cause: ErrorFields): void {
-    noteRefusal(this.#parts, unit, from, cause);
+  onRefused({ request, connection }: InFlightRequest, cause: ErrorFields): void {
+    recordReplicaRefusal(this.#parts, request, connection, cause);
   }
 
   /** Another client loaded a library on the connection. From now on this session keeps a connection of its own, which accepts its settings. */
-  onLeftover(): void {
+  onDirtyConnection(): void {
     this.#parts.state.pins.add('loaded libraries');
-    this.#mustRenew = true;
+    this.#needsNewConnection = true;
   }
 
-  onAgain(units: readonly ClientUnit[], from: ServerConnection): void {
-    const { context, state, queue, servers } = this.#parts;
-    for (let i = 0; i < units.length; i++) context.freshness.abandoned(from.member);
-    if (state.transaction?.on === from) state.transaction.on = null;
+  onRetry(requests: readonly ClientRequest[], from: BackendConnection): void {
+    const { context, state, queue, backends } = this.#parts;
+    for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
+    if (state.transaction?.connection === from) state.transaction.connection = null;
     // Only the first request failed. The others get their attempt back, and are reclassified with what that failure revealed.
-    for (const follower of units.slice(1)) {
+    for (const follower of requests.slice(1)) {
       follower.attempts -= 1;
       follower.generation = -1;
     }
-    queue.putBack(units);
-    if (this.#mustRenew) servers.renew(from);
-    else if (this.#isUnlearned && from.status === 'I') this.#settle(from);
-    this.#mustRenew = false;
+    queue.requeue(requests);
+    if (this.#needsNewConnection) backends.replaceWithNew(from);
+    else if (this.#hasUnreadSettings && from.status === 'I') this.#afterTransaction(from);
+    this.#needsNewConnection = false;
     this.#loop.pump();
   }
 
-  onConnectionLost(from: ServerConnection, lost: readonly Flight[], again: readonly ClientUnit[], why: Error): void {
-    const { context, state, servers } = this.#parts;
-    servers.forget(from);
-    this.losses += 1;
+  onConnectionLost(from: BackendConnection, lost: readonly InFlightRequest[], retrying: readonly ClientRequest[], cause: Error): void {
+    const { context, state, backends } = this.#parts;
+    backends.detach(from);
+    this.lostConnectionCount += 1;
     if (this.#loop.ended) return;
     // The client is waiting for the rest of a row, and would read any further message as part of it.
-    if (from.isMidRow && lost[0]?.answered) {
-      for (const flight of lost) context.freshness.abandoned(flight.from.member);
+    if (from.isMidRow && lost[0]?.responseStarted) {
+      for (const entry of lost) context.freshness.onReadAbandoned(entry.connection.member);
       return this.#loop.end();
     }
-    const [only] = lost;
-    if (from.ending.isSilent && only !== undefined)
-      only.unit.suspectedSince = { server: from.address, atMs: performance.now(), ledTerm: from.role === 'primary' ? from.term : null };
-    const isUndone = only !== undefined && hasNotCommitted(only);
-    const wasBusy = only !== undefined || state.transaction?.on === from;
-    const hadSettings = this.#isUnlearned && wasBusy;
-    if (wasBusy && !hadSettings) state.unaudited.push(...this.#suspects.splice(0, this.#endedSuspects));
-    if (wasBusy) this.#endedSuspects = 0;
+    const [first] = lost;
+    if (from.closeReason.closedSilently && first !== undefined)
+      first.request.crashSuspicion = { server: from.address, atMs: performance.now(), primaryTerm: from.role === 'primary' ? from.term : null };
+    const isRolledBack = first !== undefined && hasNotCommitted(first);
+    const wasBusy = first !== undefined || state.transaction?.connection === from;
+    const hadSettings = this.#hasUnreadSettings && wasBusy;
+    if (wasBusy && !hadSettings) state.unauditedRequests.push(...this.#unauditedRequests.splice(0, this.#finishedUnauditedCount));
+    if (wasBusy) this.#finishedUnauditedCount = 0;
     if (hadSettings) {
-      this.#isUnlearned = false;
+      this.#hasUnreadSettings = false;
       state.settingsLost();
     }
-    const obstacle = this.#obstacle(from, lost, isUndone) ?? (hadSettings ? 'settings of the session were lost with the server' : null);
-    const isPlain = obstacle === null || from.role === 'replica' || lost.every(flight => wasGivenUp(flight, why));
-    const sought = isPlain ? null : whatToSeek(lost);
-    if (sought === null && state.transaction?.on === from) {
-      if (!isUndone && lost.some(({ unit }) => unit.statements.some(commits))) state.pins.transactionEnded('unknown');
-      state.pins.keepChannels();
+    const obstacle = this.#findReplayObstacle(from, lost, isRolledBack) ?? (hadSettings ? 'settings of the session were lost with the server' : null);
+    const skipsCommitLookup = obstacle === null || from.role === 'replica' || lost.every(entry => wasAbortedByServer(entry, cause));
+    const toResolve = skipsCommitLookup ? null : planResolution(lost);
+    if (toResolve === null && state.transaction?.connection === from) {
+      if (!isRolledBack && lost.some(({ request }) => request.statements.some(isCommit))) state.pins.transactionEnded('unknown');
+      state.pins.revertUncommittedChannels();
     }
-    if (obstacle === null) this.#takeBack(lost, again);
-    else if (sought !== null) this.#seek(from, sought, again);
+    if (obstacle === null) this.#requeueForReplay(lost, retrying);
+    else if (toResolve !== null) this.#requeueForResolution(from, toResolve, retrying);
     else {
-      if (state.transaction?.on === from) context.stats.countRetry('given-up');
+      if (state.transaction?.connection === from) context.stats.countRetry('given-up');
       state.connectionLost(from, lost.length > 0, obstacle);
-      if (lost.length > 0) this.#judge(lost, [...again], why, obstacle);
+      if (lost.length > 0) this.#retryOrFail(lost, [...retrying], cause, obstacle);
     }
     this.#loop.pump();
     this.#loop.flushClient();
   }
 
   /** Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or null if they can. `isRolledBack` means that their commit certainly did not happen. */
-  #obstacle(from: ServerConnection, lost: readonly Flight[], isUndone: boolean): string | null {
-    const { transaction, pins, wishes, wrote } = this.#parts.state;
-    const commit = lost.find(({ unit, before }) => from.role === 'primary' && mayCommit(unit, before, wrote || before !== 'I'));
-    if (commit !== undefined && !isUndone) return whyUnknown(commit, lost.length);
-    if (transaction === null ? !onlyBegin(lost) : transaction.on !== from) return whyNotAlone(lost, wishes.continuity);
-    if (transaction !== null && transaction.unrepeatable !== null) return transaction.unrepeatable;
-    if (lost.some(({ unit, answered, split }) => !unit.complete || answered || split)) return 'a part of an answer had been sent';
-    if (lost.some(({ unit }) => unit.attempts >= MAX_ATTEMPTS)) return 'its statement was lost with several servers';
+  #findReplayObstacle(from: BackendConnection, lost: readonly InFlightRequest[], isRolledBack: boolean): string | null {
+    const { transaction, pins, routerSettings, wrote } = this.#parts.state;
+    const commit = lost.find(({ request, statusBefore }) => from.role === 'primary' && mayCommit(request, statusBefore, wrote || statusBefore !== 'I'));
+    if (commit !== undefined && !isRolledBack) return explainUnknownCommit(commit, lost.length);
+    if (transaction === null ? !isSingleNewTransaction(lost) : transaction.connection !== from) return explainNoRetry(lost, routerSettings.continuity);
+    if (transaction !== null && transaction.replayObstacle !== null) return transaction.replayObstacle;
+    if (lost.some(({ request, responseStarted, isSplit }) => !request.complete || responseStarted || isSplit)) return 'a part of an answer had been sent';
+    if (lost.some(({ request }) => request.attempts >= MAX_ATTEMPTS)) return 'its statement was lost with several servers';
     if (from.role === 'replica') return null;
     // Requests sent after the end of the transaction are retried without the checks of a replay.
-    const end = lost.findIndex(({ after }) => after === 'I');
-    if (!isUndone && end >= 0 && lost.slice(end + 1).some(({ unit }) => mayReachBeyond(unit)))
+    const end = lost.findIndex(({ statusAfter }) => statusAfter === 'I');
+    if (!isRolledBack && end >= 0 && lost.slice(end + 1).some(({ request }) => mayHaveExternalEffects(request)))
       return 'what was sent behind it may have done what reaches beyond the database';
-    if (wishes.continuity !== 'on') return `understudy.continuity is ${wishes.continuity}`;
-    return pins.holdsState ? `the session held ${pins.list} there` : null;
+    if (routerSettings.continuity !== 'on') return `understudy.continuity is ${routerSettings.continuity}`;
+    return pins.hasBackendState ? `the session held ${pins.description} there` : null;
   }
 
   /** Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any other session state is lost, which is reported to the client afterwards. */
-  #seek(from: ServerConnection, sought: readonly Sought[], again: readonly ClientUnit[]): void {
+  #requeueForResolution(from: BackendConnection, toResolve: readonly RequestToResolve[], retrying: readonly ClientRequest[]): void {
     const { context, state, queue } = this.#parts;
     state.connectionLost(from, true);
-    if (state.transaction !== null) state.transaction.suspects = [...this.#suspects];
-    if (state.transaction !== null) state.transaction.on = null;
-    for (const { unit, lostCommit } of sought) {
-      context.freshness.failed(from.member, 'started');
-      noteLoss(unit, from.member, performance.now());
-      unit.lostCommit = lostCommit;
-      unit.mayHaveOnlyRead = lostCommit === null && mayCommitAlone(unit);
+    if (state.transaction !== null) state.transaction.unauditedRequests = [...this.#unauditedRequests];
+    if (state.transaction !== null) state.transaction.connection = null;
+    for (const { request, lostCommit } of toResolve) {
+      context.freshness.onReadFailed(from.member, 'started');
+      recordConnectionLoss(request, from.member, performance.now());
+      request.lostCommit = lostCommit;
+      request.isUnverifiedRead = lostCommit === null && mayAutocommit(request);
     }
-    queue.putBack([...again, ...sought.map(({ unit }) => unit)]);
+    queue.requeue([...retrying, ...toResolve.map(({ request }) => request)]);
   }
 
-  #takeBack(lost: readonly Flight[], again: readonly ClientUnit[]): void {
+  #requeueForReplay(lost: readonly InFlightRequest[], retrying: readonly ClientRequest[]): void {
     const { context, state, queue } = this.#parts;
-    if (state.transaction !== null) state.transaction.on = null;
-    else if (lost[0]?.from.role === 'primary') lost[0].unit.isLostBegin = true;
-    for (const { unit, from } of lost) {
-      context.freshness.failed(from.member, 'started');
-      noteLoss(unit, from.member, performance.now());
+    if (state.transaction !== null) state.transaction.connection = null;
+    else if (lost[0]?.connection.role === 'primary') lost[0].request.isLostBegin = true;
+    for (const { request, connection } of lost) {
+      context.freshness.onReadFailed(connection.member, 'started');
+      recordConnectionLoss(request, connection.member, performance.now());
     }
     context.stats.countRetry('lost');
-    queue.putBack([...again, ...lost.map(({ unit }) => unit)]);
+    queue.requeue([...retrying, ...lost.map(({ request }) => request)]);
   }
 
-  #judge(lost: readonly Flight[], again: ClientUnit[], why: Error, obstacle: string): void {
-    const { context, state, queue, own } = this.#parts;
-    const verdicts = judgeLoss(lost, lost[0]?.before ?? 'I', state.wrote, lost[0]?.from.role ?? 'primary', obstacle);
-    lost.forEach((flight, i) => {
-      const { unit, from } = flight;
-      const verdict = verdicts[i];
-      if (verdict === undefined) return;
-      context.freshness.failed(from.member, 'started');
-      noteLoss(unit, from.member, performance.now());
+  #retryOrFail(lost: readonly InFlightRequest[], retrying: ClientRequest[], cause: Error, obstacle: string): void {
+    const { context, state, queue, responder } = this.#parts;
+    const outcomes = classifyLostRequests(lost, lost[0]?.statusBefore ?? 'I', state.wrote, lost[0]?.connection.role ?? 'primary', obstacle);
+    lost.forEach((entry, i) => {
+      const { request, connection } = entry;
+      const outcome = outcomes[i];
+      if (outcome === undefined) return;
+      context.freshness.onReadFailed(connection.member, 'started');
+      recordConnectionLoss(request, connection.member, performance.now());
       // Keep responses in order: a retried request responds later than an error that is sent now.
-      const isGivenUp = lost.slice(i).every(each => wasGivenUp(each, why));
-      if (!flight.again && !isGivenUp && verdict.kind === 'failed') own.tell(unit, flight.replaced ?? verdict.failure, verdict.status);
-      else if (unit.attempts >= MAX_ATTEMPTS) own.tell(unit, noServer(why.message), 'I');
-      else again.push(unit);
+      const isAborted = lost.slice(i).every(each => wasAbortedByServer(each, cause));
+      if (!entry.willRetry && !isAborted && outcome.kind === 'failed') responder.sendError(request, entry.replacementError ?? outcome.failure, outcome.status);
+      else if (request.attempts >= MAX_ATTEMPTS) responder.sendError(request, noServerError(cause.message), 'I');
+      else retrying.push(request);
     });
-    state.lossTold(state.status);
-    if (again.length === 0) return;
+    state.markLossReported(state.status);
+    if (retrying.length === 0) return;
     context.stats.countRetry('lost');
-    queue.putBack(again);
+    queue.requeue(retrying);
   }
 
   onSessionEnded(): void {
     this.#loop.end();
   }
 
-  onServerDrained(): void {
+  onBackendDrained(): void {
     this.#loop.pump();
   }
 
-  holdsAnythingOn(connection: ServerConnection): boolean {
-    const { state, servers } = this.#parts;
-    return state.status !== 'I' || state.transaction?.on === connection || state.pins.holds || servers.user.logins === 'own';
+  hasStateOn(connection: BackendConnection): boolean {
+    const { state, backends } = this.#parts;
+    return state.status !== 'I' || state.transaction?.connection === connection || state.pins.isPinned || backends.user.logins === 'own';
   }
 
   hasCustomSetting(name: string): boolean {
     return this.#parts.state.settings.customNames.includes(name);
   }
 
-  resetBy(flight: Flight): Resets {
-    const { servers, state } = this.#parts;
-    const base = servers.areLoggedInWith(state.settings.base) ? SettingsSet.EMPTY : state.settings.base;
-    if (flight.failed) return resetsOf(committedAtOnce(flight), base);
+  getResets(entry: InFlightRequest): ResetSettings {
+    const { backends, state } = this.#parts;
+    const base = backends.areLoggedInWith(state.settings.base) ? SettingsSet.EMPTY : state.settings.base;
+    if (entry.failed) return findResets(selfCommittedEffects(entry), base);
     // The settings were restored right after the RESET, and code may have changed them since, so the backend's report is correct.
-    const isServerRight = flight.unit.inserts !== null && flight.unit.runs.some(text => text.unit.leaves !== 'nothing');
-    return lastingResets(flight.unit, isServerRight ? SettingsSet.EMPTY : base);
+    const trustsBackendReport = entry.request.injectedCommands !== null && entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
+    return findSurvivingResets(entry.request, trustsBackendReport ? SettingsSet.EMPTY : base);
   }
 
   flushClient(): void {
@@ -391,77 +391,77 @@ export class Outcomes implements FlightObserver {
 }
 
 /** Explains why a request that was a whole transaction is not retried. Meaningful only if it is not. */
-function whyNotAlone(lost: readonly Flight[], continuity: string): string {
+function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
-  if (lost[0]?.unit.complete === false) return 'its statement had been sent in pieces';
+  if (lost[0]?.request.complete === false) return 'its statement had been sent in pieces';
   return 'it may have done what reaches beyond the database';
 }
 
 /** Explains why the status of an in-flight commit cannot be resolved. Meaningful only if it cannot. */
-function whyUnknown({ commit, answered }: Flight, count: number): string {
+function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, count: number): string {
   if (count > 1) return 'several statements had been sent at once';
   if (commit === null) return 'it was not known in time which transaction it was';
-  return answered ? 'a part of its answer had been sent' : 'the server had not told yet which transaction it was';
+  return responseStarted ? 'a part of its answer had been sent' : 'the server had not told yet which transaction it was';
 }
 
 /** A lost request, with the commit to resolve before it is completed or retried. `lostCommit` is null if there is none. */
-interface Sought {
-  readonly unit: ClientUnit;
+interface RequestToResolve {
+  readonly request: ClientRequest;
   readonly lostCommit: LostCommit | null;
 }
 
 /** Plans how to resolve requests that were lost together. They can be resolved one by one if each was a transaction of its own; the first may also be the end of a longer one. Returns null if any of them cannot be resolved, or if none needs it. */
-function whatToSeek(lost: readonly Flight[]): readonly Sought[] | null {
-  const sought: Sought[] = [];
+function planResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
+  const toResolve: RequestToResolve[] = [];
   // Once a request is known not to have committed, the backend has not reached the later ones either.
-  let isUndone = false;
-  for (const flight of lost) {
-    const { unit, before, after, answered, commit, split } = flight;
-    isUndone ||= hasNotCommitted(flight);
-    const isAlone = before === 'I' && after === 'I';
-    if (answered || split || !unit.complete || (!isAlone && (sought.length > 0 || commit === null))) return null;
-    if (isAlone && !mayCommit(unit, 'I', false) && !mayReachBeyond(unit) && unit.attempts < MAX_ATTEMPTS)
-      sought.push({ unit, lostCommit: null });
-    else if (isUndone || (commit?.id !== undefined && !flight.failed)) sought.push({ unit, lostCommit: lostCommitOf(flight, isUndone) });
-    else if (isAlone && isUnknownRead(unit)) sought.push({ unit, lostCommit: null });
+  let isRolledBack = false;
+  for (const entry of lost) {
+    const { request, statusBefore, statusAfter, responseStarted, commit, isSplit } = entry;
+    isRolledBack ||= hasNotCommitted(entry);
+    const isAutocommit = statusBefore === 'I' && statusAfter === 'I';
+    if (responseStarted || isSplit || !request.complete || (!isAutocommit && (toResolve.length > 0 || commit === null))) return null;
+    if (isAutocommit && !mayCommit(request, 'I', false) && !mayHaveExternalEffects(request) && request.attempts < MAX_ATTEMPTS)
+      toResolve.push({ request, lostCommit: null });
+    else if (isRolledBack || (commit?.id !== undefined && !entry.failed)) toResolve.push({ request, lostCommit: createLostCommit(entry, isRolledBack) });
+    else if (isAutocommit && isReadWithUnknownNames(request)) toResolve.push({ request, lostCommit: null });
     else return null;
   }
-  return sought.some(({ unit, lostCommit }) => lostCommit !== null || mayCommitAlone(unit)) ? sought : null;
+  return toResolve.some(({ request, lostCommit }) => lostCommit !== null || mayAutocommit(request)) ? toResolve : null;
 }
 
 /** Also true for a read that ran with a stale catalog, because recent DDL may have turned it into a write. */
-const mayCommitAlone = (unit: ClientUnit): boolean => mayCommit(unit, 'I', false) || (unit.isUnproven && looksLikeRead(unit));
+const mayAutocommit = (request: ClientRequest): boolean => mayCommit(request, 'I', false) || (request.usedStaleCatalog && looksLikeRead(request));
 
 /** Returns true for a request that counts as a write only because its names are not in the catalog cache yet. */
-const isUnknownRead = (unit: ClientUnit): boolean => looksLikeRead(unit) && unknownNames(unit).length > 0 && unit.attempts < MAX_ATTEMPTS;
+const isReadWithUnknownNames = (request: ClientRequest): boolean => looksLikeRead(request) && unresolvedNames(request).length > 0 && request.attempts < MAX_ATTEMPTS;
 
-function lostCommitOf({ from, commit, held, tag }: Flight, isUndone: boolean): LostCommit {
-  const { id = null, ...pending } = commit ?? { asked: 'before-commit', term: from.term, timeline: 0 };
-  const answer = pending.asked === 'after-statement' ? [...(held ?? []), ...(tag === null ? [] : [tag])] : null;
-  return { ...pending, id, answer, life: from.life, isUndone };
+function createLostCommit({ connection, commit, withheld, withheldTag }: InFlightRequest, isRolledBack: boolean): LostCommit {
+  const { id = null, ...pending } = commit ?? { idQueryTiming: 'before-commit', term: connection.term, timeline: 0 };
+  const response = pending.idQueryTiming === 'after-statement' ? [...(withheld ?? []), ...(withheldTag === null ? [] : [withheldTag])] : null;
+  return { ...pending, id, response, incarnation: connection.incarnation, isRolledBack };
 }
 
 /** Returns true if the backend committed nothing of the request and did not start any later one. Either it reported that it aborted the statement, or it exited without sending the transaction ID, which it sends before it commits. */
-function hasNotCommitted({ fatal, answered, commit, from }: Flight): boolean {
-  return !answered && (fatal || (commit !== null && commit.id === undefined && from.ending.hasSaidAll));
+function hasNotCommitted({ abortedByFatal, responseStarted, commit, connection }: InFlightRequest): boolean {
+  return !responseStarted && (abortedByFatal || (commit !== null && commit.id === undefined && connection.closeReason.receivedAllOutput));
 }
 
 /** Returns true if the server ended the session before it completed the first statement of a transaction. This happens at shutdown, or when an operator terminates a connection that this client has only just received. A backend that has committed reports that first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c). */
-function wasGivenUp(flight: Flight, why: Error): boolean {
-  const { unit, fatal, answered, before, completed } = flight;
-  if (completed || mayCommitMidway(unit)) return false;
+function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
+  const { request, abortedByFatal, responseStarted, statusBefore, hasCompletedStatement } = entry;
+  if (hasCompletedStatement || mayCommitMidway(request)) return false;
   return (
-    (fatal || why instanceof SessionEnded) &&
-    !answered &&
-    before === 'I' &&
-    unit.complete &&
-    unit.statements.every(({ kind }) => kind === 'read' || kind === 'write' || kind === 'transaction') &&
-    isRepeatable(unit)
+    (abortedByFatal || cause instanceof SessionEnded) &&
+    !responseStarted &&
+    statusBefore === 'I' &&
+    request.complete &&
+    request.statements.every(({ kind }) => kind === 'read' || kind === 'write' || kind === 'transaction') &&
+    isReplayable(request)
   );
 }
 
-const isKnownToLeave = (unit: ClientUnit): boolean => !unit.isUnproven && unknownNames(unit).length === 0;
+const hasReliableClassification = (request: ClientRequest): boolean => !request.usedStaleCatalog && unresolvedNames(request).length === 0;
 
 /** DO blocks count too, because they are often migrations. */
 function changesDefinitions({ reason }: Statement): boolean {
@@ -469,7 +469,7 @@ function changesDefinitions({ reason }: Statement): boolean {
 }
 
 /** Records the duration and response size of a single-statement request, which decide whether it may use a lane. */
-function learn({ unit, from, bytes }: Flight, tookMs: number): void {
-  const [text] = unit.texts;
-  if (text !== undefined && unit.statements.length === 1) learnRun(text, aloneMs(tookMs, from.pool?.busyCount ?? 1), bytes);
+function recordRequestExecution({ request, connection, bytes }: InFlightRequest, tookMs: number): void {
+  const [text] = request.texts;
+  if (text !== undefined && request.statements.length === 1) recordExecution(text, estimateUnloadedMs(tookMs, connection.pool?.busyCount ?? 1), bytes);
 }

@@ -3,7 +3,7 @@
 import type { SessionEffect } from '@understudy/core/sql';
 
 /** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. It is lost with the primary. */
-export type Pin =
+export type PinReason =
   | 'temporary objects'
   | 'advisory locks'
   | 'cursors with hold'
@@ -15,8 +15,8 @@ export type Pin =
   | 'what ends with its connection';
 
 /** The session state that an audit found on a backend. */
-export interface Findings {
-  readonly pins: readonly Pin[];
+export interface AuditResult {
+  readonly pins: readonly PinReason[];
   readonly channels: readonly string[];
   /** Every setting that was set in the session. */
   readonly settings: ReadonlyMap<string, string>;
@@ -27,53 +27,53 @@ export interface Findings {
 }
 
 /** State that no command undoes. It lasts until the backend exits. */
-const UNTIL_THE_END: readonly Pin[] = ['a random seed', 'loaded libraries', 'what ends with its connection'];
+const PERMANENT_PINS: readonly PinReason[] = ['a random seed', 'loaded libraries', 'what ends with its connection'];
 /** State that reads can observe, so that they must stay on the primary. */
-const SEEN_BY_READS: ReadonlySet<Pin> = new Set<Pin>([
+const PINS_VISIBLE_TO_READS: ReadonlySet<PinReason> = new Set<PinReason>([
   'temporary objects',
   'settings that cannot be known',
   'a random seed',
   'loaded libraries',
 ]);
 /** State that an audit cannot detect. The statement that creates it is taken at face value. */
-const NOT_AUDITED: ReadonlySet<Pin> = new Set<Pin>(['settings that cannot be known', 'sequence values', ...UNTIL_THE_END]);
+const UNAUDITABLE_PINS: ReadonlySet<PinReason> = new Set<PinReason>(['settings that cannot be known', 'sequence values', ...PERMANENT_PINS]);
 
 /** The pins of one session. A statement that may create or drop such state sets `needsAudit`. The audit at the end of the transaction then finds the actual state, including changes that were rolled back or made inside a function. */
-export class Pins {
-  readonly #pins = new Set<Pin>();
+export class SessionPins {
+  readonly #pins = new Set<PinReason>();
   /** Channels that the session listens on. They can be restored on a new primary. */
   #channels: ReadonlySet<string> = NO_CHANNELS;
   /** Channels that the session may have been listening on when the open transaction began. */
   #channelsBefore: ReadonlySet<string> = NO_CHANNELS;
   /** The backend must be audited before it can be shared again. */
-  inDoubt = false;
+  needsAudit = false;
 
-  add(pin: Pin): void {
+  add(pin: PinReason): void {
     this.#pins.add(pin);
   }
 
   /** Applies a statement's effect immediately and conservatively, until an audit corrects it. */
-  note(effect: SessionEffect): void {
-    const held = this.holds;
-    const pin = pinOf(effect);
+  applyEffect(effect: SessionEffect): void {
+    const wasPinned = this.isPinned;
+    const pin = pinCreatedBy(effect);
     if (pin !== null) this.#pins.add(pin);
     if (effect.kind === 'listen') this.#channels = new Set([...this.#channels, effect.channel]);
     if (effect.kind === 'unlisten') {
       this.#channels = effect.channel === null ? NO_CHANNELS : new Set([...this.#channels].filter(c => c !== effect.channel));
     }
     if (effect.kind === 'discard') this.#discard(effect.target);
-    const all = dropsAll(effect);
+    const all = pinClearedBy(effect);
     if (all !== null) this.#pins.delete(all);
-    if (isPinning(effect) || (held && mayRelease(effect))) this.inDoubt = true;
+    if (isPinningEffect(effect) || (wasPinned && mayReleasePin(effect))) this.needsAudit = true;
   }
 
   #discard(target: 'all' | 'plans' | 'sequences' | 'temp'): void {
     switch (target) {
       case 'all': {
         this.#channels = NO_CHANNELS;
-        const left = UNTIL_THE_END.filter(pin => this.#pins.has(pin));
+        const remaining = PERMANENT_PINS.filter(pin => this.#pins.has(pin));
         this.#pins.clear();
-        for (const pin of left) this.#pins.add(pin);
+        for (const pin of remaining) this.#pins.add(pin);
         return;
       }
       case 'temp':
@@ -88,12 +88,12 @@ export class Pins {
   }
 
   /** Replaces the assumed state with the result of an audit. */
-  settle(findings: Pick<Findings, 'pins' | 'channels'>): void {
-    for (const pin of this.#pins) if (!NOT_AUDITED.has(pin)) this.#pins.delete(pin);
-    for (const pin of findings.pins) this.#pins.add(pin);
-    this.#channels = findings.channels.length === 0 ? NO_CHANNELS : new Set(findings.channels);
+  applyAudit(audit: Pick<AuditResult, 'pins' | 'channels'>): void {
+    for (const pin of this.#pins) if (!UNAUDITABLE_PINS.has(pin)) this.#pins.delete(pin);
+    for (const pin of audit.pins) this.#pins.add(pin);
+    this.#channels = audit.channels.length === 0 ? NO_CHANNELS : new Set(audit.channels);
     this.#channelsBefore = this.#channels;
-    this.inDoubt = false;
+    this.needsAudit = false;
   }
 
   /** Records the end of a transaction. If its outcome is unknown, the channels from before and after it are both kept until an audit: extra notifications are safer than missed ones. */
@@ -103,35 +103,35 @@ export class Pins {
   }
 
   /** Reverts every LISTEN and UNLISTEN since the last end of a transaction, for example when the open one is lost. Returns true if there was any. */
-  keepChannels(): boolean {
-    const hadOne = this.#channels !== this.#channelsBefore;
+  revertUncommittedChannels(): boolean {
+    const hadChanges = this.#channels !== this.#channelsBefore;
     this.#channels = this.#channelsBefore;
-    return hadOne;
+    return hadChanges;
   }
 
   /** True if no cleanup can make the backend fit for another client. */
-  get spoilBackend(): boolean {
-    return UNTIL_THE_END.some(pin => this.#pins.has(pin)) || this.#pins.has('settings that cannot be known');
+  get preventsBackendReuse(): boolean {
+    return PERMANENT_PINS.some(pin => this.#pins.has(pin)) || this.#pins.has('settings that cannot be known');
   }
 
   /** True if the session must stay on its backend. */
-  get holds(): boolean {
+  get isPinned(): boolean {
     return this.#pins.size > 0 || this.#channels.size > 0;
   }
 
   /** True if the backend holds session state other than LISTEN channels. */
-  get holdsState(): boolean {
+  get hasBackendState(): boolean {
     return this.#pins.size > 0;
   }
 
   /** True if reads must run on the session's backend too. */
-  get holdReads(): boolean {
-    for (const pin of this.#pins) if (SEEN_BY_READS.has(pin)) return true;
+  get pinsReads(): boolean {
+    for (const pin of this.#pins) if (PINS_VISIBLE_TO_READS.has(pin)) return true;
     return false;
   }
 
   /** The pins as a human-readable list. */
-  get list(): string {
+  get description(): string {
     return [...this.#pins].join(', ');
   }
 
@@ -139,23 +139,23 @@ export class Pins {
     return this.#channels;
   }
 
-  has(pin: Pin): boolean {
+  has(pin: PinReason): boolean {
     return this.#pins.has(pin);
   }
 
   /** Forgets all pins and channels, after the backend was closed. */
-  drop(): void {
+  clear(): void {
     this.#pins.clear();
     this.#channels = NO_CHANNELS;
     this.#channelsBefore = NO_CHANNELS;
-    this.inDoubt = false;
+    this.needsAudit = false;
   }
 
   /** Clears the pins after the backend was lost, but keeps the channels. Returns a human-readable list of what was lost, or '' if nothing was. */
   takeLost(): string {
-    const lost = this.list;
+    const lost = this.description;
     this.#pins.clear();
-    this.inDoubt = false;
+    this.needsAudit = false;
     return lost;
   }
 }
@@ -163,9 +163,9 @@ export class Pins {
 const NO_CHANNELS: ReadonlySet<string> = new Set();
 
 /** Returns true if the effect pins the session to its connection. */
-export const isPinning = (effect: SessionEffect): boolean => effect.kind === 'listen' || pinOf(effect) !== null;
+export const isPinningEffect = (effect: SessionEffect): boolean => effect.kind === 'listen' || pinCreatedBy(effect) !== null;
 
-function pinOf(effect: SessionEffect): Pin | null {
+function pinCreatedBy(effect: SessionEffect): PinReason | null {
   switch (effect.kind) {
     case 'temporary-object':
       return 'temporary objects';
@@ -189,7 +189,7 @@ function pinOf(effect: SessionEffect): Pin | null {
 }
 
 /** Returns the pin that the effect removes entirely, or null. */
-function dropsAll(effect: SessionEffect): Pin | null {
+function pinClearedBy(effect: SessionEffect): PinReason | null {
   switch (effect.kind) {
     case 'advisory-unlock':
       return effect.all ? 'advisory locks' : null;
@@ -202,7 +202,7 @@ function dropsAll(effect: SessionEffect): Pin | null {
   }
 }
 
-function mayRelease(effect: SessionEffect): boolean {
+function mayReleasePin(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'unlisten':
     case 'advisory-unlock':

@@ -3,7 +3,7 @@
 import { Socket } from 'node:net';
 
 /** Undocumented properties of a Node socket. */
-interface Insides {
+interface SocketInternals {
   [key: symbol]: unknown;
   readonly _handle?: { useUserBuffer?: (buffer: Buffer) => void } | null;
   readonly encrypted?: boolean;
@@ -11,16 +11,16 @@ interface Insides {
 }
 
 /** All sockets of a thread read into this buffer, one at a time. */
-const SHARED = Buffer.allocUnsafeSlow(64 * 1024);
+const SHARED_READ_BUFFER = Buffer.allocUnsafeSlow(64 * 1024);
 /** Up to this size, copying byte by byte is faster than creating a view. */
-const BYTEWISE = 160;
+const MAX_BYTEWISE_COPY = 160;
 
 /** The symbols under which a socket stores its `onread` option. Null if this runtime stores it differently. */
-const KEYS = ((): { readonly buffer: symbol; readonly callback: symbol } | null => {
-  const onread = { buffer: SHARED, callback: (): boolean => true };
-  const made = new Socket({ onread } as object) as unknown as Insides;
+const ONREAD_SYMBOLS = ((): { readonly buffer: symbol; readonly callback: symbol } | null => {
+  const onread = { buffer: SHARED_READ_BUFFER, callback: (): boolean => true };
+  const probe = new Socket({ onread } as object) as unknown as SocketInternals;
   const [buffer, callback] = [onread.buffer, onread.callback].map(value =>
-    Object.getOwnPropertySymbols(made).find(key => made[key] === value),
+    Object.getOwnPropertySymbols(probe).find(key => probe[key] === value),
   );
   return buffer === undefined || callback === undefined ? null : { buffer, callback };
 })();
@@ -30,19 +30,19 @@ const KEYS = ((): { readonly buffer: symbol; readonly callback: symbol } | null 
  *
  * Returns false unless the socket is unencrypted and has no unread data. The caller must then use `data` events.
  */
-export function readNow(socket: object, onChunk: (chunk: Buffer) => void): boolean {
-  const insides = socket as Insides;
-  const { _handle: handle, encrypted, readableLength } = insides;
-  if (KEYS === null || encrypted === true || readableLength !== 0 || handle?.useUserBuffer === undefined) return false;
-  insides[KEYS.buffer] = SHARED;
-  insides[KEYS.callback] = (bytes: number): void => onChunk(copyOf(bytes));
-  handle.useUserBuffer(SHARED);
+export function enableDirectRead(socket: object, onChunk: (chunk: Buffer) => void): boolean {
+  const internals = socket as SocketInternals;
+  const { _handle: handle, encrypted, readableLength } = internals;
+  if (ONREAD_SYMBOLS === null || encrypted === true || readableLength !== 0 || handle?.useUserBuffer === undefined) return false;
+  internals[ONREAD_SYMBOLS.buffer] = SHARED_READ_BUFFER;
+  internals[ONREAD_SYMBOLS.callback] = (bytes: number): void => onChunk(copyFromSharedBuffer(bytes));
+  handle.useUserBuffer(SHARED_READ_BUFFER);
   return true;
 }
 
-function copyOf(bytes: number): Buffer {
+function copyFromSharedBuffer(bytes: number): Buffer {
   const chunk = Buffer.allocUnsafe(bytes);
-  if (bytes > BYTEWISE) SHARED.copy(chunk, 0, 0, bytes);
-  else for (let i = 0; i < bytes; i++) chunk[i] = SHARED[i] as number;
+  if (bytes > MAX_BYTEWISE_COPY) SHARED_READ_BUFFER.copy(chunk, 0, 0, bytes);
+  else for (let i = 0; i < bytes; i++) chunk[i] = SHARED_READ_BUFFER[i] as number;
   return chunk;
 }

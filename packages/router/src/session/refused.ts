@@ -1,24 +1,24 @@
 // Handles a replica's rejection of a request, on a dedicated connection or on a lane.
 
 import type { ErrorFields } from '@understudy/wire';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import type { ClientUnit } from '../units/client-unit.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import type { ClientRequest } from '../units/client-unit.ts';
 import type { SessionParts } from './session-parts.ts';
 
 /** Redirects the request to the primary, and remembers what the error reveals: that the statement writes, or that replicas reject the session's settings. */
-export function noteRefusal(
+export function recordReplicaRefusal(
   { context, classifier, state }: SessionParts,
-  unit: ClientUnit,
-  from: ServerConnection,
+  request: ClientRequest,
+  from: BackendConnection,
   cause: ErrorFields,
 ): void {
   context.stats.countRetry(cause.code);
-  unit.primaryBecause = `${from.member} refused it: ${cause.message}`;
+  request.primaryReason = `${from.member} refused it: ${cause.message}`;
   if (cause.code === '25006') {
-    for (const text of unit.texts) classifier.learnRefusedReadOnly(text);
-    unit.demand = 'primary';
+    for (const text of request.texts) classifier.recordReadOnlyRefusal(text);
+    request.demand = 'primary';
     // Force reclassification before the retry, so that the request counts as a possible write.
-    unit.generation = -1;
+    request.generation = -1;
   }
-  if (cause.code === '0A000' && cause.message.includes('hot standby')) state.refusedByReplicas = state.settings.current;
+  if (cause.code === '0A000' && cause.message.includes('hot standby')) state.settingsRejectedByReplicas = state.settings.current;
 }

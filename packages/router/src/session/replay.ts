@@ -4,28 +4,28 @@
 //
 // Two adjustments avoid needless mismatches. INSERTs reuse their original sequence values. At READ COMMITTED, plain reads before the first write are skipped, because each had its own snapshot. The caller must first check that the transaction had no effects outside the database.
 
-import { showsRowsOnly, type SqlClassifier, type Statement } from '@understudy/core/sql';
+import { onlyReadsCommittedRows, type SqlClassifier, type Statement } from '@understudy/core/sql';
 import { Backend } from '@understudy/wire';
-import type { Answer } from '../servers/expectations.ts';
-import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
-import { type ClientUnit, isRepeatable, judgeAnew, mayWrite, usesPortalLater } from '../units/client-unit.ts';
-import { type SendContext, sendUnit } from '../units/send-unit.ts';
-import { AnswerDigest, digestError } from './answer-digest.ts';
-import { withGivenNumbers } from './given-numbers.ts';
-import type { DoneUnit, OpenTransaction } from './open-transaction.ts';
+import type { ResponseProgress } from '../servers/expectations.ts';
+import type { BackendConnection, BackendConnectionOwner } from '../servers/server-connection.ts';
+import { type ClientRequest, isReplayable, reclassify, mayWrite, usesPortalLater } from '../units/client-unit.ts';
+import { type SendContext, sendRequest } from '../units/send-unit.ts';
+import { ResponseDigest, digestError } from './answer-digest.ts';
+import { preserveSequenceValues } from './given-numbers.ts';
+import type { RecordedRequest, OpenTransaction } from './open-transaction.ts';
 
-const FAIL = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
+const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 
 /** Puts the connection's open transaction into the failed state, unless it is there already. */
-export async function failOn(on: ServerConnection): Promise<void> {
-  if (on.status !== 'E') await on.ask(FAIL).catch(() => undefined);
+export async function abortTransaction(connection: BackendConnection): Promise<void> {
+  if (connection.status !== 'E') await connection.query(FAILING_QUERY).catch(() => undefined);
 }
 
 /** Returns true if, according to the current catalog, none of the requests has effects that survive a rollback. */
-export function mayDoAgain(done: readonly Pick<DoneUnit, 'unit'>[], classifier: SqlClassifier): boolean {
-  return done.every(({ unit }) => {
-    judgeAnew(unit, classifier);
-    return isRepeatable(unit);
+export function areAllReplayable(recorded: readonly Pick<RecordedRequest, 'request'>[], classifier: SqlClassifier): boolean {
+  return recorded.every(({ request }) => {
+    reclassify(request, classifier);
+    return isReplayable(request);
   });
 }
 
@@ -43,45 +43,45 @@ export type ReplayOutcome =
  * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
  * @param purpose `end` for a read-only transaction that is replayed only to be ended, so that nothing depends on its reads
  */
-export async function replay(
+export async function replayTransaction(
   transaction: OpenTransaction,
-  on: ServerConnection,
-  sending: SendContext,
-  numbers: 'given' | 'drawn',
-  purpose: 'go-on' | 'end' = 'go-on',
+  connection: BackendConnection,
+  sendContext: SendContext,
+  sequenceMode: 'reuse' | 'regenerate',
+  purpose: 'continue' | 'end' = 'continue',
 ): Promise<ReplayOutcome> {
-  let { done } = transaction;
-  let numbered: ReadonlyMap<DoneUnit, ClientUnit> = new Map();
+  let { recorded } = transaction;
+  let rewritten: ReadonlyMap<RecordedRequest, ClientRequest> = new Map();
   try {
-    if (numbers === 'given') numbered = await withGivenNumbers(done, on);
-    transaction.hasGivenNumbers = numbered.size > 0;
+    if (sequenceMode === 'reuse') rewritten = await preserveSequenceValues(recorded, connection);
+    transaction.hasReusedSequenceValues = rewritten.size > 0;
     if (transaction.modes !== null) {
-      beginOn(transaction, on);
-      const mayDiffer = done.some(({ unit }) => unit.statements.some(setsModes));
+      queueBegin(transaction, connection);
+      const mayChangeModes = recorded.some(({ request }) => request.statements.some(setsModes));
       // A query takes a snapshot and thereby fixes the transaction's modes. Do the same here, even if the original query is skipped.
-      const hasAsked = !mayDiffer && done.some(({ unit }) => unit.demand === 'replica');
-      const [isolation] = await on.ask(
-        hasAsked ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
+      const hasRunQuery = !mayChangeModes && recorded.some(({ request }) => request.demand === 'replica');
+      const [isolation] = await connection.query(
+        hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
       );
-      if (purpose === 'end' || (isolation?.[0] === 'read committed' && !mayDiffer)) done = withoutOldReads(done);
+      if (purpose === 'end' || (isolation?.[0] === 'read committed' && !mayChangeModes)) recorded = dropLeadingReads(recorded);
     }
   } catch (error) {
     return { kind: 'lost', why: error as Error };
   }
-  if (done.length === 0) return { kind: 'same' };
-  const again = done.map(each => numbered.get(each) ?? each.unit);
+  if (recorded.length === 0) return { kind: 'same' };
+  const requests = recorded.map(each => rewritten.get(each) ?? each.request);
   // If the first request contains the BEGIN, send it alone. It could fail before the transaction starts, and the others would then autocommit.
-  const alone = transaction.modes === null ? 1 : 0;
-  const starts = done.flatMap(({ followsFailure }, i) => (i <= alone || followsFailure ? [i] : []));
-  for (const [i, from] of starts.entries()) {
-    const to = starts[i + 1];
-    if (done[from]?.followsFailure && !on.lost) await failOn(on);
-    if (on.lost) break;
-    const outcome = await redo(again.slice(from, to), done.slice(from, to), on, sending);
-    if (outcome.kind === 'differs') return { kind: 'differs', at: transaction.done.indexOf(done[from + outcome.at] as DoneUnit) };
+  const lastUnbatchedIndex = transaction.modes === null ? 1 : 0;
+  const batchStarts = recorded.flatMap(({ followsFailure }, i) => (i <= lastUnbatchedIndex || followsFailure ? [i] : []));
+  for (const [i, from] of batchStarts.entries()) {
+    const to = batchStarts[i + 1];
+    if (recorded[from]?.followsFailure && !connection.lost) await abortTransaction(connection);
+    if (connection.lost) break;
+    const outcome = await replayBatch(requests.slice(from, to), recorded.slice(from, to), connection, sendContext);
+    if (outcome.kind === 'differs') return { kind: 'differs', at: transaction.recorded.indexOf(recorded[from + outcome.at] as RecordedRequest) };
     if (outcome.kind === 'lost') return outcome;
   }
-  return on.lost ? { kind: 'lost', why: new Error('the connection was lost') } : { kind: 'same' };
+  return connection.lost ? { kind: 'lost', why: new Error('the connection was lost') } : { kind: 'same' };
 }
 
 /** Returns true if the statement may change the transaction's modes. A nested BEGIN can do that too. */
@@ -91,66 +91,66 @@ function setsModes(statement: Statement): boolean {
 }
 
 /** Drops the plain reads before the first write. Their results were correct when they were returned, and no later statement shares their snapshot. */
-function withoutOldReads(done: readonly DoneUnit[]): readonly DoneUnit[] {
-  const firstChange = done.findIndex(({ unit }) => mayWrite(unit));
-  return done.filter(
-    ({ unit }, i) => (firstChange >= 0 && i >= firstChange) || !unit.texts.every(text => showsRowsOnly(text.unit)) || usesPortalLater(unit),
+function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
+  const firstWrite = recorded.findIndex(({ request }) => mayWrite(request));
+  return recorded.filter(
+    ({ request }, i) => (firstWrite >= 0 && i >= firstWrite) || !request.texts.every(text => onlyReadsCommittedRows(text.parsed)) || usesPortalLater(request),
   );
 }
 
-function redo(again: readonly ClientUnit[], done: readonly DoneUnit[], on: ServerConnection, sending: SendContext): Promise<ReplayOutcome> {
+function replayBatch(requests: readonly ClientRequest[], recorded: readonly RecordedRequest[], connection: BackendConnection, sendContext: SendContext): Promise<ReplayOutcome> {
   return new Promise(resolve => {
-    const { owner } = on;
-    on.owner = new Replay(done, outcome => {
-      on.owner = owner;
+    const { owner } = connection;
+    connection.owner = new ReplayVerifier(recorded, outcome => {
+      connection.owner = owner;
       // The previous owner must learn that the connection is lost.
-      if (outcome.kind === 'lost') owner?.onLost(on, outcome.why);
+      if (outcome.kind === 'lost') owner?.onLost(connection, outcome.why);
       resolve(outcome);
     });
     // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
-    for (const unit of again) {
-      unit.sent = 0;
-      sendUnit(unit, on, sending);
+    for (const request of requests) {
+      request.sent = 0;
+      sendRequest(request, connection, sendContext);
     }
-    on.out.flush();
+    connection.out.flush();
   });
 }
 
 /** Owns the connection during a replay, and compares each response's digest with the recorded one. */
-class Replay implements ServerConnectionOwner {
-  readonly #done: readonly DoneUnit[];
+class ReplayVerifier implements BackendConnectionOwner {
+  readonly #recorded: readonly RecordedRequest[];
   readonly #settle: (outcome: ReplayOutcome) => void;
-  #at = 0;
-  #digest = new AnswerDigest();
+  #index = 0;
+  #digest = new ResponseDigest();
 
-  constructor(done: readonly DoneUnit[], settle: (outcome: ReplayOutcome) => void) {
-    this.#done = done;
+  constructor(recorded: readonly RecordedRequest[], settle: (outcome: ReplayOutcome) => void) {
+    this.#recorded = recorded;
     this.#settle = settle;
   }
 
-  onAnswer(_from: ServerConnection, answer: Answer, type: number, chunk: Buffer, start: number, end: number): void {
+  onResponse(_from: BackendConnection, answer: ResponseProgress, type: number, chunk: Buffer, start: number, end: number): void {
     if (answer === 'fails') digestError(this.#digest, chunk, start, end);
     else if (type !== Backend.readyForQuery) this.#digest.add(chunk, start, end);
-    else this.#next();
+    else this.#finishRequest();
   }
 
-  #next(): void {
-    if (this.#digest.value !== this.#done[this.#at]?.digest) return this.#settle({ kind: 'differs', at: this.#at });
-    this.#digest = new AnswerDigest();
-    this.#at += 1;
-    if (this.#at === this.#done.length) this.#settle({ kind: 'same' });
+  #finishRequest(): void {
+    if (this.#digest.value !== this.#recorded[this.#index]?.digest) return this.#settle({ kind: 'differs', at: this.#index });
+    this.#digest = new ResponseDigest();
+    this.#index += 1;
+    if (this.#index === this.#recorded.length) this.#settle({ kind: 'same' });
   }
 
-  onAside(): void {}
+  onAsyncMessage(): void {}
   onChunkEnd(): void {}
   onDrain(): void {}
 
-  onLost(_from: ServerConnection, why: Error): void {
+  onLost(_from: BackendConnection, why: Error): void {
     this.#settle({ kind: 'lost', why });
   }
 }
 
 /** Queues the transaction's BEGIN under the same Sync as the next request, so that the request cannot run if BEGIN fails. */
-export function beginOn({ beginStatements }: OpenTransaction, on: ServerConnection): void {
-  for (const statement of beginStatements) on.tellFirst(statement);
+export function queueBegin({ beginStatements }: OpenTransaction, connection: BackendConnection): void {
+  for (const statement of beginStatements) connection.prependStatement(statement);
 }

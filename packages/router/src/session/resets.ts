@@ -4,34 +4,34 @@
 
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { literal, settingIdentifier, type SettingsSet } from '../servers/settings-set.ts';
-import { type ClientUnit, commits, leftovers, statusAfter } from '../units/client-unit.ts';
-import { doneBy, undoes } from './done.ts';
-import type { Flight } from './flight.ts';
+import { quoteAsciiLiteral, quoteSettingName, type SettingsSet } from '../servers/settings-set.ts';
+import { type ClientRequest, isCommit, hiddenSideEffects, predictTransactionStatus } from '../units/client-unit.ts';
+import { appliedEffects, isRollback } from './done.ts';
+import type { InFlightRequest } from './flight.ts';
 import type { SessionSettings } from './settings.ts';
 
 
 /** The startup settings that were reset, by name, each with the scope of the reset. */
-export type Resets = ReadonlyMap<string, 'session' | 'transaction'>;
+export type ResetSettings = ReadonlyMap<string, 'session' | 'transaction'>;
 
-const NONE: Resets = new Map();
+const NONE: ResetSettings = new Map();
 
 /** RESET ALL does not affect these (GUC_NO_RESET_ALL in guc_tables.c). */
-const IDENTITY: ReadonlySet<string> = new Set(['session_authorization', 'role']);
+const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization', 'role']);
 
 function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string[] {
   const { values } = base;
   // These come last, because the role determines what may be set.
-  const identity = (): string[] => [...IDENTITY].filter(name => values.has(name));
+  const identity = (): string[] => [...IDENTITY_SETTINGS].filter(name => values.has(name));
   if (effect.kind === 'discard' && effect.target === 'all') return [...namesResetBy({ kind: 'reset-all' }, base), ...identity()];
-  if (effect.kind === 'reset-all') return [...values.keys()].filter(name => !IDENTITY.has(name));
+  if (effect.kind === 'reset-all') return [...values.keys()].filter(name => !IDENTITY_SETTINGS.has(name));
   const isReset = effect.kind === 'reset' || (effect.kind === 'set' && effect.value === null);
   if (isReset && effect.name === 'session_authorization') return identity();
   return isReset && values.has(effect.name) ? [effect.name] : [];
 }
 
 /** Returns the settings of `base` that are reset after all these effects. */
-export function resetsOf(effects: readonly SessionEffect[], base: SettingsSet): Resets {
+export function findResets(effects: readonly SessionEffect[], base: SettingsSet): ResetSettings {
   if (effects.length === 0 || base.values.size === 0) return NONE;
   const resets = new Map<string, 'session' | 'transaction'>();
   for (const effect of effects) {
@@ -43,23 +43,23 @@ export function resetsOf(effects: readonly SessionEffect[], base: SettingsSet): 
 }
 
 /** Returns the resets of a successful request, except those undone by a later rollback or end of transaction in the same request. */
-export function lastingResets({ effects, statements }: ClientUnit, base: SettingsSet): Resets {
-  const all = resetsOf(effects, base);
+export function findSurvivingResets({ effects, statements }: ClientRequest, base: SettingsSet): ResetSettings {
+  const all = findResets(effects, base);
   if (all.size === 0) return NONE;
-  const since = (end: (statement: Statement) => boolean): Resets =>
-    resetsOf(
+  const since = (end: (statement: Statement) => boolean): ResetSettings =>
+    findResets(
       statements.slice(statements.findLastIndex(end) + 1).flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
       base,
     );
-  return new Map([...all].filter(([name, scope]) => since(each => undoes(each) || (scope === 'transaction' && commits(each))).has(name)));
+  return new Map([...all].filter(([name, scope]) => since(each => isRollback(each) || (scope === 'transaction' && isCommit(each))).has(name)));
 }
 
 /** Returns true if anything in the request runs, or may still arrive, after a RESET of a startup setting. */
-function goesOnBehindReset({ statements, texts, runs, complete }: ClientUnit, base: SettingsSet): boolean {
+function continuesAfterReset({ statements, texts, executedTexts, complete }: ClientRequest, base: SettingsSet): boolean {
   const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
   if (at === -1) return false;
   // Texts may be parsed after the RESET, and deferred triggers run last.
-  return !complete || texts.at(-1) !== runs.at(-1) || statements.some((each, i) => each.kind === 'write' || (i > at && usesSettings(each)));
+  return !complete || texts.at(-1) !== executedTexts.at(-1) || statements.some((each, i) => each.kind === 'write' || (i > at && usesSettings(each)));
 }
 
 function usesSettings(statement: Statement): boolean {
@@ -71,40 +71,40 @@ function usesSettings(statement: Statement): boolean {
 
 /** Returns true if code may reset a setting of `base` during the request or its transaction. `resetByCode` holds the names that the database's functions reset. */
 export function codeMayReset(
-  unit: ClientUnit,
+  request: ClientRequest,
   status: TransactionStatus,
-  byCode: ReadonlySet<string> | undefined,
+  resetByCode: ReadonlySet<string> | undefined,
   { values }: SettingsSet,
 ): boolean {
-  const resetsAny = byCode?.has('all') === true || (unit.statements.some(isBlock) && leftovers(unit) === 'unknown');
-  if (!resetsAny && !byCode?.size) return false;
-  if (status === 'I' && statusAfter(unit, status) === 'I' && unit.texts.every(text => text.unit.leaves === 'nothing')) return false;
-  for (const name of values.keys()) if (!OF_EVERY_CLIENT.has(name) && (resetsAny || byCode?.has(name))) return true;
+  const resetsAny = resetByCode?.has('all') === true || (request.statements.some(isDoBlock) && hiddenSideEffects(request) === 'unknown');
+  if (!resetsAny && !resetByCode?.size) return false;
+  if (status === 'I' && predictTransactionStatus(request, status) === 'I' && request.texts.every(text => text.parsed.sideEffects === 'nothing')) return false;
+  for (const name of values.keys()) if (!PER_CLIENT_SETTINGS.has(name) && (resetsAny || resetByCode?.has(name))) return true;
   return false;
 }
 
 /** Returns the settings of `base` that a completed request may have left at the server's default. `resetByCode` is as in {@link codeMayReset}. */
-export function lapsedBy(flight: Flight, byCode: ReadonlySet<string> | undefined, base: SettingsSet): readonly string[] {
-  const { unit } = flight;
-  const leaves = leftovers(unit);
-  const done = doneBy(flight);
-  const resets = unit.inserts === null ? resetsOf(done, base) : NONE;
-  const resetsAny = leaves === 'unknown' || byCode?.has('all') === true;
+export function findLapsedSettings(entry: InFlightRequest, resetByCode: ReadonlySet<string> | undefined, base: SettingsSet): readonly string[] {
+  const { request } = entry;
+  const sideEffects = hiddenSideEffects(request);
+  const applied = appliedEffects(entry);
+  const resets = request.injectedCommands === null ? findResets(applied, base) : NONE;
+  const resetsAny = sideEffects === 'unknown' || resetByCode?.has('all') === true;
   // The effects of a DO block list only custom settings.
-  const mayBeByText = (name: string): boolean =>
-    (IDENTITY.has(name) && leaves !== 'nothing' && unit.statements.some(isBlock)) ||
-    done.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
-  const mayBeByCode = (name: string): boolean => leaves !== 'nothing' && (resetsAny || byCode?.has(name) === true);
-  return [...base.values.keys()].filter(name => resets.get(name) === 'session' || mayBeByText(name) || mayBeByCode(name));
+  const mayBeResetByText = (name: string): boolean =>
+    (IDENTITY_SETTINGS.has(name) && sideEffects !== 'nothing' && request.statements.some(isDoBlock)) ||
+    applied.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
+  const mayBeResetByCode = (name: string): boolean => sideEffects !== 'nothing' && (resetsAny || resetByCode?.has(name) === true);
+  return [...base.values.keys()].filter(name => resets.get(name) === 'session' || mayBeResetByText(name) || mayBeResetByCode(name));
 }
 
 /** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
-export function mayLackRights({ effects }: ClientUnit, { base, current }: SessionSettings): boolean {
-  if (effects.length === 0 || ![...IDENTITY].some(name => current.values.has(name))) return false;
-  return [...resetsOf(effects, base).keys()].some(name => !ANYBODYS.has(name));
+export function mayLackRestorePrivilege({ effects }: ClientRequest, { base, current }: SessionSettings): boolean {
+  if (effects.length === 0 || ![...IDENTITY_SETTINGS].some(name => current.values.has(name))) return false;
+  return [...findResets(effects, base).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
 }
 
-const ANYBODYS: ReadonlySet<string> = new Set([
+const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
   'application_name',
   'client_encoding',
   'datestyle',
@@ -114,32 +114,32 @@ const ANYBODYS: ReadonlySet<string> = new Set([
   'timezone',
 ]);
 
-const isBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
+const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
 /** These do not justify separate pools: there would be one for each application process. */
-const OF_EVERY_CLIENT: ReadonlySet<string> = new Set(['application_name']);
+const PER_CLIENT_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
 /** Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET. `after` is the transaction status after the request. Returns null if the RESET is the last thing in its transaction, because the settings are then read back before the backend runs anything else. */
-export function restoring(unit: ClientUnit, after: TransactionStatus, base: SettingsSet): ClientUnit['inserts'] {
-  if (unit.effects.length === 0 || (after === 'I' && !goesOnBehindReset(unit, base))) return null;
+export function createRestoreCommands(request: ClientRequest, after: TransactionStatus, base: SettingsSet): ClientRequest['injectedCommands'] {
+  if (request.effects.length === 0 || (after === 'I' && !continuesAfterReset(request, base))) return null;
   return statement => {
     if (statement.kind !== 'session') return [];
-    const sets = [...resetsOf([statement.effect], base)].map(([name, scope]) => setStatement(name, base.values.get(name)!, scope));
+    const sets = [...findResets([statement.effect], base)].map(([name, scope]) => buildSetStatement(name, base.values.get(name)!, scope));
     // DISCARD ALL commits by itself, so a later rollback must not undo these either.
     return statement.effect.kind === 'discard' && sets.length > 0 ? ['BEGIN', ...sets, 'COMMIT'] : sets;
   };
 }
 
 /** SET takes the elements of these settings as separate values (GUC_LIST_QUOTE). */
-const LISTS: ReadonlySet<string> = new Set(['search_path', 'temp_tablespaces']);
+const LIST_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'temp_tablespaces']);
 
 /** Uses SET and not set_config(), because a query would take the transaction's snapshot too early. */
-function setStatement(name: string, value: string, scope: 'session' | 'transaction'): string {
-  const elements = LISTS.has(name) ? value.match(/"(?:[^"]|"")*"|[^\s,]+/g)?.map(unquoted) : null;
-  return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}${settingIdentifier(name)} TO ${(elements ?? [value]).map(literal).join(', ')}`;
+function buildSetStatement(name: string, value: string, scope: 'session' | 'transaction'): string {
+  const elements = LIST_SETTINGS.has(name) ? value.match(/"(?:[^"]|"")*"|[^\s,]+/g)?.map(unquoteIdentifier) : null;
+  return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}${quoteSettingName(name)} TO ${(elements ?? [value]).map(quoteAsciiLiteral).join(', ')}`;
 }
 
 /** Follows SplitIdentifierString in varlena.c. */
-function unquoted(word: string): string {
+function unquoteIdentifier(word: string): string {
   return word.startsWith('"') ? word.slice(1, -1).replaceAll('""', '"') : word.replaceAll(/[A-Z]/g, letter => letter.toLowerCase());
 }

@@ -2,91 +2,91 @@
 
 import type { ConsistencyLevel } from '@understudy/core/routing';
 import {
-  type ConsistencyWish,
-  type ContinuityWish,
-  ROUTER_PREFIX,
+  type ConsistencyLevelName,
+  type ContinuityMode,
+  ROUTER_SETTING_PREFIX,
   type RouterSetting,
   type RouterVariable,
-  type RouteWish,
-  routerSet,
+  type RoutePreference,
+  parseRouterSet,
 } from '@understudy/core/sql';
 import type { LocalResult } from './local-answer.ts';
 
 /** A session's values of the `understudy.…` settings. */
-export interface RouterWishes {
-  readonly route: RouteWish;
-  readonly consistency: ConsistencyWish;
-  readonly continuity: ContinuityWish;
+export interface RouterSettings {
+  readonly route: RoutePreference;
+  readonly consistency: ConsistencyLevelName;
+  readonly continuity: ContinuityMode;
   readonly maxLagMs: number;
 }
 
 /** Where the last statement was sent, and why. */
 export interface LastRoute {
   readonly member: string;
-  readonly because: string;
+  readonly reason: string;
 }
 
 /** Returns the settings after a SET or RESET of anything but the token. */
-export function applySetting(
-  wishes: RouterWishes,
+export function applyRouterSetting(
+  routerSettings: RouterSettings,
   setting: Exclude<RouterSetting, { name: 'token' }>,
-  defaults: RouterWishes,
-): RouterWishes {
+  defaults: RouterSettings,
+): RouterSettings {
   switch (setting.name) {
     case 'route':
-      return { ...wishes, route: setting.value ?? defaults.route };
+      return { ...routerSettings, route: setting.value ?? defaults.route };
     case 'consistency':
-      return { ...wishes, consistency: setting.value ?? defaults.consistency };
+      return { ...routerSettings, consistency: setting.value ?? defaults.consistency };
     case 'continuity':
-      return { ...wishes, continuity: setting.value ?? defaults.continuity };
+      return { ...routerSettings, continuity: setting.value ?? defaults.continuity };
     case 'max_lag_ms':
-      return { ...wishes, maxLagMs: setting.value ?? defaults.maxLagMs };
+      return { ...routerSettings, maxLagMs: setting.value ?? defaults.maxLagMs };
   }
 }
 
-export function levelOf(consistency: ConsistencyWish, maxLagMs: number): ConsistencyLevel {
+export function toConsistencyLevel(consistency: ConsistencyLevelName, maxLagMs: number): ConsistencyLevel {
   return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
 }
 
 /** Returns the result of `SHOW understudy.…`. `token` is the session's floor in text form. */
-export function showVariable(variable: RouterVariable, wishes: RouterWishes, token: string, last: LastRoute | null): LocalResult {
+export function showRouterVariable(variable: RouterVariable, routerSettings: RouterSettings, token: string, last: LastRoute | null): LocalResult {
   const column = `understudy.${variable}`;
-  return { columns: [column], rows: [[valueOf(variable, wishes, token, last)]], tag: 'SHOW' };
+  return { columns: [column], rows: [[formatVariable(variable, routerSettings, token, last)]], tag: 'SHOW' };
 }
 
-function valueOf(variable: RouterVariable, wishes: RouterWishes, token: string, last: LastRoute | null): string {
+function formatVariable(variable: RouterVariable, routerSettings: RouterSettings, token: string, last: LastRoute | null): string {
   switch (variable) {
     case 'route':
-      return wishes.route;
+      return routerSettings.route;
     case 'consistency':
-      return wishes.consistency;
+      return routerSettings.consistency;
     case 'continuity':
-      return wishes.continuity;
+      return routerSettings.continuity;
     case 'max_lag_ms':
-      return String(wishes.maxLagMs);
+      return String(routerSettings.maxLagMs);
     case 'token':
       return token;
     case 'last_route':
-      return last === null ? 'none' : `${last.member}: ${last.because}`;
+      return last === null ? 'none' : `${last.member}: ${last.reason}`;
   }
 }
 
-const OPTION = /(?:^|\s)(?:-c\s*|--)understudy\.([a-z_]+)=(?:'([^']*)'|(\S+))/g;
+const ROUTER_OPTION_PATTERN = /(?:^|\s)(?:-c\s*|--)understudy\.([a-z_]+)=(?:'([^']*)'|(\S+))/g;
 
 /** The router settings and token of a new session, or the reason why they are invalid. */
-export type LoginWishes =
-  | { readonly ok: true; readonly wishes: RouterWishes; readonly token: string | null }
+export type LoginSettingsResult =
+  | { readonly ok: true; readonly routerSettings: RouterSettings; readonly token: string | null }
   /** `message` is the error that SET would give. */
   | { readonly ok: false; readonly message: string };
 
 /** Configured defaults for sessions that set nothing themselves. */
-export interface LevelDefaults {
-  readonly continuity: ContinuityWish;
-  readonly consistency: ConsistencyWish;
+export interface RouterSettingDefaults {
+  readonly continuity: ContinuityMode;
+  readonly consistency: ConsistencyLevelName;
   readonly maxLagMs: number;
   readonly levels: {
-    readonly roles: Readonly<Record<string, ConsistencyWish>>;
-    readonly databases: Readonly<Record<string, ConsistencyWish>>;
+    readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
+    readonly databases: Readonly<Record<string, ConsistencyLevelName>>;
   };
 }
 
@@ -94,43 +94,43 @@ export interface LevelDefaults {
  * Computes the router settings of a new session. In order of precedence:
  *
  * 1. `understudy.…` in the startup message, as parameters or as `-c` in `options`.
- * 2. Values stored for the role and database (`stored`, see `LoginFacts`). As in PostgreSQL, invalid ones are ignored.
+ * 2. Values stored for the role and database (`stored`, see `LoginProfile`). As in PostgreSQL, invalid ones are ignored.
  * 3. The consistency level configured for the role, then for the database, then for the cluster.
  */
-export function wishesAtLogin(
+export function resolveLoginSettings(
   parameters: ReadonlyMap<string, string>,
-  defaults: LevelDefaults,
+  defaults: RouterSettingDefaults,
   stored: readonly string[] = [],
-): LoginWishes {
+): LoginSettingsResult {
   const user = parameters.get('user') ?? '';
   const { roles, databases } = defaults.levels;
-  const consistency = own(roles, user) ?? own(databases, parameters.get('database') ?? user) ?? defaults.consistency;
-  let wishes: RouterWishes = { route: 'auto', consistency, continuity: defaults.continuity, maxLagMs: defaults.maxLagMs };
+  const consistency = getOwnProperty(roles, user) ?? getOwnProperty(databases, parameters.get('database') ?? user) ?? defaults.consistency;
+  let routerSettings: RouterSettings = { route: 'auto', consistency, continuity: defaults.continuity, maxLagMs: defaults.maxLagMs };
   for (const each of stored) {
     const end = each.indexOf('=');
-    const command = routerSet(each.slice(0, end), [each.slice(end + 1)], 'session');
-    if (command.kind === 'set' && command.setting.name !== 'token') wishes = applySetting(wishes, command.setting, wishes);
+    const command = parseRouterSet(each.slice(0, end), [each.slice(end + 1)], 'session');
+    if (command.kind === 'set' && command.setting.name !== 'token') routerSettings = applyRouterSetting(routerSettings, command.setting, routerSettings);
   }
   let token: string | null = null;
   for (const [name, value] of routerParameters(parameters)) {
-    const command = routerSet(name, [value], 'session');
+    const command = parseRouterSet(name, [value], 'session');
     if (command.kind === 'invalid') return { ok: false, message: command.message };
     if (command.kind !== 'set') continue;
     const { setting } = command;
     if (setting.name === 'token') token = setting.value;
-    else wishes = applySetting(wishes, setting, wishes);
+    else routerSettings = applyRouterSetting(routerSettings, setting, routerSettings);
   }
-  return { ok: true, wishes, token };
+  return { ok: true, routerSettings, token };
 }
 
-function own<T>(map: Readonly<Record<string, T>>, name: string): T | undefined {
+function getOwnProperty<T>(map: Readonly<Record<string, T>>, name: string): T | undefined {
   return Object.hasOwn(map, name) ? map[name] : undefined;
 }
 
 function routerParameters(parameters: ReadonlyMap<string, string>): ReadonlyMap<string, string> {
   const found = new Map<string, string>();
-  for (const [, name, quoted, plain] of (parameters.get('options') ?? '').matchAll(OPTION))
+  for (const [, name, quoted, plain] of (parameters.get('options') ?? '').matchAll(ROUTER_OPTION_PATTERN))
     found.set(name as string, (quoted ?? plain) as string);
-  for (const [name, value] of parameters) if (name.startsWith(ROUTER_PREFIX)) found.set(name.slice(ROUTER_PREFIX.length), value);
+  for (const [name, value] of parameters) if (name.startsWith(ROUTER_SETTING_PREFIX)) found.set(name.slice(ROUTER_SETTING_PREFIX.length), value);
   return found;
 }

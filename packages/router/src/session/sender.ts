@@ -1,40 +1,40 @@
 // The last step of dispatch: writes a request to the connection chosen for it. It first replays or begins the transaction and validates prepared statements where necessary, and adds the query for the transaction ID to a commit.
 
 import { performance } from 'node:perf_hooks';
-import { observe } from '@understudy/core/routing';
+import { recordDuration } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
-import { readInterrupted, RouterFailure } from '../errors.ts';
+import { readInterruptedError, RouterFailure } from '../errors.ts';
 import type { PreparedStatement } from '../servers/prepared.ts';
 import { StatementRefused } from '../servers/refusals.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import { askTransactionId, learnPeer } from '../servers/transaction-id.ts';
-import { pathOf } from '../servers/settings-set.ts';
-import { type ClientUnit, forgetSent, mayWrite, mayWriteUnseen, mustBeFirst, statusAfter } from '../units/client-unit.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import { requestTransactionId, requestPeerInfo } from '../servers/transaction-id.ts';
+import { searchPathKey } from '../servers/settings-set.ts';
+import { type ClientRequest, dropSentMessages, mayWrite, mayHaveHiddenWrite, mustPrecedeSnapshot, predictTransactionStatus } from '../units/client-unit.ts';
 import type { PendingCommit } from '../units/pending-commit.ts';
-import { confirm, toConfirm } from '../units/prepare.ts';
-import { sendUnit } from '../units/send-unit.ts';
-import { type Flight, newFlight } from './flight.ts';
-import type { HeadWait } from './head-wait.ts';
-import { beforeSnapshot } from './modes-ahead.ts';
+import { validateStatements, findStatementsToValidate } from '../units/prepare.ts';
+import { sendRequest } from '../units/send-unit.ts';
+import { type InFlightRequest, createInFlightRequest } from './flight.ts';
+import type { RequestWaiter } from './head-wait.ts';
+import { modesToSetBeforeSnapshot } from './modes-ahead.ts';
 import type { OpenTransaction } from './open-transaction.ts';
-import type { Recovery } from './recovery.ts';
-import { beginOn } from './replay.ts';
-import { restoring } from './resets.ts';
-import { reasonOf } from './route.ts';
+import type { SessionRecovery } from './recovery.ts';
+import { queueBegin } from './replay.ts';
+import { createRestoreCommands } from './resets.ts';
+import { describeDemand } from './route.ts';
 import type { SessionLoop, SessionParts } from './session-parts.ts';
-import { learnTransactionId, pendingCommit } from './transaction-asked.ts';
+import { trackTransactionId, trackCommit } from './transaction-asked.ts';
 
 /** Whether the head of the queue was sent or responded to (`served`), or must wait (`blocked`). */
-export type Dispatch = 'served' | 'blocked';
+export type DispatchResult = 'served' | 'blocked';
 
 /** Sends requests on their chosen connections, together with any internal commands that must precede them. */
-export class Sender {
+export class RequestSender {
   readonly #parts: SessionParts;
-  readonly #wait: HeadWait;
+  readonly #wait: RequestWaiter;
   readonly #loop: SessionLoop;
-  readonly #recovery: Recovery;
+  readonly #recovery: SessionRecovery;
 
-  constructor(parts: SessionParts, wait: HeadWait, loop: SessionLoop, recovery: Recovery) {
+  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
     this.#parts = parts;
     this.#wait = wait;
     this.#loop = loop;
@@ -43,133 +43,133 @@ export class Sender {
 
   /** The transaction status after all in-flight requests, if they succeed. */
   get predictedStatus(): TransactionStatus {
-    return this.#parts.flights.last?.after ?? this.#parts.state.status;
+    return this.#parts.inFlight.last?.statusAfter ?? this.#parts.state.status;
   }
 
   /** Returns true if the open transaction has run on a server that it has since left. */
-  isElsewhere(unit: ClientUnit): boolean {
+  needsReplay(request: ClientRequest): boolean {
     const { transaction } = this.#parts.state;
-    return transaction?.on === null && (transaction.done.length > 0 || unit.attempts > 0);
+    return transaction?.connection === null && (transaction.recorded.length > 0 || request.attempts > 0);
   }
 
   /** Sends the request, or its messages that have arrived since the last call. Returns `blocked` if a replay or a validation must finish first. */
-  send(unit: ClientUnit, to: ServerConnection, because: string): Dispatch {
-    const { context, sending, noteRoute, state, servers, flights } = this.#parts;
+  send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+    const { context, sendContext, recordRoute, state, backends, inFlight } = this.#parts;
     let commit: PendingCommit | null = null;
-    if (unit.sent === 0) {
+    if (request.sent === 0) {
       const { transaction } = state;
-      const isUnplaced = transaction?.on === null;
-      if (isUnplaced && this.isElsewhere(unit)) return this.#wait.during(this.#recovery.doAgain(unit, transaction, to));
+      const isUnbound = transaction?.connection === null;
+      if (isUnbound && this.needsReplay(request)) return this.#wait.blockOn(this.#recovery.replayOn(request, transaction, connection));
       const before = this.predictedStatus;
-      if (to.status !== 'E' && !to.expectations.isMidCopy && (before !== 'I' || !leavesNoTrace(unit))) {
-        const unconfirmed = toConfirm(unit, to);
-        if (unconfirmed.length > 0 && flights.size > 0) return 'blocked';
-        if (unconfirmed.length > 0) {
+      if (connection.status !== 'E' && !connection.pendingResponses.isMidCopy && (before !== 'I' || !isDiscardableRead(request))) {
+        const toValidate = findStatementsToValidate(request, connection);
+        if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
+        if (toValidate.length > 0) {
           // A rejected statement must fail the transaction, so the transaction has to be open first. The exception is a request that sets the transaction's modes.
-          if (isUnplaced && !mustBeFirst(unit)) placeOn(transaction, to);
-          return this.#wait.during(this.#confirm(unit, unconfirmed, to));
+          if (isUnbound && !mustPrecedeSnapshot(request)) bindTransaction(transaction, connection);
+          return this.#wait.blockOn(this.#validateThenResume(request, toValidate, connection));
         }
       }
-      if (isUnplaced) placeOn(transaction, to);
-      unit.inTransaction = before !== 'I';
-      this.noteHold(unit);
-      const isRepeatable =
-        before === 'I' ? to.role === 'replica' || unit.kind === 'extended' : transaction !== null && transaction.unrepeatable === null;
-      const retry = isRepeatable && unit.complete && unit.bytes <= context.options.maxRetryBytes ? 'may-retry' : 'final';
-      commit = pendingCommit(this.#parts, unit, to, before);
-      if (commit !== null) learnPeer(to);
-      if (before === 'T' && to.role === 'primary') learnTransactionId(this.#parts, unit, to, commit);
-      flights.push(newFlight(unit, to, before, retry, performance.now(), because, commit));
-      context.freshness.started(to.member);
-      unit.attempts += 1;
-      noteRoute(unit, { member: to.member, because });
-      if (unit.statements.some(s => s.reason.code === 'whole-database')) {
+      if (isUnbound) bindTransaction(transaction, connection);
+      request.inTransaction = before !== 'I';
+      this.recordHoldTime(request);
+      const isRetryable =
+        before === 'I' ? connection.role === 'replica' || request.kind === 'extended' : transaction !== null && transaction.replayObstacle === null;
+      const retry = isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes ? 'may-retry' : 'final';
+      commit = trackCommit(this.#parts, request, connection, before);
+      if (commit !== null) requestPeerInfo(connection);
+      if (before === 'T' && connection.role === 'primary') trackTransactionId(this.#parts, request, connection, commit);
+      inFlight.push(createInFlightRequest(request, connection, before, retry, performance.now(), reason, commit));
+      context.freshness.onReadStarted(connection.member);
+      request.attempts += 1;
+      recordRoute(request, { member: connection.member, reason });
+      if (request.statements.some(s => s.reason.code === 'whole-database')) {
         context.pools.closeIdle();
         context.databases.closeIdle();
-        context.peers.tell({ kind: 'close-idle' });
+        context.peers.broadcast({ kind: 'close-idle' });
       }
     }
-    to.lastSession = servers;
-    to.onlySession = to.codePath === null || to.onlySession === servers ? servers : null;
-    to.codePath ??= pathOf(state.settings.current);
-    if (this.#parts.evidence.facts.evidence?.namesRows && to.codePath !== pathOf(state.settings.current)) to.codePath = 'several';
-    if (to.role === 'primary' && (mayWrite(unit) || mayWriteUnseen(unit)) && state.transaction?.hasGivenNumbers !== true)
-      to.sequencesOf = servers;
-    servers.sent();
-    if (!servers.areLoggedInWith(state.settings.base)) unit.inserts = restoring(unit, this.predictedStatus, state.settings.base);
-    const own = commit?.asked === 'after-statement' ? commit : null;
-    sendUnit(unit, to, sending, own && (() => askTransactionId(to, 'at-once', id => (own.id = id))));
-    to.out.flush();
+    connection.lastSession = backends;
+    connection.onlySession = connection.functionSearchPath === null || connection.onlySession === backends ? backends : null;
+    connection.functionSearchPath ??= searchPathKey(state.settings.current);
+    if (this.#parts.catalog.facts.snapshot?.hasAmbiguousDeclarations && connection.functionSearchPath !== searchPathKey(state.settings.current)) connection.functionSearchPath = 'several';
+    if (connection.role === 'primary' && (mayWrite(request) || mayHaveHiddenWrite(request)) && state.transaction?.hasReusedSequenceValues !== true)
+      connection.sequenceOwner = backends;
+    backends.countRequest();
+    if (!backends.areLoggedInWith(state.settings.base)) request.injectedCommands = createRestoreCommands(request, this.predictedStatus, state.settings.base);
+    const autocommit = commit?.idQueryTiming === 'after-statement' ? commit : null;
+    sendRequest(request, connection, sendContext, autocommit && (() => requestTransactionId(connection, 'at-once', id => (autocommit.id = id))));
+    connection.out.flush();
     return 'served';
   }
 
   /** For a request that does more than read, checks before it runs that its prepared statements still have the result types described to the client. */
-  async #confirm(unit: ClientUnit, statements: readonly PreparedStatement[], to: ServerConnection): Promise<void> {
-    const { context, own, queue, sending, state } = this.#parts;
+  async #validateThenResume(request: ClientRequest, statements: readonly PreparedStatement[], connection: BackendConnection): Promise<void> {
+    const { context, responder, queue, sendContext, state } = this.#parts;
     try {
-      const ahead = beforeSnapshot(unit, state);
-      if (ahead !== null && ahead !== '') await to.ask(ahead);
-      unit.invalid = await this.#wait.interruptible(
-        confirm(statements, to, sending.texts),
-        () => void to.cancel(context.options.connectTimeoutMs),
+      const modeStatements = modesToSetBeforeSnapshot(request, state);
+      if (modeStatements !== null && modeStatements !== '') await connection.query(modeStatements);
+      request.invalidStatement = await this.#wait.interruptible(
+        validateStatements(statements, connection, sendContext.texts),
+        () => void connection.cancel(context.options.connectTimeoutMs),
       );
-      if (unit.invalid !== null) state.transaction?.forget('a statement of it could not be prepared');
+      if (request.invalidStatement !== null) state.transaction?.disableReplay('a statement of it could not be prepared');
     } catch (error) {
-      if (to.lost) return;
-      if (!(error instanceof StatementRefused) || to.status !== 'E') throw error;
+      if (connection.lost) return;
+      if (!(error instanceof StatementRefused) || connection.status !== 'E') throw error;
       // The transaction has failed on its backend, where the client can still roll back to a savepoint.
-      state.transaction?.forget('a statement of it could not be prepared');
-      own.tell(unit, new RouterFailure(error.fields), 'E', to.parameters);
-      queue.served(unit);
+      state.transaction?.disableReplay('a statement of it could not be prepared');
+      responder.sendError(request, new RouterFailure(error.fields), 'E', connection.parameters);
+      queue.markServed(request);
     }
   }
 
   /** Records how long the request waited for a primary, if it did. */
-  noteHold(unit: ClientUnit): void {
-    if (unit.heldAtMs === 0) return;
-    observe(this.#parts.context.stats.holds, performance.now() - unit.heldAtMs);
-    unit.heldAtMs = 0;
+  recordHoldTime(request: ClientRequest): void {
+    if (request.heldAtMs === 0) return;
+    recordDuration(this.#parts.context.stats.holds, performance.now() - request.heldAtMs);
+    request.heldAtMs = 0;
   }
 
   /** Sends further messages of a request that has already started on a backend. */
-  continueOpen(unit: ClientUnit): Dispatch {
-    const flight = this.#parts.flights.last;
-    if (flight === undefined || flight.unit !== unit) return 'blocked';
-    if (flight.from.role !== 'primary' && unit.demand !== 'replica' && flight.before === 'I' && !flight.failed)
-      return this.split(unit, flight, reasonOf(unit));
-    if (flight.answered && flight.from.role === 'primary') forgetSent(unit);
-    flight.after = statusAfter(unit, flight.before);
-    return this.send(unit, flight.from, '');
+  sendContinuation(request: ClientRequest): DispatchResult {
+    const entry = this.#parts.inFlight.last;
+    if (entry === undefined || entry.request !== request) return 'blocked';
+    if (entry.connection.role !== 'primary' && request.demand !== 'replica' && entry.statusBefore === 'I' && !entry.failed)
+      return this.split(request, entry, describeDemand(request));
+    if (entry.responseStarted && entry.connection.role === 'primary') dropSentMessages(request);
+    entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
+    return this.send(request, entry.connection, '');
   }
 
   /** Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is ended with a hidden Sync. Only the order of the responses connects the two parts. */
-  split(unit: ClientUnit, flight: Flight, because: string): Dispatch {
-    flight.split = true;
-    for (const message of unit.messages.splice(0, unit.sent)) unit.bytes -= message.end - message.start;
-    unit.sent = 0;
-    unit.primaryBecause = because;
+  split(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
+    entry.isSplit = true;
+    for (const message of request.messages.splice(0, request.sent)) request.bytes -= message.end - message.start;
+    request.sent = 0;
+    request.primaryReason = reason;
     const settle = (ok: boolean): void => {
       if (this.#loop.ended) return;
-      this.#parts.flights.dropHead();
-      this.#parts.context.freshness.abandoned(flight.from.member);
-      if (flight.from.isMidRow) return this.#loop.end();
-      unit.skipped = flight.failed && !flight.from.ending.farewell;
-      if (!ok && !unit.skipped) this.#wait.fail(unit, readInterrupted());
+      this.#parts.inFlight.dropHead();
+      this.#parts.context.freshness.onReadAbandoned(entry.connection.member);
+      if (entry.connection.isMidRow) return this.#loop.end();
+      request.skipped = entry.failed && !entry.connection.closeReason.fatalError;
+      if (!ok && !request.skipped) this.#wait.fail(request, readInterruptedError());
       this.#loop.pump();
       this.#loop.flushClient();
     };
-    flight.from.expect({ kind: 'sync', hidden: true, settle, rows: null });
-    flight.from.out.add(frontend.SYNC);
-    flight.from.out.flush();
+    entry.connection.expect({ kind: 'sync', hidden: true, settle, rows: null });
+    entry.connection.out.add(frontend.SYNC);
+    entry.connection.out.flush();
     return 'blocked';
   }
 }
 
 /** Returns true if the request only reads, and neither prepares nor closes a statement. Its response can then be discarded in favour of an error. */
-const leavesNoTrace = ({ demand, messages }: ClientUnit): boolean =>
+const isDiscardableRead = ({ demand, messages }: ClientRequest): boolean =>
   demand === 'replica' && messages.every(({ change }) => change === null);
 
-function placeOn(transaction: OpenTransaction, on: ServerConnection): void {
-  beginOn(transaction, on);
-  transaction.on = on;
+function bindTransaction(transaction: OpenTransaction, connection: BackendConnection): void {
+  queueBegin(transaction, connection);
+  transaction.connection = connection;
 }

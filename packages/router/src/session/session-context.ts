@@ -2,49 +2,49 @@
 
 import type { RouterTable } from '@understudy/core/sql';
 import type { LocalResult } from './local-answer.ts';
-import type { Databases } from '../statements/databases.ts';
-import type { Freshness } from '../freshness/freshness.ts';
-import type { Greetings } from './greetings.ts';
-import type { ClusterWatch } from '../topology/hold.ts';
-import type { Lanes } from '../lanes/lanes.ts';
+import type { DatabaseRegistry } from '../statements/databases.ts';
+import type { FreshnessTracker } from '../freshness/freshness.ts';
+import type { ParameterStatusCache } from './greetings.ts';
+import type { TopologyTracker } from '../topology/hold.ts';
+import type { LaneManager } from '../lanes/lanes.ts';
 import type { RouterOptions } from '../options.ts';
-import type { Pools } from '../servers/pools.ts';
+import type { PoolManager } from '../servers/pools.ts';
 import type { RouterEvent } from '../topology/ports.ts';
-import type { StatementWatch } from '../telling/statement-watch.ts';
-import type { StatsCounter } from '../telling/stats.ts';
+import type { StatementSampler } from '../telling/statement-watch.ts';
+import type { RouterCounters } from '../telling/stats.ts';
 
 /** Provides the results of `SHOW understudy.clients` and similar commands, which only the frontend has. */
-export interface Tables {
+export interface AdminTables {
   show(table: RouterTable): LocalResult | Promise<LocalResult>;
 }
 
 /** A message from one router to the others in the same process group. */
-export type RouterNews =
+export type PeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string }
   /** A transaction was prepared for two-phase commit. Any client may commit it, together with any DDL that it ran. */
-  | { readonly kind: 'prepared'; readonly name: string; readonly hasRedefined: boolean }
+  | { readonly kind: 'prepared'; readonly name: string; readonly hasChangedCatalog: boolean }
   /** A statement is about to run that requires its database to have no other connections. */
   | { readonly kind: 'close-idle' };
 
 /** The services shared by all sessions of one router. */
 export interface SessionContext {
   readonly options: RouterOptions;
-  readonly watch: ClusterWatch;
-  readonly freshness: Freshness;
-  readonly stats: StatsCounter;
-  readonly statements: StatementWatch;
-  readonly tables: Tables;
+  readonly watch: TopologyTracker;
+  readonly freshness: FreshnessTracker;
+  readonly stats: RouterCounters;
+  readonly statements: StatementSampler;
+  readonly tables: AdminTables;
   readonly onEvent: (event: RouterEvent) => void;
   /** Statements are classified per database, because each has its own functions. */
-  readonly databases: Databases;
-  readonly pools: Pools;
-  readonly lanes: Lanes;
-  readonly greetings: Greetings;
+  readonly databases: DatabaseRegistry;
+  readonly pools: PoolManager;
+  readonly lanes: LaneManager;
+  readonly parameterStatusCache: ParameterStatusCache;
   readonly longReads: {
     /** Makes reads on replicas lock their tables on the primary too, before DDL changes them. Returns null if there are no such reads. */
-    hold(): Promise<void> | null;
+    protectFromDdl(): Promise<void> | null;
   };
   /** The routers of the other workers. */
-  readonly peers: { tell(news: RouterNews): void };
+  readonly peers: { broadcast(message: PeerMessage): void };
 }

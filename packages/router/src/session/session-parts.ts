@@ -2,37 +2,37 @@
 
 import type { SqlClassifier } from '@understudy/core/sql';
 import type { RouterFailure } from '../errors.ts';
-import type { EvidenceWatch } from '../statements/evidence-watch.ts';
-import type { ClientUnit } from '../units/client-unit.ts';
+import type { CatalogCache } from '../statements/evidence-watch.ts';
+import type { ClientRequest } from '../units/client-unit.ts';
 import type { SendContext } from '../units/send-unit.ts';
-import type { UnitQueue } from '../units/unit-queue.ts';
+import type { RequestQueue } from '../units/unit-queue.ts';
 import type { ClientStream } from './client-stream.ts';
-import type { Flights } from './flights.ts';
-import type { OwnAnswers } from './own-answers.ts';
+import type { InFlightQueue } from './flights.ts';
+import type { LocalResponder } from './own-answers.ts';
 import type { LastRoute } from './router-state.ts';
 import type { SessionContext } from './session-context.ts';
-import type { SessionServers } from './session-servers.ts';
+import type { SessionBackends } from './session-servers.ts';
 import type { SessionState } from './session-state.ts';
 
 /** Called each time a request is sent to a server, including retries. */
-export type OnRoute = (unit: ClientUnit, route: LastRoute) => void;
+export type RouteListener = (request: ClientRequest, route: LastRoute) => void;
 
 /** The objects that make up one client's session, shared by its components. */
 export interface SessionParts {
   readonly context: SessionContext;
   readonly database: string;
   readonly classifier: SqlClassifier;
-  readonly evidence: EvidenceWatch;
-  readonly sending: SendContext;
+  readonly catalog: CatalogCache;
+  readonly sendContext: SendContext;
   readonly client: ClientStream;
   readonly state: SessionState;
   /** Requests not yet sent to a backend, in order. */
-  readonly queue: UnitQueue;
+  readonly queue: RequestQueue;
   /** Requests that a backend is working on. */
-  readonly flights: Flights;
-  readonly servers: SessionServers;
-  readonly own: OwnAnswers;
-  readonly noteRoute: OnRoute;
+  readonly inFlight: InFlightQueue;
+  readonly backends: SessionBackends;
+  readonly responder: LocalResponder;
+  readonly recordRoute: RouteListener;
 }
 
 /** The session as its components see it. Every event that lets it make progress ends in one of these calls. */

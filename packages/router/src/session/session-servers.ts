@@ -1,44 +1,44 @@
 // Checks backend connections out of the pools for one session, and returns or cleans them when it is done. Also has the functions that read session state back from a backend.
 
 import type { RoutableServer } from '@understudy/core/routing';
-import { audit, readAudit } from './audit.ts';
+import { buildAuditQuery, parseAuditRow } from './audit.ts';
 import type { ServerRole } from '../servers/open-pooled.ts';
-import type { Acquisition } from '../servers/pool.ts';
-import { type PoolUser, withSettingsAtLogin } from '../servers/pool-users.ts';
+import type { PendingCheckout } from '../servers/pool.ts';
+import { type PoolUser, withLoginSettings } from '../servers/pool-users.ts';
 import { StatementRefused } from '../servers/refusals.ts';
-import type { ServerConnection, ServerConnectionOwner } from '../servers/server-connection.ts';
-import type { Findings } from './pins.ts';
+import type { BackendConnection, BackendConnectionOwner } from '../servers/server-connection.ts';
+import type { AuditResult } from './pins.ts';
 import type { SessionContext } from './session-context.ts';
 import type { SessionState } from './session-state.ts';
-import { readSettings } from './settings.ts';
+import { parseSettingsRow } from './settings.ts';
 import { SettingsSet } from '../servers/settings-set.ts';
 
 /** Number of requests that a session may run on one checkout while other clients wait for a connection. */
-const FAIR_UNITS = 64;
+const FAIR_SHARE_REQUESTS = 64;
 /** Timeout for cleaning a connection after its client has disconnected. */
-const CLEAN_TIMEOUT_MS = 5_000;
+const CLEANUP_TIMEOUT_MS = 5_000;
 
 /** The connections that a session has checked out: at most one to the primary and one to a replica. */
-export class SessionServers {
+export class SessionBackends {
   readonly #context: SessionContext;
-  readonly #owner: ServerConnectionOwner;
+  readonly #owner: BackendConnectionOwner;
   readonly #user: PoolUser;
   /** The pool user with which the session's connections log in. */
   #login: PoolUser;
   /** The client's settings with which its connections log in. Null if it uses the shared connections. */
-  #atLogin: SettingsSet | null = null;
-  #primary: ServerConnection | null = null;
-  #replica: ServerConnection | null = null;
-  #acquisition: Acquisition | null = null;
+  #loginSettings: SettingsSet | null = null;
+  #primary: BackendConnection | null = null;
+  #replica: BackendConnection | null = null;
+  #acquisition: PendingCheckout | null = null;
   /** Number of requests sent since the last checkout. */
-  #units = 0;
+  #requestsSinceCheckout = 0;
   #ended = false;
   /** The server role for which the session needs a new connection, because state left by other clients is in its way. */
-  #wantsNew: ServerRole | null = null;
+  #needsNewConnection: ServerRole | null = null;
   /** The idle connections to the primary hold sequence state that other clients may still read, so a new connection is preferred. */
-  #spares = false;
+  #avoidsIdlePrimaries = false;
 
-  constructor(context: SessionContext, owner: ServerConnectionOwner, user: PoolUser) {
+  constructor(context: SessionContext, owner: BackendConnectionOwner, user: PoolUser) {
     this.#context = context;
     this.#owner = owner;
     this.#user = user;
@@ -48,14 +48,14 @@ export class SessionServers {
 
   /** Returns true if the session's connections log in with exactly these settings. The client's startup settings grow when login defaults that it must keep are changed. */
   areLoggedInWith(settings: SettingsSet): boolean {
-    return this.#atLogin?.equals(settings) === true;
+    return this.#loginSettings?.equals(settings) === true;
   }
 
   /** Switches to connections that log in with these settings. Current connections are released, so they must hold no session state. */
   logInWith(settings: SettingsSet): void {
-    this.each(connection => this.release(connection));
-    this.#login = withSettingsAtLogin(this.#user, settings.values);
-    this.#atLogin = settings;
+    this.forEach(connection => this.release(connection));
+    this.#login = withLoginSettings(this.#user, settings.values);
+    this.#loginSettings = settings;
   }
 
   get hasEnded(): boolean {
@@ -66,55 +66,55 @@ export class SessionServers {
     return this.#user;
   }
 
-  get primary(): ServerConnection | null {
+  get primary(): BackendConnection | null {
     return this.#primary;
   }
 
-  get replica(): ServerConnection | null {
+  get replica(): BackendConnection | null {
     return this.#replica;
   }
 
   /** Calls `action` for each checked-out connection. */
-  each(action: (connection: ServerConnection) => void): void {
+  forEach(action: (connection: BackendConnection) => void): void {
     if (this.#primary !== null) action(this.#primary);
     if (this.#replica !== null) action(this.#replica);
   }
 
   /** Checks out an idle connection. Returns null if the caller must wait for one. */
-  take(
+  tryAcquire(
     server: RoutableServer,
     role: ServerRole,
     term: number,
     settings: SettingsSet,
-    suits?: (connection: ServerConnection) => boolean,
-  ): ServerConnection | null {
-    if (this.#wantsNew === role) return null;
-    const connection = this.#context.pools.of(server, role, term, this.#login).take(settings, suits);
-    return connection === null ? null : this.#keep(connection);
+    isSuitable?: (connection: BackendConnection) => boolean,
+  ): BackendConnection | null {
+    if (this.#needsNewConnection === role) return null;
+    const connection = this.#context.pools.getPool(server, role, term, this.#login).tryAcquire(settings, isSuitable);
+    return connection === null ? null : this.#attach(connection);
   }
 
   /** Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state, and then one whose sequence state no other client may need. While few connections are open, a new one is preferred to taking another client's. */
-  takePrimary(
+  tryAcquirePrimary(
     server: RoutableServer,
     term: number,
     settings: SettingsSet,
-    suits: (connection: ServerConnection) => boolean,
-  ): ServerConnection | null {
-    if (this.#wantsNew === 'primary' || this.#spares) return null;
-    const pool = this.#context.pools.of(server, 'primary', term, this.#login);
-    const connection = pool.takeFor(this, settings, suits);
-    this.#spares = connection === null && pool.idleCount > 0;
-    return connection === null ? null : this.#keep(connection);
+    isSuitable: (connection: BackendConnection) => boolean,
+  ): BackendConnection | null {
+    if (this.#needsNewConnection === 'primary' || this.#avoidsIdlePrimaries) return null;
+    const pool = this.#context.pools.getPool(server, 'primary', term, this.#login);
+    const connection = pool.tryAcquireWithAffinity(this, settings, isSuitable);
+    this.#avoidsIdlePrimaries = connection === null && pool.idleCount > 0;
+    return connection === null ? null : this.#attach(connection);
   }
 
-  /** Waits for a connection. Rejects with `RouterFailure`, `LoginRefused`, `Superseded` or a connection error. */
-  async acquire(server: RoutableServer, role: ServerRole, term: number): Promise<ServerConnection> {
-    const reach = this.#wantsNew === role ? 'new' : this.#spares && role === 'primary' ? 'rather-new' : 'address';
-    const acquisition = this.#context.pools.of(server, role, term, this.#login).acquire(reach);
+  /** Waits for a connection. Rejects with `RouterFailure`, `LoginRefused`, `CheckoutSuperseded` or a connection error. */
+  async acquire(server: RoutableServer, role: ServerRole, term: number): Promise<BackendConnection> {
+    const mode = this.#needsNewConnection === role ? 'new' : this.#avoidsIdlePrimaries && role === 'primary' ? 'prefer-new' : 'address';
+    const acquisition = this.#context.pools.getPool(server, role, term, this.#login).acquire(mode);
     this.#acquisition = acquisition;
     try {
       const connection = await acquisition.connection;
-      if (!this.#ended && !connection.lost) return this.#keep(connection);
+      if (!this.#ended && !connection.lost) return this.#attach(connection);
       this.#context.pools.release(connection);
       throw new Error('the session has ended, or the connection was lost');
     } finally {
@@ -127,40 +127,40 @@ export class SessionServers {
     this.#acquisition?.cancel();
   }
 
-  #keep(connection: ServerConnection): ServerConnection {
+  #attach(connection: BackendConnection): BackendConnection {
     connection.owner = this.#owner;
-    connection.isUntried = true;
-    connection.isSeenAlive = false;
-    this.#units = 0;
-    if (this.#wantsNew === connection.role) this.#wantsNew = null;
-    if (connection.role === 'primary') this.#spares = false;
+    connection.awaitsFirstResponse = true;
+    connection.isConfirmedAlive = false;
+    this.#requestsSinceCheckout = 0;
+    if (this.#needsNewConnection === connection.role) this.#needsNewConnection = null;
+    if (connection.role === 'primary') this.#avoidsIdlePrimaries = false;
     if (connection.role === 'primary') this.#primary = connection;
     else this.#replica = connection;
     return connection;
   }
 
-  sent(): void {
-    this.#units += 1;
+  countRequest(): void {
+    this.#requestsSinceCheckout += 1;
   }
 
   /** Returns true if the session has had its share of this connection and other clients are waiting. */
-  mustYield(connection: ServerConnection): boolean {
-    return this.#units >= FAIR_UNITS && (connection.pool?.waitingCount ?? 0) > 0;
+  mustYield(connection: BackendConnection): boolean {
+    return this.#requestsSinceCheckout >= FAIR_SHARE_REQUESTS && (connection.pool?.waitingCount ?? 0) > 0;
   }
 
   /** Returns a connection with nothing in flight to its pool. */
-  release(connection: ServerConnection): void {
-    this.forget(connection);
+  release(connection: BackendConnection): void {
+    this.detach(connection);
     this.#context.pools.release(connection);
   }
 
   /** Releases the connection, and makes the next checkout for its role use one that no client has used. */
-  renew(connection: ServerConnection): void {
+  replaceWithNew(connection: BackendConnection): void {
     this.release(connection);
-    this.#wantsNew = connection.role;
+    this.#needsNewConnection = connection.role;
   }
 
-  forget(connection: ServerConnection): void {
+  detach(connection: BackendConnection): void {
     if (this.#primary === connection) this.#primary = null;
     if (this.#replica === connection) this.#replica = null;
   }
@@ -175,9 +175,9 @@ export class SessionServers {
     this.#replica = null;
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
-    const clean = primary.idle && !state.pins.holds && !state.pins.inDoubt && !state.settings.hasTouched;
+    const clean = primary.idle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.hasTouched;
     // Code that was not audited may have defined custom setting names, which DISCARD ALL does not remove.
-    if (clean || primary.expectations.size > 0 || state.pins.spoilBackend || state.pins.inDoubt) {
+    if (clean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
       if (clean) this.#context.pools.release(primary);
       else {
         primary.owner = null;
@@ -188,16 +188,16 @@ export class SessionServers {
 }
 
 /** Resets a connection to its state after login, and returns it to the pool. */
-async function cleanUp(connection: ServerConnection, { pools }: SessionContext): Promise<void> {
+async function cleanUp(connection: BackendConnection, { pools }: SessionContext): Promise<void> {
   connection.owner = connection.pool;
-  const timer = setTimeout(() => connection.destroy(new Error('the connection could not be cleaned in time')), CLEAN_TIMEOUT_MS);
+  const timer = setTimeout(() => connection.destroy(new Error('the connection could not be cleaned in time')), CLEANUP_TIMEOUT_MS);
   try {
-    if (connection.status !== 'I') await connection.ask('ROLLBACK');
-    await connection.ask('DISCARD ALL');
+    if (connection.status !== 'I') await connection.query('ROLLBACK');
+    await connection.query('DISCARD ALL');
     connection.prepared.forgetAll();
-    connection.prepared.transactionIsOver();
-    connection.applied = SettingsSet.EMPTY;
-    connection.tainted = false;
+    connection.prepared.onTransactionEnd();
+    connection.appliedSettings = SettingsSet.EMPTY;
+    connection.dirty = false;
     pools.release(connection);
   } catch (error) {
     connection.destroy(error as Error);
@@ -207,42 +207,42 @@ async function cleanUp(connection: ServerConnection, { pools }: SessionContext):
 }
 
 /** Queries the connection for the current values of the settings that the session has touched. */
-export async function learnSettings(connection: ServerConnection, { settings }: SessionState): Promise<void> {
-  const question = settings.takeQuestion();
-  if (question === null) return;
-  const [row] = await connection.ask(question.sql);
-  connection.applied = settings.learn(readSettings(question.names, row), connection.applied, connection.givenAtLogin);
+export async function readBackSettings(connection: BackendConnection, { settings }: SessionState): Promise<void> {
+  const query = settings.takeReadBackQuery();
+  if (query === null) return;
+  const [row] = await connection.query(query.sql);
+  connection.appliedSettings = settings.applyReadBack(parseSettingsRow(query.names, row), connection.appliedSettings, connection.loginSettingNames);
 }
 
 /** Audits the connection, and updates the session's settings and pins. `namesSetByCode` holds the custom settings that the database's functions set. */
 export async function auditSession(
-  connection: ServerConnection,
+  connection: BackendConnection,
   state: SessionState,
   user: PoolUser,
-  named: ReadonlySet<string>,
+  namesSetByCode: ReadonlySet<string>,
 ): Promise<void> {
-  state.pins.settle(await auditSettings(connection, state, user, named));
+  state.pins.applyAudit(await auditSettings(connection, state, user, namesSetByCode));
 }
 
 /** Audits the connection, but updates only the session's settings. Any other state that is found ends with the connection. */
 export async function auditSettings(
-  connection: ServerConnection,
+  connection: BackendConnection,
   { settings, settingNames }: SessionState,
   user: PoolUser,
-  named: ReadonlySet<string>,
-): Promise<Findings> {
-  const customNames = [...new Set([...settings.customNames, ...named])];
-  settings.forgetTouched();
-  const [row] = await connection.ask(audit(user.identity.user, customNames));
-  const findings = readAudit(row);
-  if (findings === null)
+  namesSetByCode: ReadonlySet<string>,
+): Promise<AuditResult> {
+  const customNames = [...new Set([...settings.customNames, ...namesSetByCode])];
+  settings.clearTouched();
+  const [row] = await connection.query(buildAuditQuery(user.identity.user, customNames));
+  const result = parseAuditRow(row);
+  if (result === null)
     throw new StatementRefused({ severity: 'ERROR', code: 'XX000', message: 'the audit of a session was not answered' });
   // A name that the connection did not have before was defined by this session.
-  for (const name of findings.custom.keys()) if (!connection.settingNames.has(name)) settingNames.add(name);
-  for (const name of findings.custom.keys()) connection.settingNames.add(name);
-  connection.applied = settings.learnAll(findings.settings, findings.custom, connection.givenAtLogin);
-  if (findings.pins.includes('temporary objects')) connection.prepared.hasTemporary = true;
+  for (const name of result.custom.keys()) if (!connection.customSettingNames.has(name)) settingNames.add(name);
+  for (const name of result.custom.keys()) connection.customSettingNames.add(name);
+  connection.appliedSettings = settings.applyAudit(result.settings, result.custom, connection.loginSettingNames);
+  if (result.pins.includes('temporary objects')) connection.prepared.hasTempObjects = true;
   // Server-side code can deallocate all prepared statements, but not a single one by name.
-  if (!findings.hasStatements) connection.prepared.forgetAll();
-  return findings;
+  if (!result.hasStatements) connection.prepared.forgetAll();
+  return result;
 }

@@ -1,50 +1,50 @@
 // Gets the ParameterStatus values that a client expects after login, and classifies the errors that can prevent a session from starting.
 
 import { performance } from 'node:perf_hooks';
-import { holdFull, noServer, RouterFailure } from '../errors.ts';
-import type { Reported } from '../servers/reported.ts';
+import { holdQueueFullError, noServerError, RouterFailure } from '../errors.ts';
+import type { ReportedParameters } from '../servers/reported.ts';
 import { StatementRefused } from '../servers/refusals.ts';
 import { LoginRefused } from '../servers/server-login.ts';
 import type { SessionContext } from './session-context.ts';
 import { applySettings } from '../servers/server-settings.ts';
-import type { SessionServers } from './session-servers.ts';
+import type { SessionBackends } from './session-servers.ts';
 import type { SettingsSet } from '../servers/settings-set.ts';
 
 /** Delay before reconnecting to a server that refused a connection, unless the topology changes sooner. */
-export const RECONNECT_MS = 100;
+export const RECONNECT_DELAY_MS = 100;
 /** Errors of a server that is starting or stopping. A retry may succeed. */
-const TRANSIENT_LOGIN: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
+const TRANSIENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
 
 /** Returns true for an error that waiting will not fix, such as a wrong password, a missing database or an unknown setting. */
-export function isFinal(error: unknown): error is LoginRefused | StatementRefused | RouterFailure {
-  if (error instanceof LoginRefused) return !TRANSIENT_LOGIN.has(error.fields.code);
+export function isPermanentError(error: unknown): error is LoginRefused | StatementRefused | RouterFailure {
+  if (error instanceof LoginRefused) return !TRANSIENT_LOGIN_ERRORS.has(error.fields.code);
   return error instanceof StatementRefused || error instanceof RouterFailure;
 }
 
 /** Encodes the FATAL ErrorResponse for a session that could not start. */
-export function refusalOf(error: Error): Buffer {
-  const told = error instanceof RouterFailure || error instanceof LoginRefused || error instanceof StatementRefused;
-  const { fields } = told ? error : noServer(error.message);
+export function encodeStartupError(error: Error): Buffer {
+  const hasFields = error instanceof RouterFailure || error instanceof LoginRefused || error instanceof StatementRefused;
+  const { fields } = hasFields ? error : noServerError(error.message);
   return new RouterFailure({ ...fields, severity: 'FATAL' }).frame();
 }
 
 /** Returns the parameters to report to a new session. They come from the cache, else from the primary, else from a replica, so that logins continue without a primary just as reads do. Throws `RouterFailure`, or the error with which a server rejected the login or the settings. */
-export async function greet(
+export async function getStartupParameters(
   context: SessionContext,
-  servers: SessionServers,
+  backends: SessionBackends,
   settings: SettingsSet,
-  isGone: () => boolean,
-): Promise<Reported> {
-  const { user } = servers;
-  if (user.logins === 'own') return await ask(context, servers, settings, isGone);
-  const known = context.greetings.find(user, settings);
-  if (known !== null) return known;
-  const parameters = await ask(context, servers, settings, isGone);
-  context.greetings.note(user, settings, parameters);
+  isClientGone: () => boolean,
+): Promise<ReportedParameters> {
+  const { user } = backends;
+  if (user.logins === 'own') return await fetchStartupParameters(context, backends, settings, isClientGone);
+  const cached = context.parameterStatusCache.find(user, settings);
+  if (cached !== null) return cached;
+  const parameters = await fetchStartupParameters(context, backends, settings, isClientGone);
+  context.parameterStatusCache.store(user, settings, parameters);
   return parameters;
 }
 
-async function ask(context: SessionContext, servers: SessionServers, settings: SettingsSet, isGone: () => boolean): Promise<Reported> {
+async function fetchStartupParameters(context: SessionContext, backends: SessionBackends, settings: SettingsSet, isClientGone: () => boolean): Promise<ReportedParameters> {
   const deadline = performance.now() + context.options.holdTimeoutMs;
   for (;;) {
     const { topology } = context.watch;
@@ -52,25 +52,25 @@ async function ask(context: SessionContext, servers: SessionServers, settings: S
     const primary = topology.primary.kind === 'open' ? [{ server: topology.primary.server, role: 'primary' as const }] : [];
     for (const { server, role } of [...primary, ...topology.replicas.map(replica => ({ server: replica, role: 'replica' as const }))]) {
       try {
-        const connection = servers.take(server, role, topology.term, settings) ?? (await servers.acquire(server, role, topology.term));
+        const connection = backends.tryAcquire(server, role, topology.term, settings) ?? (await backends.acquire(server, role, topology.term));
         try {
           await applySettings(connection, settings);
           // An idle backend reports configuration changes only in response to a query.
-          await connection.ask('');
+          await connection.query('');
           return connection.parameters;
         } finally {
           // A replica may have accepted settings under which it cannot run anything.
           if (role === 'replica' && settings.values.size > 0) connection.destroy(new Error('used for a greeting only'));
-          else if (servers.user.logins === 'shared') servers.release(connection);
+          else if (backends.user.logins === 'shared') backends.release(connection);
         }
       } catch (error) {
-        if (isFinal(error)) throw error;
+        if (isPermanentError(error)) throw error;
         failure ??= error as Error;
       }
     }
-    const left = deadline - performance.now();
-    if (left <= 0 || isGone()) throw noServer(failure?.message ?? context.watch.reason);
-    if (!context.watch.hasRoom) throw holdFull();
-    await context.watch.nextTopology(Math.min(left, RECONNECT_MS)).over;
+    const remainingMs = deadline - performance.now();
+    if (remainingMs <= 0 || isClientGone()) throw noServerError(failure?.message ?? context.watch.reason);
+    if (!context.watch.canHoldMore) throw holdQueueFullError();
+    await context.watch.nextTopology(Math.min(remainingMs, RECONNECT_DELAY_MS)).over;
   }
 }

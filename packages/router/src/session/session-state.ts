@@ -1,51 +1,51 @@
 // The state of a client's session that is independent of any connection: settings, pins, the open transaction, and losses still to be reported. Because the router keeps it, a session can change backends between transactions and survive a failover.
 
-import { type ConsistencyLevel, newSessionCausality, ROUTE_IS_PRIMARY, type SessionCausality } from '@understudy/core/routing';
+import { type ConsistencyLevel, newSessionCausality, ROUTE_PRIMARY_DESCRIPTION, type SessionCausality } from '@understudy/core/routing';
 import {
-  type Hints,
+  type RoutingHints,
   isEndOfTransaction,
-  type Leftover,
-  loneControl,
-  loneTransactionModes,
-  mayRunOnReplica,
+  type SessionSideEffect,
+  getSoleTransactionControl,
+  getSoleSetTransactionModes,
+  canRunTransactionOnReplica,
   NO_HINTS,
-  NO_MODES,
+  NO_TRANSACTION_MODES,
   type SessionEffect,
   type Statement,
-  transactionDefaults,
+  getDefaultTransactionModes,
   type TransactionModes,
 } from '@understudy/core/sql';
 import { Frontend, type TransactionStatus } from '@understudy/wire';
 import {
   type ClientMessage,
-  type ClientUnit,
-  commits,
-  endsTransaction,
+  type ClientRequest,
+  isCommit,
+  transactionEndKind,
   mayWrite,
-  mayWriteUnseen,
+  mayHaveHiddenWrite,
   opensTransaction,
-  runsCode,
+  runsUserCode,
 } from '../units/client-unit.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import { inFailedTransaction, type RouterFailure, rolledBack, sessionStateLost } from '../errors.ts';
-import { doneBy, undoes } from './done.ts';
-import type { Flight } from './flight.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import { inFailedTransactionError, type RouterFailure, rolledBackError, sessionStateLostError } from '../errors.ts';
+import { appliedEffects, isRollback } from './done.ts';
+import type { InFlightRequest } from './flight.ts';
 import { OpenTransaction } from './open-transaction.ts';
-import { Pins } from './pins.ts';
-import { type LastRoute, levelOf, type RouterWishes } from './router-state.ts';
+import { SessionPins } from './pins.ts';
+import { type LastRoute, toConsistencyLevel, type RouterSettings } from './router-state.ts';
 import type { SessionSettings } from './settings.ts';
 import type { SettingsSet } from '../servers/settings-set.ts';
-import { READ_FOR_MS } from '../servers/statements.ts';
-import { WishScopes } from './wish-scopes.ts';
+import { PARSE_RESULT_TTL_MS } from '../servers/statements.ts';
+import { SettingScopes } from './wish-scopes.ts';
 
 /** The response to a request that follows a loss. A null `failure` means that the client's ROLLBACK succeeds, as nothing is left to roll back. */
-export interface LostAnswer {
+export interface LossResponse {
   readonly failure: RouterFailure | null;
   readonly status: TransactionStatus;
 }
 
 /** Effects, other than settings, that a transaction may leave on its connection. */
-const STAYS_ON_CONNECTION: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffect['kind']>([
+const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffect['kind']>([
   'prepare',
   'deallocate',
   'advisory-lock',
@@ -60,63 +60,63 @@ const STAYS_ON_CONNECTION: ReadonlySet<SessionEffect['kind']> = new Set<SessionE
 /** The connection-independent state of one session. */
 export class SessionState {
   readonly settings: SessionSettings;
-  readonly pins: Pins = new Pins();
+  readonly pins: SessionPins = new SessionPins();
   /** Custom setting names that the client has used. A dedicated backend would have them defined. */
   readonly settingNames: Set<string> = new Set();
   /** Requests that completed on a server that was lost before their session side effects were audited. */
-  readonly unaudited: ClientUnit[] = [];
+  readonly unauditedRequests: ClientRequest[] = [];
   causality: SessionCausality = newSessionCausality();
-  readonly scopes: WishScopes;
-  last: LastRoute | null = null;
+  readonly scopes: SettingScopes;
+  lastRoute: LastRoute | null = null;
   /** Settings that a replica rejected. Reads stay on the primary while they are in effect. */
-  refusedByReplicas: SettingsSet | null = null;
+  settingsRejectedByReplicas: SettingsSet | null = null;
   /** A read-only transaction needed the primary but could not leave its replica. Later transactions start on the primary, so that the client's retry succeeds. */
-  wasStranded = false;
+  wasStuckOnReplica = false;
   /** The transaction status last reported to the client. */
   status: TransactionStatus = 'I';
   /** The open transaction. Null if there is none, or if it was lost. */
   transaction: OpenTransaction | null = null;
   /** The transaction on the replica leaves state on its connection that no other session may see. */
-  #spoilsReplica = false;
+  #dirtiesReplica = false;
   /** When the session last ran user code, which may have included DDL (monotonic clock). */
-  #redefinedAtMs = Number.NEGATIVE_INFINITY;
+  #ranCodeAtMs = Number.NEGATIVE_INFINITY;
   /** The open transaction may have written. */
   wrote = false;
   /** The open transaction may have written although no statement is classified as a write. */
-  #unsure = false;
+  #mayHaveHiddenWrite = false;
   /** Set if the transaction that the client believes to be open was lost, and shows whether the client has received the error yet. */
-  #lostTransaction: 'untold' | 'told' | null = null;
+  #lostTransaction: 'unreported' | 'reported' | null = null;
   /** The modes for a transaction chained to the lost one. */
-  #lostModes: TransactionModes = NO_MODES;
+  #lostModes: TransactionModes = NO_TRANSACTION_MODES;
   /** Human-readable reason why the lost transaction was not replayed. */
-  #lostBecause = '';
+  #lostReason = '';
   /** Human-readable list of other lost session state that has not been reported yet. */
   #lostState = '';
 
-  constructor(wishes: RouterWishes, settings: SessionSettings) {
+  constructor(routerSettings: RouterSettings, settings: SessionSettings) {
     this.settings = settings;
-    this.scopes = new WishScopes(wishes);
+    this.scopes = new SettingScopes(routerSettings);
   }
 
-  get wishes(): RouterWishes {
+  get routerSettings(): RouterSettings {
     return this.scopes.current;
   }
 
-  mayHaveRedefined(nowMs: number): void {
-    this.#redefinedAtMs = nowMs;
+  recordPossibleDdl(nowMs: number): void {
+    this.#ranCodeAtMs = nowMs;
   }
 
   /** Returns true if the session recently ran code that may have changed the meaning of a text, so that cached parse results must not be used. */
-  parsesAnew(nowMs: number): boolean {
-    return nowMs - this.#redefinedAtMs < READ_FOR_MS;
+  mustReparse(nowMs: number): boolean {
+    return nowMs - this.#ranCodeAtMs < PARSE_RESULT_TTL_MS;
   }
 
   /** Returns why a request must go to the primary, or null if a replica may run it. */
-  whyPrimary(unit: ClientUnit): string | null {
-    if (unit.primaryBecause !== null) return unit.primaryBecause;
-    if (this.wishes.route === 'primary') return ROUTE_IS_PRIMARY;
-    if (this.refusedByReplicas === this.settings.current) return 'replicas do not take the settings of the session';
-    if (this.pins.holdReads) return 'the session has state on the primary that reads can see';
+  findPrimaryReason(request: ClientRequest): string | null {
+    if (request.primaryReason !== null) return request.primaryReason;
+    if (this.routerSettings.route === 'primary') return ROUTE_PRIMARY_DESCRIPTION;
+    if (this.settingsRejectedByReplicas === this.settings.current) return 'replicas do not take the settings of the session';
+    if (this.pins.pinsReads) return 'the session has state on the primary that reads can see';
     if (this.settings.current.values.get('default_transaction_isolation') === 'serializable') {
       return 'replicas cannot be read at isolation level serializable';
     }
@@ -126,26 +126,26 @@ export class SessionState {
   /** Returns true if the open transaction, which has run nothing yet, may run on a replica. Session state on the primary rules that out. In a standby cluster there is no such state, and every transaction is read-only unless it declares otherwise. */
   mayRunOnReplica({ modes, hints }: OpenTransaction, cluster: 'takes-writes' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
-    const { readOnly, ...defaults } = transactionDefaults(this.settings.current.values);
-    if (cluster === 'standby') return mayRunOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
-    return !this.pins.holdsState && !this.wasStranded && mayRunOnReplica(modes, { ...defaults, readOnly });
+    const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
+    if (cluster === 'standby') return canRunTransactionOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
+    return !this.pins.hasBackendState && !this.wasStuckOnReplica && canRunTransactionOnReplica(modes, { ...defaults, readOnly });
   }
 
   /** Returns the consistency level of a read: from its hint, else from its transaction's hint, else from the session's setting. */
-  levelOf(unit: ClientUnit): ConsistencyLevel {
-    const hint = unit.texts[0]?.unit.hints.consistency ?? this.transaction?.hints.consistency;
-    return levelOf(hint ?? this.wishes.consistency, this.wishes.maxLagMs);
+  consistencyLevelFor(request: ClientRequest): ConsistencyLevel {
+    const hint = request.texts[0]?.parsed.hints.consistency ?? this.transaction?.hints.consistency;
+    return toConsistencyLevel(hint ?? this.routerSettings.consistency, this.routerSettings.maxLagMs);
   }
 
   /** True if the open transaction is on a replica, or is on no server yet and may start on a replica. */
-  get isForReplica(): boolean {
+  get isReplicaTransaction(): boolean {
     const { status, transaction } = this;
     if (status !== 'T' || transaction === null) return false;
-    return this.onReplica || (transaction.on === null && this.mayRunOnReplica(transaction, 'takes-writes'));
+    return this.onReplica || (transaction.connection === null && this.mayRunOnReplica(transaction, 'takes-writes'));
   }
 
   /** True if the default isolation level uses one snapshot per transaction (REPEATABLE READ or SERIALIZABLE). */
-  get seesOneState(): boolean {
+  get usesTransactionSnapshot(): boolean {
     return (this.settings.current.values.get('default_transaction_isolation') ?? 'read committed') !== 'read committed';
   }
 
@@ -157,231 +157,231 @@ export class SessionState {
   }
 
   /** Returns true if the whole request runs under the transaction's existing snapshot. */
-  keepsSnapshot({ statements }: ClientUnit): boolean {
+  keepsSnapshot({ statements }: ClientRequest): boolean {
     return this.hasSnapshot && !statements.some(isEndOfTransaction);
   }
 
   /** True if the open transaction is a read-only one on a replica. */
   get onReplica(): boolean {
-    return this.transaction?.on?.role === 'replica';
+    return this.transaction?.connection?.role === 'replica';
   }
 
   /** True if a transaction is open on a backend. A deferred BEGIN does not count, because it holds nothing there. */
-  get isPlaced(): boolean {
-    return this.status !== 'I' && this.transaction?.on !== null;
+  get hasBackendTransaction(): boolean {
+    return this.status !== 'I' && this.transaction?.connection !== null;
   }
 
   /** Applies a request of a transaction that completed on a replica. Returns `spoiled` if the connection must not serve another client. */
-  finishedOnReplica(flight: Flight, status: TransactionStatus): 'clean' | 'spoiled' {
-    for (const effect of this.#finished(flight, status)) this.#spoilsReplica ||= STAYS_ON_CONNECTION.has(effect.kind);
+  finishedOnReplica(entry: InFlightRequest, status: TransactionStatus): 'clean' | 'spoiled' {
+    for (const effect of this.#applyCompletedRequest(entry, status)) this.#dirtiesReplica ||= CONNECTION_BOUND_EFFECTS.has(effect.kind);
     if (status !== 'I') return 'clean';
-    const spoiled = this.#spoilsReplica;
-    this.#spoilsReplica = false;
-    return spoiled ? 'spoiled' : 'clean';
+    const isDirty = this.#dirtiesReplica;
+    this.#dirtiesReplica = false;
+    return isDirty ? 'spoiled' : 'clean';
   }
 
   /** Applies a request that completed on the primary. Returns true if it committed a transaction that may have written. */
-  finishedOnPrimary(flight: Flight, status: TransactionStatus, leaves: Leftover): boolean {
-    const { unit } = flight;
-    for (const effect of this.#finished(flight, status)) this.pins.note(effect);
-    this.wrote ||= mayWrite(unit);
-    this.#unsure ||= mayWriteUnseen(unit);
-    if (leaves === 'unknown') this.pins.add('settings that cannot be known');
+  finishedOnPrimary(entry: InFlightRequest, status: TransactionStatus, sideEffects: SessionSideEffect): boolean {
+    const { request } = entry;
+    for (const effect of this.#applyCompletedRequest(entry, status)) this.pins.applyEffect(effect);
+    this.wrote ||= mayWrite(request);
+    this.#mayHaveHiddenWrite ||= mayHaveHiddenWrite(request);
+    if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
     // The pinned state may be gone: DDL drops temporary objects, and code releases locks.
-    this.pins.inDoubt ||= leaves !== 'nothing' || (this.pins.holds && unit.statements.some(s => s.reason.code === 'ddl' || runsCode(s)));
-    if (status !== 'I' && !unit.statements.some(isEndOfTransaction)) return false;
+    this.pins.needsAudit ||= sideEffects !== 'nothing' || (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
+    if (status !== 'I' && !request.statements.some(isEndOfTransaction)) return false;
     this.pins.transactionEnded('unknown');
-    const committed = (this.wrote || this.#unsure) && (status === 'I' || unit.statements.some(commits));
+    const committed = (this.wrote || this.#mayHaveHiddenWrite) && (status === 'I' || request.statements.some(isCommit));
     // Statements after the COMMIT may have written in the next transaction.
-    this.wrote = status !== 'I' && mayWrite(unit);
-    this.#unsure = status !== 'I' && mayWriteUnseen(unit);
+    this.wrote = status !== 'I' && mayWrite(request);
+    this.#mayHaveHiddenWrite = status !== 'I' && mayHaveHiddenWrite(request);
     return committed;
   }
 
   /** Applies a completed request, whichever server ran it. Returns its effects on the session. */
-  #finished(flight: Flight, status: TransactionStatus): readonly SessionEffect[] {
-    const { unit, failed } = flight;
-    const mayUndo = failed || this.status === 'E' || unit.statements.some(undoes);
-    this.#follow(flight, status);
+  #applyCompletedRequest(entry: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
+    const { request, failed } = entry;
+    const mayUndo = failed || this.status === 'E' || request.statements.some(isRollback);
+    this.#updateTransaction(entry, status);
     this.status = status;
     // The statements before the failing one did run.
-    if (failed) this.scopes.ran(unit.statements.slice(0, flight.tags), false, true);
-    this.scopes.ran(unit.statements, failed, status !== 'I');
-    const done = doneBy(flight);
-    for (const effect of done) if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
-    if (mayUndo) this.settings.mayBeUndone();
+    if (failed) this.scopes.applyStatements(request.statements.slice(0, entry.completedCount), false, true);
+    this.scopes.applyStatements(request.statements, failed, status !== 'I');
+    const done = appliedEffects(entry);
+    for (const effect of done) if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
+    if (mayUndo) this.settings.markPossiblyUndone();
     return done;
   }
 
   /** Records the request in the open transaction, or drops the record when the transaction has ended. */
-  #follow({ unit, from, digest, rows, failed }: Flight, status: TransactionStatus): void {
+  #updateTransaction({ request, connection, digest, rows, failed }: InFlightRequest, status: TransactionStatus): void {
     if (status === 'I') {
       this.transaction = null;
       return;
     }
     // The previous transaction's session changes are read back only when no transaction is open. If there are any, the next transaction cannot leave its server.
-    const isLone = !this.settings.hasTouched && !this.pins.inDoubt && unit.effects.length === 0;
-    const next = isLone ? (this.#chained(unit) ?? this.#begun(unit)) : null;
+    const isStateUnchanged = !this.settings.hasTouched && !this.pins.needsAudit && request.effects.length === 0;
+    const next = isStateUnchanged ? (this.#chainedTransaction(request) ?? this.#newlyBegunTransaction(request)) : null;
     if (next !== null) {
       this.transaction = next;
-      next.on = from;
+      next.connection = connection;
       return;
     }
     // This also applies if no transaction was open before the request: what the request committed must not be replayed.
-    const isNext = unit.statements.some(isEndOfTransaction);
-    if (this.transaction === null || isNext) {
-      this.transaction = new OpenTransaction(null, hintsOf(unit), isNext ? null : NO_MODES);
-      if (isNext) this.transaction.forget('it began with the end of another one');
+    const followsEndedTransaction = request.statements.some(isEndOfTransaction);
+    if (this.transaction === null || followsEndedTransaction) {
+      this.transaction = new OpenTransaction(null, getHints(request), followsEndedTransaction ? null : NO_TRANSACTION_MODES);
+      if (followsEndedTransaction) this.transaction.disableReplay('it began with the end of another one');
     }
-    this.transaction.on = from;
-    this.transaction.note(unit, digest?.value ?? null, rows ?? [], this.status === 'E');
-    this.transaction.noteSnapshot(unit.statements, failed ? 'failed' : 'done');
+    this.transaction.connection = connection;
+    this.transaction.record(request, digest?.value ?? null, rows ?? [], this.status === 'E');
+    this.transaction.trackSnapshot(request.statements, failed ? 'failed' : 'done');
   }
 
   /** Returns the transaction begun by COMMIT or ROLLBACK AND CHAIN, with the previous one's modes. Returns null if those are unknown. */
-  #chained(unit: ClientUnit): OpenTransaction | null {
+  #chainedTransaction(request: ClientRequest): OpenTransaction | null {
     const before = this.transaction;
-    if (before === null || unit.statements.length !== 1 || !unit.statements.every(isEndOfTransaction)) return null;
+    if (before === null || request.statements.length !== 1 || !request.statements.every(isEndOfTransaction)) return null;
     // A failed transaction reverts the modes set by BEGIN and SET TRANSACTION.
     if (this.status === 'E')
       return before.inherited === null ? null : new OpenTransaction(before.inherited, before.hints, before.inherited);
-    if (before.modes === null || before.unrepeatable !== null) return null;
-    const isOther = before.done.some(({ unit: done }) =>
+    if (before.modes === null || before.replayObstacle !== null) return null;
+    const mayHaveOtherModes = before.recorded.some(({ request: done }) =>
       done.effects.some(({ kind }) => kind === 'set-transaction' || kind === 'set-config'),
     );
-    return isOther ? null : new OpenTransaction(before.modes, before.hints, before.modes);
+    return mayHaveOtherModes ? null : new OpenTransaction(before.modes, before.hints, before.modes);
   }
 
   /** Returns the transaction begun by a BEGIN at the end of the request, outside any other transaction. Returns null if there is none, or if it has already run a statement. */
-  #begun(unit: ClientUnit): OpenTransaction | null {
-    const last = unit.statements.at(-1);
+  #newlyBegunTransaction(request: ClientRequest): OpenTransaction | null {
+    const last = request.statements.at(-1);
     if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
-    const before = unit.statements.at(-2);
-    const isFirst = before === undefined ? this.status === 'I' : isEndOfTransaction(before) && !chains(before);
-    return isFirst ? new OpenTransaction(last.control.modes, hintsOf(unit)) : null;
+    const before = request.statements.at(-2);
+    const isFirst = before === undefined ? this.status === 'I' : isEndOfTransaction(before) && !isChained(before);
+    return isFirst ? new OpenTransaction(last.control.modes, getHints(request)) : null;
   }
 
   /** Returns true if the request only begins, configures or ends a transaction that is on no backend yet. The router handles such a request itself. */
-  isOfUnplaced(unit: ClientUnit): boolean {
-    if (!unit.complete || unit.runsUnknown || unit.statements.length !== 1 || !unit.messages.every(isOrdinary)) return false;
-    if (this.status === 'I') return unit.texts.every(text => loneControl(text.unit)?.kind === 'begin');
-    if (this.transaction === null || this.transaction.on !== null || this.transaction.done.length > 0) return false;
-    return unit.texts.every(text => ENDS.has(loneControl(text.unit)?.kind ?? '') || loneTransactionModes(text.unit) !== null);
+  isDeferredTransactionControl(request: ClientRequest): boolean {
+    if (!request.complete || request.runsUnknown || request.statements.length !== 1 || !request.messages.every(needsNoNameCheck)) return false;
+    if (this.status === 'I') return request.texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin');
+    if (this.transaction === null || this.transaction.connection !== null || this.transaction.recorded.length > 0) return false;
+    return request.texts.every(text => TRANSACTION_ENDS.has(getSoleTransactionControl(text.parsed)?.kind ?? '') || getSoleSetTransactionModes(text.parsed) !== null);
   }
 
   /** Applies a request for which {@link isDeferredTransactionControl} is true. Returns its command tag. */
-  moveUnplaced(unit: ClientUnit): string {
-    const control = loneControl(unit);
-    const modes = loneTransactionModes(unit);
+  applyDeferredTransactionControl(request: ClientRequest): string {
+    const control = getSoleTransactionControl(request);
+    const modes = getSoleSetTransactionModes(request);
     if (control?.kind === 'begin') {
-      this.transaction = new OpenTransaction(control.modes, hintsOf(unit));
+      this.transaction = new OpenTransaction(control.modes, getHints(request));
       this.status = 'T';
     } else if (modes !== null) this.transaction?.setModes(modes);
-    else if (unit.statements.some(chains)) {
-      const { modes: inherited, hints } = this.transaction ?? new OpenTransaction(NO_MODES, hintsOf(unit));
+    else if (request.statements.some(isChained)) {
+      const { modes: inherited, hints } = this.transaction ?? new OpenTransaction(NO_TRANSACTION_MODES, getHints(request));
       this.transaction = new OpenTransaction(inherited, hints, inherited);
     } else {
       this.transaction = null;
       this.status = 'I';
     }
-    this.scopes.ran(unit.statements, false, this.status !== 'I');
+    this.scopes.applyStatements(request.statements, false, this.status !== 'I');
     if (modes !== null) return 'SET';
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
   }
 
   /** Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in flight, which get their own errors. `reason` explains why the transaction is not replayed. */
-  connectionLost(from: ServerConnection, inFlight: boolean, why: string = ''): void {
-    this.#lostBecause = why;
+  connectionLost(from: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
+    this.#lostReason = reason;
     if (from.role === 'primary') this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
-    else this.#spoilsReplica = false;
-    if (!inFlight && this.transaction?.on === from) this.#lostTransaction = 'untold';
+    else this.#dirtiesReplica = false;
+    if (!hadInFlight && this.transaction?.connection === from) this.#lostTransaction = 'unreported';
   }
 
   /** Records that the server was lost before the last transaction's settings were read back. */
   settingsLost(): void {
     this.#lostState = [this.#lostState, 'settings of the last transaction'].filter(Boolean).join(', ');
-    this.settings.forgetTouched();
+    this.settings.clearTouched();
   }
 
   /** Applies the last request of a transaction that committed although its server was lost before confirming. `hasSideEffects` means that the transaction's code may have changed session state there. */
-  committedElsewhere({ statements, effects }: ClientUnit, hasLeft: boolean): void {
+  applyResolvedCommit({ statements, effects }: ClientRequest, hasSideEffects: boolean): void {
     for (const effect of effects) {
-      if (!this.settings.note(effect)) this.pins.add('settings that cannot be known');
-      this.pins.note(effect);
+      if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
+      this.pins.applyEffect(effect);
     }
     // A rollback to a savepoint may have undone an UNLISTEN.
     const { transaction } = this;
-    const isWhole =
-      transaction === null || (transaction.unrepeatable === null && !transaction.done.some(({ unit }) => unit.statements.some(undoes)));
-    this.pins.transactionEnded(isWhole ? 'committed' : 'unknown');
+    const isFullyCommitted =
+      transaction === null || (transaction.replayObstacle === null && !transaction.recorded.some(({ request }) => request.statements.some(isRollback)));
+    this.pins.transactionEnded(isFullyCommitted ? 'committed' : 'unknown');
     this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
-    if (hasLeft || this.settings.hasTouched) this.settingsLost();
-    this.scopes.ran(statements, false, false);
+    if (hasSideEffects || this.settings.hasTouched) this.settingsLost();
+    this.scopes.applyStatements(statements, false, false);
     this.status = 'I';
     this.transaction = null;
     this.wrote = false;
-    this.#unsure = false;
+    this.#mayHaveHiddenWrite = false;
   }
 
   /** Records that the router rejected a request. As on a server, the transaction that it belongs to or begins has failed, so that pipelined statements behind it do not autocommit. */
-  refused(unit: ClientUnit): void {
-    if (this.status !== 'I' || opensTransaction(unit)) this.lossTold('E');
+  markRequestRejected(request: ClientRequest): void {
+    if (this.status !== 'I' || opensTransaction(request)) this.markLossReported('E');
   }
 
   /** Records that the client has received the error for a lost request. `status` is the transaction status that it now assumes. */
-  lossTold(status: TransactionStatus): void {
+  markLossReported(status: TransactionStatus): void {
     this.status = status;
-    this.#lostTransaction = status === 'I' ? null : 'told';
+    this.#lostTransaction = status === 'I' ? null : 'reported';
     // As after any failure, the modes set by BEGIN are reverted.
-    if (this.transaction !== null) this.#lostModes = this.transaction.inherited ?? NO_MODES;
+    if (this.transaction !== null) this.#lostModes = this.transaction.inherited ?? NO_TRANSACTION_MODES;
     this.transaction = null;
-    this.scopes.ran([], true, status !== 'I');
+    this.scopes.applyStatements([], true, status !== 'I');
     if (status !== 'I') return;
     this.wrote = false;
-    this.#unsure = false;
+    this.#mayHaveHiddenWrite = false;
   }
 
-  get hasLoss(): boolean {
+  get hasPendingLoss(): boolean {
     return this.#lostTransaction !== null || this.#lostState !== '';
   }
 
   /** Returns the response to the next request after a loss. PostgreSQL's rules for a failed transaction apply: only COMMIT or ROLLBACK ends it. */
-  answerLoss(unit: ClientUnit): LostAnswer {
+  respondAfterLoss(request: ClientRequest): LossResponse {
     if (this.#lostTransaction === null) {
-      const what = this.#lostState;
+      const lostState = this.#lostState;
       this.#lostState = '';
-      this.refused(unit);
-      if (this.status === 'E' && endsTransaction(unit) !== null && !opensTransaction(unit)) this.lossTold('I');
-      return { failure: sessionStateLost(what), status: this.status };
+      this.markRequestRejected(request);
+      if (this.status === 'E' && transactionEndKind(request) !== null && !opensTransaction(request)) this.markLossReported('I');
+      return { failure: sessionStateLostError(lostState), status: this.status };
     }
-    const told = this.#lostTransaction === 'told';
-    const end = endsTransaction(unit);
+    const wasReported = this.#lostTransaction === 'reported';
+    const end = transactionEndKind(request);
     // A client that has seen no error expects the modes that it set.
-    const modes = told ? this.#lostModes : (this.transaction?.modes ?? NO_MODES);
-    this.lossTold(end === null ? 'E' : 'I');
-    if (end === 'rollback' || (end === 'commit' && told)) {
-      if (unit.statements.some(chains)) {
-        this.transaction = new OpenTransaction(modes, hintsOf(unit), modes);
+    const modes = wasReported ? this.#lostModes : (this.transaction?.modes ?? NO_TRANSACTION_MODES);
+    this.markLossReported(end === null ? 'E' : 'I');
+    if (end === 'rollback' || (end === 'commit' && wasReported)) {
+      if (request.statements.some(isChained)) {
+        this.transaction = new OpenTransaction(modes, getHints(request), modes);
         this.status = 'T';
-        this.scopes.ran(unit.statements, false, true);
+        this.scopes.applyStatements(request.statements, false, true);
       }
       return { failure: null, status: this.status };
     }
-    return { failure: told ? inFailedTransaction() : rolledBack(this.#lostBecause), status: this.status };
+    return { failure: wasReported ? inFailedTransactionError() : rolledBackError(this.#lostReason), status: this.status };
   }
 }
 
-const ENDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
+const TRANSACTION_ENDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
 
-const chains = (statement: Statement): boolean =>
+const isChained = (statement: Statement): boolean =>
   statement.kind === 'transaction' &&
   (statement.control.kind === 'commit' || statement.control.kind === 'rollback') &&
   statement.control.chain;
 
-const hintsOf = (unit: ClientUnit): Hints => unit.texts[0]?.unit.hints ?? NO_HINTS;
+const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
 /** Returns true if the message raises no question about statement names that only a backend could answer. */
-function isOrdinary({ type, statement, ofPortal }: ClientMessage): boolean {
-  if (statement === null) return type !== Frontend.bind && (type !== Frontend.describe || ofPortal);
+function needsNoNameCheck({ type, statement, targetsPortal }: ClientMessage): boolean {
+  if (statement === null) return type !== Frontend.bind && (type !== Frontend.describe || targetsPortal);
   return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
 }

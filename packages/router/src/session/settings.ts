@@ -1,16 +1,16 @@
 // Tracks the PostgreSQL settings of a session, so that they can be applied to whichever backend serves it. Includes the queries that read changed settings back.
 
 import type { SessionEffect } from '@understudy/core/sql';
-import { asHex, fromHex, literal, SettingsSet } from '../servers/settings-set.ts';
+import { hexEncodeSql, decodeHexText, quoteAsciiLiteral, SettingsSet } from '../servers/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
 const CHARACTERISTICS = ['default_transaction_isolation', 'default_transaction_read_only', 'default_transaction_deferrable'];
 
 /** A setting as a backend reports it. `isSetInSession` is false if the session never set it, or has reset it. */
-export interface LearnedSetting {
+export interface BackendSetting {
   readonly name: string;
   readonly value: string | null;
-  readonly own: boolean;
+  readonly isSetInSession: boolean;
 }
 
 /** The settings of a client's session. The router does not interpret SET. It records which names a statement touches, and reads their values from the backend after the transaction. Rollbacks, savepoints and functions are therefore correct by construction. */
@@ -18,12 +18,12 @@ export class SessionSettings {
   /** The client's startup settings, to which RESET returns. */
   #base: SettingsSet;
   /** Role and database defaults that applied at this client's login, but no longer apply to new connections. */
-  #restored: SettingsSet = SettingsSet.EMPTY;
+  #preservedDefaults: SettingsSet = SettingsSet.EMPTY;
   readonly #user: string;
   #current: SettingsSet;
   #touched: Set<string> | null = null;
   /** A setting may have been reset, so its value alone does not show whether the session set it. */
-  #reset = false;
+  #mayBeReset = false;
   /** Startup settings that the backend may have reverted to its own default. */
   #lapsed: Set<string> | null = null;
 
@@ -39,11 +39,11 @@ export class SessionSettings {
   }
 
   /** Keeps the defaults that applied at the client's login, after they were changed on the server. */
-  restore(defaults: SettingsSet): void {
-    if (defaults === this.#restored) return;
-    this.#restored = defaults;
-    this.#base = over(defaults, this.#base);
-    this.#current = over(defaults, this.#current);
+  preserveLoginDefaults(defaults: SettingsSet): void {
+    if (defaults === this.#preservedDefaults) return;
+    this.#preservedDefaults = defaults;
+    this.#base = mergeWithDefaults(defaults, this.#base);
+    this.#current = mergeWithDefaults(defaults, this.#current);
   }
 
   get current(): SettingsSet {
@@ -55,64 +55,64 @@ export class SessionSettings {
   }
 
   /** Returns the query that reads back the touched settings, and clears them. Returns null if none was touched. */
-  takeQuestion(): { readonly names: readonly string[]; readonly sql: string } | null {
+  takeReadBackQuery(): { readonly names: readonly string[]; readonly sql: string } | null {
     if (this.#touched === null) return null;
     const names = [...this.#touched];
-    const sql = this.#reset ? askSettingsAndSources(names, this.#user) : askSettings(names);
-    this.forgetTouched();
+    const sql = this.#mayBeReset ? buildSettingsAndSourcesQuery(names, this.#user) : buildSettingsQuery(names);
+    this.clearTouched();
     return { names, sql };
   }
 
-  forgetTouched(): void {
+  clearTouched(): void {
     this.#touched = null;
-    this.#reset = false;
+    this.#mayBeReset = false;
   }
 
   /** Records that a statement that touched settings may have been rolled back, so that their source must be checked too. */
-  mayBeUndone(): void {
-    if (this.#touched !== null) this.#reset = true;
+  markPossiblyUndone(): void {
+    if (this.#touched !== null) this.#mayBeReset = true;
   }
 
   /** Records that these startup settings may have been reset without being restored to the client's values. */
-  mayHaveLapsed(names: Iterable<string>): void {
+  markPossiblyLapsed(names: Iterable<string>): void {
     for (const name of names) (this.#lapsed ??= new Set()).add(name);
   }
 
   /** Returns true if the session explicitly cleared the setting, overriding a default. Role `none` and an empty custom setting are also what RESET leaves, and the backend does not show the difference. `loginDefaults` holds the names for which the backend has a default. */
-  #isCleared(name: string, value: string | null, given: ReadonlySet<string>): boolean {
+  #isCleared(name: string, value: string | null, loginDefaults: ReadonlySet<string>): boolean {
     if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
-    return given.has(name) || (this.#base.values.has(name) && this.#lapsed?.has(name) !== true);
+    return loginDefaults.has(name) || (this.#base.values.has(name) && this.#lapsed?.has(name) !== true);
   }
 
   /** Records the settings that an effect touches. Returns false if it changes a setting whose name cannot be determined. */
-  note(effect: SessionEffect): boolean {
+  applyEffect(effect: SessionEffect): boolean {
     switch (effect.kind) {
       case 'set':
         if (effect.scope === 'transaction') return true;
-        if (effect.value === null) this.#noteReset([effect.name]);
+        if (effect.value === null) this.#touchAsReset([effect.name]);
         else this.#touch([effect.name]);
         // Setting the session user also resets the role.
-        if (effect.name === 'session_authorization') this.#noteReset(['role']);
+        if (effect.name === 'session_authorization') this.#touchAsReset(['role']);
         return true;
       case 'reset':
-        this.#noteReset([effect.name, ...(effect.name === 'session_authorization' ? ['role'] : [])]);
+        this.#touchAsReset([effect.name, ...(effect.name === 'session_authorization' ? ['role'] : [])]);
         return true;
       case 'set-config':
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
         // With a NULL value, set_config() is a reset, which only pg_settings shows.
-        if (this.#base.values.has(effect.name) && (effect.resets || !isCustom(effect.name))) this.#noteReset([effect.name]);
+        if (this.#base.values.has(effect.name) && (effect.resets || !isCustom(effect.name))) this.#touchAsReset([effect.name]);
         else this.#touch([effect.name]);
         return true;
       case 'set-characteristics':
         // The command may name only some of these. The others do not count as set in the session.
-        this.#noteReset(CHARACTERISTICS);
+        this.#touchAsReset(CHARACTERISTICS);
         return true;
       case 'reset-all':
-        this.#noteReset(this.#current.values.keys());
+        this.#touchAsReset(this.#current.values.keys());
         return true;
       case 'discard':
-        if (effect.target === 'all') this.#noteReset(this.#current.values.keys());
+        if (effect.target === 'all') this.#touchAsReset(this.#current.values.keys());
         return true;
       default:
         return true;
@@ -123,15 +123,15 @@ export class SessionSettings {
     for (const name of names) (this.#touched ??= new Set()).add(name);
   }
 
-  #noteReset(names: Iterable<string>): void {
-    this.#reset = true;
+  #touchAsReset(names: Iterable<string>): void {
+    this.#mayBeReset = true;
     this.#touch(names);
   }
 
   /** Applies the values read back from a backend. Returns the backend's own settings, which differ from the session's where a RESET went to the server's default instead of the startup value. */
-  learn(learned: readonly LearnedSetting[], applied: SettingsSet, given: ReadonlySet<string>): SettingsSet {
+  applyReadBack(reported: readonly BackendSetting[], applied: SettingsSet, loginDefaults: ReadonlySet<string>): SettingsSet {
     const { base } = this;
-    const changes = learned.map(({ name, value, own }) => [name, own || this.#isCleared(name, value, given) ? value : null] as const);
+    const changes = reported.map(({ name, value, isSetInSession }) => [name, isSetInSession || this.#isCleared(name, value, loginDefaults) ? value : null] as const);
     this.#lapsed = null;
     this.#current = this.#current.with(changes.map(([name, value]) => [name, value ?? base.values.get(name) ?? null] as const));
     return applied.with(changes);
@@ -143,12 +143,12 @@ export class SessionSettings {
   }
 
   /** Replaces all settings with the result of an audit: `sessionValues`, and in `custom` the values of {@link customNames}. Returns the backend's own settings. A custom setting is empty after a reset, so only the session's history shows whether an empty value was set on purpose. */
-  learnAll(own: ReadonlyMap<string, string>, custom: ReadonlyMap<string, string>, given: ReadonlySet<string>): SettingsSet {
-    const stays = (name: string, value: string): boolean =>
-      this.#isCleared(name, value, given) || (!this.#base.values.has(name) && this.#current.values.get(name) === value);
-    const kept = [...custom].filter(([name, value]) => value !== '' || stays(name, value));
-    const all = new Map([...own, ...kept]);
-    if (!own.has('role') && stays('role', 'none')) all.set('role', 'none');
+  applyAudit(sessionValues: ReadonlyMap<string, string>, custom: ReadonlyMap<string, string>, loginDefaults: ReadonlySet<string>): SettingsSet {
+    const isKept = (name: string, value: string): boolean =>
+      this.#isCleared(name, value, loginDefaults) || (!this.#base.values.has(name) && this.#current.values.get(name) === value);
+    const kept = [...custom].filter(([name, value]) => value !== '' || isKept(name, value));
+    const all = new Map([...sessionValues, ...kept]);
+    if (!sessionValues.has('role') && isKept('role', 'none')) all.set('role', 'none');
     this.#lapsed = null;
     this.#current = SettingsSet.of(new Map([...this.base.values, ...all]));
     return SettingsSet.of(all);
@@ -156,49 +156,49 @@ export class SessionSettings {
 }
 
 /** The format and order parts of DateStyle, as check_datestyle in variable.c reads them. German implies an order. */
-const DATE_HALVES = [/\b(?:iso|sql|postgres|german|default)/i, /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i] as const;
+const DATESTYLE_PARTS = [/\b(?:iso|sql|postgres|german|default)/i, /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i] as const;
 
 /** Returns `overrides`, with `defaults` for everything that it leaves unspecified. */
-function over(defaults: SettingsSet, own: SettingsSet): SettingsSet {
-  const values = new Map([...defaults.values, ...own.values]);
-  const style = own.values.get('datestyle');
-  const halves = defaults.values.get('datestyle')?.split(', ');
-  if (style && halves) values.set('datestyle', [style, ...halves.filter((_, i) => DATE_HALVES[i]?.test(style) === false)].join(', '));
+function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): SettingsSet {
+  const values = new Map([...defaults.values, ...overrides.values]);
+  const style = overrides.values.get('datestyle');
+  const defaultParts = defaults.values.get('datestyle')?.split(', ');
+  if (style && defaultParts) values.set('datestyle', [style, ...defaultParts.filter((_, i) => DATESTYLE_PARTS[i]?.test(style) === false)].join(', '));
   return SettingsSet.of(values);
 }
 
 /** Builds the query for the values of settings that are assumed to be set in the session. An unknown name is not an error. */
-export function askSettings(names: readonly string[]): string {
-  return `SELECT ${names.map(name => `${asHex(valueOf(name))}, true`).join(', ')}`;
+export function buildSettingsQuery(names: readonly string[]): string {
+  return `SELECT ${names.map(name => `${hexEncodeSql(valueSql(name))}, true`).join(', ')}`;
 }
 
 /** Like {@link buildSettingsQuery}, but also checks whether each setting was set in the session and not reset. */
-function askSettingsAndSources(names: readonly string[], user: string): string {
-  return `SELECT ${names.map(name => `${asHex(valueOf(name))}, ${isOwn(name, user)}`).join(', ')}`;
+function buildSettingsAndSourcesQuery(names: readonly string[], user: string): string {
+  return `SELECT ${names.map(name => `${hexEncodeSql(valueSql(name))}, ${isSetInSessionSql(name, user)}`).join(', ')}`;
 }
 
-const valueOf = (name: string): string => `pg_catalog.current_setting(${literal(name)}, true)`;
+const valueSql = (name: string): string => `pg_catalog.current_setting(${quoteAsciiLiteral(name)}, true)`;
 
 /** pg_settings does not list role and session_authorization, but their values show whether they were set. */
-function isOwn(name: string, user: string): string {
-  if (name === 'role') return `${valueOf(name)} OPERATOR(pg_catalog.<>) 'none'`;
-  if (name === 'session_authorization') return `${valueOf(name)} OPERATOR(pg_catalog.<>) ${literal(user)}`;
-  if (isCustom(name)) return `${isListedAsOwn(name)} OR (NOT ${isListed(name)} AND ${valueOf(name)} OPERATOR(pg_catalog.<>) '')`;
-  return isListedAsOwn(name);
+function isSetInSessionSql(name: string, user: string): string {
+  if (name === 'role') return `${valueSql(name)} OPERATOR(pg_catalog.<>) 'none'`;
+  if (name === 'session_authorization') return `${valueSql(name)} OPERATOR(pg_catalog.<>) ${quoteAsciiLiteral(user)}`;
+  if (isCustom(name)) return `${hasSessionSourceSql(name)} OR (NOT ${isListedSql(name)} AND ${valueSql(name)} OPERATOR(pg_catalog.<>) '')`;
+  return hasSessionSourceSql(name);
 }
 
 /** A name with a dot belongs to an extension or to the application. pg_settings does not list the latter. */
 const isCustom = (name: string): boolean => name.includes('.');
 
-const listed = (name: string): string =>
-  `SELECT 1 FROM pg_catalog.pg_settings s WHERE pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) ${literal(name)}`;
-const isListed = (name: string): string => `EXISTS (${listed(name)})`;
-const isListedAsOwn = (name: string): string => `EXISTS (${listed(name)} AND s.source OPERATOR(pg_catalog.=) 'session')`;
+const pgSettingsRowSql = (name: string): string =>
+  `SELECT 1 FROM pg_catalog.pg_settings s WHERE pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) ${quoteAsciiLiteral(name)}`;
+const isListedSql = (name: string): string => `EXISTS (${pgSettingsRowSql(name)})`;
+const hasSessionSourceSql = (name: string): string => `EXISTS (${pgSettingsRowSql(name)} AND s.source OPERATOR(pg_catalog.=) 'session')`;
 
 /** Parses the row of a read-back query, which has two columns per name. */
-export function readSettings(names: readonly string[], row: readonly (string | null)[] | undefined): LearnedSetting[] {
+export function parseSettingsRow(names: readonly string[], row: readonly (string | null)[] | undefined): BackendSetting[] {
   return names.map((name, i) => {
-    const value = fromHex(row?.[2 * i]);
-    return { name, value, own: value !== null && row?.[2 * i + 1] === 't' };
+    const value = decodeHexText(row?.[2 * i]);
+    return { name, value, isSetInSession: value !== null && row?.[2 * i + 1] === 't' };
   });
 }

@@ -1,7 +1,7 @@
 // Extracts the settings from a client's startup message, and separates those that can be applied to a shared backend from those that need a backend started with them.
 
-import { settingName } from '@understudy/core/sql';
-import type { LoginFacts } from '../servers/login-facts.ts';
+import { normalizeSettingName } from '@understudy/core/sql';
+import type { LoginProfile } from '../servers/login-facts.ts';
 import { SettingsSet } from '../servers/settings-set.ts';
 
 /** The server settings in a client's startup message. */
@@ -13,7 +13,7 @@ export interface StartupSettings {
 }
 
 /** Settings with the context `backend` or `superuser-backend`, which cannot be changed after a connection has started. */
-const ONLY_AT_START: ReadonlySet<string> = new Set([
+const STARTUP_ONLY_SETTINGS: ReadonlySet<string> = new Set([
   'ignore_system_indexes',
   'jit_debugging_support',
   'jit_profiling_support',
@@ -23,28 +23,28 @@ const ONLY_AT_START: ReadonlySet<string> = new Set([
   'post_auth_delay',
 ]);
 
-const NOT_SETTINGS: ReadonlySet<string> = new Set(['user', 'database', 'replication', 'options']);
+const NON_SETTING_PARAMETERS: ReadonlySet<string> = new Set(['user', 'database', 'replication', 'options']);
 
 /** Classifies the parameters of a startup message. Router settings and protocol options are left out. */
-export function startupSettings(parameters: ReadonlyMap<string, string>): StartupSettings {
+export function parseStartupSettings(parameters: ReadonlyMap<string, string>): StartupSettings {
   const settings = new Map<string, string>();
   const fixed = new Map<string, string>();
-  const take = (name: string, value: string): void => {
-    const key = settingName(name);
+  const addSetting = (name: string, value: string): void => {
+    const key = normalizeSettingName(name);
     if (key.startsWith('_pq_.') || key.startsWith('understudy.')) return;
-    if (ONLY_AT_START.has(key)) fixed.set(key, value);
+    if (STARTUP_ONLY_SETTINGS.has(key)) fixed.set(key, value);
     else settings.set(key, value);
   };
-  const options = readOptions(parameters.get('options') ?? '');
+  const options = parseOptions(parameters.get('options') ?? '');
   if (options === null) fixed.set('options', parameters.get('options') as string);
-  else for (const [name, value] of options) take(name, value);
+  else for (const [name, value] of options) addSetting(name, value);
   // As in PostgreSQL, a named parameter overrides `options`.
-  for (const [name, value] of parameters) if (!NOT_SETTINGS.has(name)) take(name, value);
+  for (const [name, value] of parameters) if (!NON_SETTING_PARAMETERS.has(name)) addSetting(name, value);
   return { settings: SettingsSet.of(settings), fixed };
 }
 
 /** Moves settings into `fixed` if setting them after this login would give a different result. */
-export function forLogin({ settings, fixed }: StartupSettings, { hasLoginTrigger, hasDateStyle }: LoginFacts): StartupSettings {
+export function adjustForLogin({ settings, fixed }: StartupSettings, { hasLoginTrigger, hasDateStyle }: LoginProfile): StartupSettings {
   // A login trigger may read any of them.
   if (hasLoginTrigger) return { settings: SettingsSet.EMPTY, fixed: new Map([...settings.values, ...fixed]) };
   // For a partial style such as `ISO`, a login takes the rest from the configuration, but SET takes it from the role or database default.
@@ -58,7 +58,7 @@ export function forLogin({ settings, fixed }: StartupSettings, { hasLoginTrigger
  *
  * Source: pg_split_opts in src/backend/utils/init/postinit.c
  */
-function readOptions(text: string): (readonly [string, string])[] | null {
+function parseOptions(text: string): (readonly [string, string])[] | null {
   const words = splitOptions(text);
   const found: (readonly [string, string])[] = [];
   for (let i = 0; i < words.length; i++) {

@@ -1,27 +1,27 @@
 // Keeps work that began on a replica there while the replica is fresh enough for each statement, and moves it to the primary otherwise. The dispatcher calls it for each request of a read-only transaction, and for each continuation of a partly sent request.
 
 import { performance } from 'node:perf_hooks';
-import { writesElsewhere } from '@understudy/core/routing';
-import { goOnAfterFailure, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
+import { getStandbySource } from '@understudy/core/routing';
+import { continuesAfterAbort, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
 import { Frontend } from '@understudy/wire';
-import { cannotGoOn } from '../errors.ts';
-import type { ServerConnection } from '../servers/server-connection.ts';
-import { type ClientUnit, namedStatements, onlyFetches, usesPortalLater } from '../units/client-unit.ts';
-import type { Flight } from './flight.ts';
-import type { HeadWait } from './head-wait.ts';
-import type { Outcomes } from './outcomes.ts';
-import { fitsReplica } from './route.ts';
-import type { Dispatch, Sender } from './sender.ts';
+import { replayFailedError } from '../errors.ts';
+import type { BackendConnection } from '../servers/server-connection.ts';
+import { type ClientRequest, referencedStatements, onlyFetches, usesPortalLater } from '../units/client-unit.ts';
+import type { InFlightRequest } from './flight.ts';
+import type { RequestWaiter } from './head-wait.ts';
+import type { OutcomeHandler } from './outcomes.ts';
+import { fitsReadOnlyTransaction } from './route.ts';
+import type { DispatchResult, RequestSender } from './sender.ts';
 import type { SessionParts } from './session-parts.ts';
 
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
-export class Staying {
+export class ReplicaTransaction {
   readonly #parts: SessionParts;
-  readonly #wait: HeadWait;
-  readonly #sender: Sender;
-  readonly #outcomes: Outcomes;
+  readonly #wait: RequestWaiter;
+  readonly #sender: RequestSender;
+  readonly #outcomes: OutcomeHandler;
 
-  constructor(parts: SessionParts, wait: HeadWait, sender: Sender, outcomes: Outcomes) {
+  constructor(parts: SessionParts, wait: RequestWaiter, sender: RequestSender, outcomes: OutcomeHandler) {
     this.#parts = parts;
     this.#wait = wait;
     this.#sender = sender;
@@ -29,82 +29,82 @@ export class Staying {
   }
 
   /** Dispatches a request of the transaction that is open on this replica. At READ COMMITTED, each statement must see what was committed before it began. */
-  inTransaction(unit: ClientUnit, on: ServerConnection): Dispatch {
-    const { context, state, flights } = this.#parts;
-    if (!this.#readsAnew(unit) || this.#isFresh(unit, on)) return this.#sender.send(unit, on, 'in a read-only transaction');
-    if (flights.size > 0) return 'blocked';
+  dispatchInTransaction(request: ClientRequest, connection: BackendConnection): DispatchResult {
+    const { context, state, inFlight } = this.#parts;
+    if (!this.#takesNewSnapshot(request) || this.#isFresh(request, connection)) return this.#sender.send(request, connection, 'in a read-only transaction');
+    if (inFlight.size > 0) return 'blocked';
     // A transaction that cannot be replayed elsewhere must wait longer for its replica.
     const { freshWaitMs, holdTimeoutMs } = context.options;
-    const waiting = this.#untilCloser(unit, state.transaction?.unrepeatable === null ? freshWaitMs : holdTimeoutMs);
-    return waiting ?? this.move(unit, on, `${on.member} is behind`);
+    const waiting = this.#waitForReplay(request, state.transaction?.replayObstacle === null ? freshWaitMs : holdTimeoutMs);
+    return waiting ?? this.moveToPrimary(request, connection, `${connection.member} is behind`);
   }
 
   /** Dispatches further messages of a request that has started on a backend. A read that follows a Flush must see what was committed in the meantime. */
-  inGroup(unit: ClientUnit): Dispatch {
-    const { context, flights } = this.#parts;
-    const flight = flights.last;
-    const isOnReplica = flight?.unit === unit && flight.from.role === 'replica' && writesElsewhere(context.watch.topology) === null;
-    if (!isOnReplica || flight.failed || !unit.messages.slice(unit.sent).some(({ type }) => type === Frontend.bind))
-      return this.#sender.continueOpen(unit);
-    if (unit.needsFor !== unit.messages.length) Object.assign(unit, { needsFor: unit.messages.length, need: null, beganAtMs: 0 });
-    if (flight.before !== 'I') return this.#inGroupOfTransaction(unit, flight);
-    if (unit.demand !== 'replica' || this.#isFresh(unit, flight.from)) return this.#sender.continueOpen(unit);
+  dispatchContinuation(request: ClientRequest): DispatchResult {
+    const { context, inFlight } = this.#parts;
+    const entry = inFlight.last;
+    const isOnReplica = entry?.request === request && entry.connection.role === 'replica' && getStandbySource(context.watch.topology) === null;
+    if (!isOnReplica || entry.failed || !request.messages.slice(request.sent).some(({ type }) => type === Frontend.bind))
+      return this.#sender.sendContinuation(request);
+    if (request.barrierMessageCount !== request.messages.length) Object.assign(request, { barrierMessageCount: request.messages.length, barrier: null, beganAtMs: 0 });
+    if (entry.statusBefore !== 'I') return this.#continueInTransaction(request, entry);
+    if (request.demand !== 'replica' || this.#isFresh(request, entry.connection)) return this.#sender.sendContinuation(request);
     // A portal cannot move to another server.
     const { freshWaitMs, holdTimeoutMs } = context.options;
-    const waiting = this.#untilCloser(unit, freshWaitMs) ?? (usesPortalLater(unit) ? this.#untilCloser(unit, holdTimeoutMs) : null);
-    return waiting ?? this.#sender.split(unit, flight, `${flight.from.member} is behind`);
+    const waiting = this.#waitForReplay(request, freshWaitMs) ?? (usesPortalLater(request) ? this.#waitForReplay(request, holdTimeoutMs) : null);
+    return waiting ?? this.#sender.split(request, entry, `${entry.connection.member} is behind`);
   }
 
   /** A transaction cannot move in the middle of a request. If the replica must not run the rest, the connection is closed and the client gets an error. */
-  #inGroupOfTransaction(unit: ClientUnit, { from, before }: Flight): Dispatch {
+  #continueInTransaction(request: ClientRequest, { connection, statusBefore }: InFlightRequest): DispatchResult {
     const { context, state } = this.#parts;
-    const fits = before === 'E' || fitsReplica(unit);
-    if (fits && (state.keepsSnapshot(unit) || this.#isFresh(unit, from))) return this.#sender.continueOpen(unit);
-    const waiting = fits ? this.#untilCloser(unit, context.options.holdTimeoutMs) : null;
-    if (waiting === null) from.destroy(new Error(`${from.member} cannot take the rest of a group`));
+    const fits = statusBefore === 'E' || fitsReadOnlyTransaction(request);
+    if (fits && (state.keepsSnapshot(request) || this.#isFresh(request, connection))) return this.#sender.sendContinuation(request);
+    const waiting = fits ? this.#waitForReplay(request, context.options.holdTimeoutMs) : null;
+    if (waiting === null) connection.destroy(new Error(`${connection.member} cannot take the rest of a group`));
     return 'blocked';
   }
 
   /** Rolls the transaction back on its replica, so that it is replayed on the primary. Fails the request if the transaction cannot be replayed. */
-  move(unit: ClientUnit, from: ServerConnection, because: string): Dispatch {
-    const { context, state, own } = this.#parts;
+  moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
+    const { context, state, responder } = this.#parts;
     const { transaction } = state;
-    if (transaction === null || transaction.unrepeatable !== null) {
-      state.wasStranded = true;
-      own.fail(unit, cannotGoOn(`it began on a replica, which cannot take this statement (${because})`));
+    if (transaction === null || transaction.replayObstacle !== null) {
+      state.wasStuckOnReplica = true;
+      responder.fail(request, replayFailedError(`it began on a replica, which cannot take this statement (${reason})`));
       return 'served';
     }
-    transaction.on = null;
-    unit.primaryBecause ??= because;
+    transaction.connection = null;
+    request.primaryReason ??= reason;
     context.stats.countRetry('moved');
     this.#outcomes.rollBack(from);
     return 'blocked';
   }
 
   /** Returns true if a statement of the request takes a new snapshot. */
-  #readsAnew(unit: ClientUnit): boolean {
-    const statements = namedStatements(unit);
-    if (onlyFetches(unit)) return false;
-    if (this.#sender.predictedStatus === 'E' && !goOnAfterFailure(statements)) return false;
-    const { state, flights } = this.#parts;
-    const isSameTransaction = [...flights].every(flight => !flight.unit.statements.some(isEndOfTransaction));
+  #takesNewSnapshot(request: ClientRequest): boolean {
+    const statements = referencedStatements(request);
+    if (onlyFetches(request)) return false;
+    if (this.#sender.predictedStatus === 'E' && !continuesAfterAbort(statements)) return false;
+    const { state, inFlight } = this.#parts;
+    const isSameTransaction = [...inFlight].every(entry => !entry.request.statements.some(isEndOfTransaction));
     if (!state.hasSnapshot || !isSameTransaction) return statements.some(takesSnapshot);
     const end = statements.findIndex(isEndOfTransaction);
     return end >= 0 && statements.slice(end).some(takesSnapshot);
   }
 
-  #isFresh(unit: ClientUnit, on: ServerConnection): boolean {
+  #isFresh(request: ClientRequest, connection: BackendConnection): boolean {
     const { context, state } = this.#parts;
-    if (writesElsewhere(context.watch.topology) !== null) return true;
-    unit.need ??= context.freshness.needNow();
-    return context.freshness.mayFollow(on.member, state.levelOf(unit), unit.need, state.causality);
+    if (getStandbySource(context.watch.topology) !== null) return true;
+    request.barrier ??= context.freshness.createBarrier();
+    return context.freshness.canPipelineOn(connection.member, state.consistencyLevelFor(request), request.barrier, state.causality);
   }
 
   /** Waits for the replica to replay more WAL. Returns null when the request has waited for `timeoutMs`. */
-  #untilCloser(unit: ClientUnit, limitMs: number): Dispatch | null {
+  #waitForReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
     const now = performance.now();
-    if (unit.beganAtMs === 0) unit.beganAtMs = now;
-    if (unit.need === null || now - unit.beganAtMs >= limitMs) return null;
-    return this.#wait.until(unit, this.#parts.context.freshness.untilCloser(unit.need));
+    if (request.beganAtMs === 0) request.beganAtMs = now;
+    if (request.barrier === null || now - request.beganAtMs >= timeoutMs) return null;
+    return this.#wait.blockOnCancellable(request, this.#parts.context.freshness.waitForProgress(request.barrier));
   }
 }

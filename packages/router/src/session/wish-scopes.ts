@@ -1,74 +1,74 @@
 // Gives the router settings (`SET understudy.…`) the transactional behaviour of PostgreSQL's own settings. Backends never see these settings, so the router applies the rules itself.
 
 import type { RouterSetting, SessionEffect, Statement } from '@understudy/core/sql';
-import { applySetting, type RouterWishes } from './router-state.ts';
+import { applyRouterSetting, type RouterSettings } from './router-state.ts';
 
 type Setting = Exclude<RouterSetting, { readonly name: 'token' }>;
 
 /** The router settings inside an open transaction. */
 interface Scope {
   /** The values that remain after a commit. */
-  readonly session: RouterWishes;
+  readonly session: RouterSettings;
   /** The values in effect now, including SET LOCAL. */
-  readonly current: RouterWishes;
+  readonly current: RouterSettings;
 }
 
 /** A session's router settings, following the rules in guc.c: SET is undone when its transaction or savepoint is rolled back, and SET LOCAL ends with the transaction. */
-export class WishScopes {
-  readonly #defaults: RouterWishes;
-  #session: RouterWishes;
+export class SettingScopes {
+  readonly #defaults: RouterSettings;
+  #session: RouterSettings;
   /** Null unless the open transaction has changed a router setting. `#session` holds the values from before its first SET. */
   #open: Scope | null = null;
   #failed = false;
   #savepoints: { readonly name: string; readonly scope: Scope }[] = [];
 
-  constructor(defaults: RouterWishes) {
+  constructor(defaults: RouterSettings) {
     this.#defaults = defaults;
     this.#session = defaults;
   }
 
   /** True if the session still has its initial router settings. */
-  get isUntouched(): boolean {
+  get isUnchanged(): boolean {
     return this.current === this.#defaults;
   }
 
-  get current(): RouterWishes {
+  get current(): RouterSettings {
     return this.#open?.current ?? this.#session;
   }
 
   /** Applies SET or RESET, outside or inside a transaction block. As in PostgreSQL, SET LOCAL outside a block has no effect. */
   set(setting: Setting, scope: 'session' | 'transaction', where: 'outside' | 'inside'): void {
-    const changed = (wishes: RouterWishes): RouterWishes => applySetting(wishes, setting, this.#defaults);
+    const withSetting = (routerSettings: RouterSettings): RouterSettings => applyRouterSetting(routerSettings, setting, this.#defaults);
     if (where === 'outside') {
-      if (scope === 'session') this.#session = changed(this.#session);
+      if (scope === 'session') this.#session = withSetting(this.#session);
       return;
     }
     const before = this.#open ?? { session: this.#session, current: this.#session };
-    this.#open = { session: scope === 'session' ? changed(before.session) : before.session, current: changed(before.current) };
+    this.#open = { session: scope === 'session' ? withSetting(before.session) : before.session, current: withSetting(before.current) };
   }
 
   /** Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one of them failed, and `open` that a transaction block is open now. */
-  ran(statements: readonly Statement[], failed: boolean, open: boolean): void {
+  applyStatements(statements: readonly Statement[], failed: boolean, open: boolean): void {
     if (failed) this.#failed = true;
     else {
       for (const statement of statements) {
-        if (statement.kind === 'transaction') this.#control(statement.control);
-        else if (statement.kind === 'session') this.#reset(statement.effect);
+        if (statement.kind === 'transaction') this.#applyTransactionControl(statement.control);
+        else if (statement.kind === 'session') this.#applyReset(statement.effect);
       }
     }
     // Anything not ended by a COMMIT or ROLLBACK above was an implicit transaction, or has failed.
-    if (!open) this.#end(this.#failed ? 'rollback' : 'commit');
+    if (!open) this.#endTransaction(this.#failed ? 'rollback' : 'commit');
   }
 
-  #control(control: Extract<Statement, { readonly kind: 'transaction' }>['control']): void {
+  #applyTransactionControl(control: Extract<Statement, { readonly kind: 'transaction' }>['control']): void {
     switch (control.kind) {
       case 'commit':
         // COMMIT of a failed transaction rolls it back.
-        return this.#end(this.#failed ? 'rollback' : 'commit');
+        return this.#endTransaction(this.#failed ? 'rollback' : 'commit');
       case 'rollback':
-        return this.#end('rollback');
+        return this.#endTransaction('rollback');
       case 'prepare-transaction':
-        return this.#end('commit');
+        return this.#endTransaction('commit');
       case 'savepoint':
         this.#savepoints.push({ name: control.name, scope: this.#open ?? { session: this.#session, current: this.#session } });
         return;
@@ -91,14 +91,14 @@ export class WishScopes {
     }
   }
 
-  #end(how: 'commit' | 'rollback'): void {
-    if (how === 'commit' && this.#open !== null) this.#session = this.#open.session;
+  #endTransaction(outcome: 'commit' | 'rollback'): void {
+    if (outcome === 'commit' && this.#open !== null) this.#session = this.#open.session;
     this.#open = null;
     this.#failed = false;
     this.#savepoints = [];
   }
 
-  #reset(effect: SessionEffect): void {
+  #applyReset(effect: SessionEffect): void {
     if (effect.kind === 'reset-all') this.#open = { session: this.#defaults, current: this.#defaults };
     // DISCARD ALL commits by itself.
     else if (effect.kind === 'discard' && effect.target === 'all') this.#session = this.#defaults;

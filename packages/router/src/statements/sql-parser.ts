@@ -5,7 +5,7 @@ import type { ParseTree, SqlParser } from '@understudy/core/sql';
 let parseSync: typeof import('libpg-query').parseSync | null = null;
 
 /** Returns the parser. The first call loads it, and it is then kept for the life of the process. */
-export async function sqlParser(): Promise<SqlParser> {
+export async function loadSqlParser(): Promise<SqlParser> {
   if (parseSync === null) {
     const grammar = await import('libpg-query');
     await grammar.loadModule();

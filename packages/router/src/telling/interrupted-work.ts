@@ -15,49 +15,49 @@ type Outcome = keyof typeof OUTCOMES;
 export type InterruptedCounts = Readonly<Partial<Record<Outcome, number>>>;
 
 /** Most work has been recovered by the first report. Clients that were idle in a transaction are affected later. */
-const LOOKS_AFTER_MS = [3_000, 30_000];
+const REPORT_DELAYS_MS = [3_000, 30_000];
 
 /** Reports, some time after each change of primary, the outcomes of the work interrupted since the previous report. Reports nothing if there was none. */
-export class InterruptedWork {
+export class InterruptedWorkReporter {
   readonly #retries: ReadonlyMap<string, number>;
-  readonly #tellOf: (term: number, counts: InterruptedCounts) => void;
-  #told: InterruptedCounts = {};
+  readonly #onReport: (term: number, counts: InterruptedCounts) => void;
+  #reported: InterruptedCounts = {};
   #timers: readonly NodeJS.Timeout[] = [];
 
-  constructor(retries: ReadonlyMap<string, number>, tell: (term: number, counts: InterruptedCounts) => void) {
+  constructor(retries: ReadonlyMap<string, number>, onReport: (term: number, counts: InterruptedCounts) => void) {
     this.#retries = retries;
-    this.#tellOf = tell;
+    this.#onReport = onReport;
   }
 
   /** Call this when the primary of `term` starts taking writes. */
-  switched(term: number): void {
+  onPrimaryChange(term: number): void {
     this.stop();
-    this.#timers = LOOKS_AFTER_MS.map(ms => setTimeout(() => this.#tell(term), ms).unref());
+    this.#timers = REPORT_DELAYS_MS.map(ms => setTimeout(() => this.#report(term), ms).unref());
   }
 
   stop(): void {
     for (const timer of this.#timers) clearTimeout(timer);
   }
 
-  #tell(term: number): void {
+  #report(term: number): void {
     const now = Object.fromEntries(Object.keys(OUTCOMES).map(outcome => [outcome, this.#retries.get(outcome) ?? 0])) as InterruptedCounts;
-    const counts = since(this.#told, now);
-    this.#told = now;
-    if (Object.keys(counts).length > 0) this.#tellOf(term, counts);
+    const counts = diffInterruptedCounts(this.#reported, now);
+    this.#reported = now;
+    if (Object.keys(counts).length > 0) this.#onReport(term, counts);
   }
 }
 
 /** Returns the increase of each count, omitting those that did not increase. */
-export function since(before: InterruptedCounts, now: InterruptedCounts): InterruptedCounts {
+export function diffInterruptedCounts(before: InterruptedCounts, now: InterruptedCounts): InterruptedCounts {
   const added = Object.entries(now).map(([outcome, count]) => [outcome, count - (before[outcome as Outcome] ?? 0)] as const);
   return Object.fromEntries(added.filter(([, count]) => count > 0));
 }
 
 /** Formats the counts as a sentence for the event log. */
-export function describeInterrupted(counts: InterruptedCounts): string {
-  const parts = Object.entries(OUTCOMES).flatMap(([outcome, words]) => {
+export function formatInterruptedCounts(counts: InterruptedCounts): string {
+  const parts = Object.entries(OUTCOMES).flatMap(([outcome, label]) => {
     const count = counts[outcome as Outcome];
-    return count === undefined ? [] : [`${words}: ${count}`];
+    return count === undefined ? [] : [`${label}: ${count}`];
   });
   return `What became of interrupted work since the last change of the primary: ${parts.join('; ')}.`;
 }

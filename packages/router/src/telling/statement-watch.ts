@@ -3,12 +3,12 @@
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
 
 /** Maximum number of statements in one sample. */
-export const SAMPLE_LIMIT = 40;
+export const MAX_SAMPLED_STATEMENTS = 40;
 /** Longer texts are truncated, since they are only displayed. */
-const TEXT_LIMIT_BYTES = 400;
+const MAX_TEXT_BYTES = 400;
 
 /** A completed statement, as reported by its session. Its text is decoded only if it ends up in a sample. */
-export interface AnsweredStatement {
+export interface CompletedStatement {
   readonly fingerprint: Uint8Array;
   readonly kind: RoutedStatement['kind'];
   readonly member: string;
@@ -19,9 +19,9 @@ export interface AnsweredStatement {
 }
 
 /** Collects a uniform random sample (reservoir sampling) of the statements since the last `takeSample`. While it is inactive, a statement costs only a check of `active`. */
-export class StatementWatch {
+export class StatementSampler {
   #active = false;
-  #kept: AnsweredStatement[] = [];
+  #reservoir: CompletedStatement[] = [];
   #seen = 0;
   readonly #random: () => number;
 
@@ -36,32 +36,32 @@ export class StatementWatch {
   /** Starts or stops sampling, and discards the current sample. */
   setActive(active: boolean): void {
     this.#active = active;
-    this.#kept = [];
+    this.#reservoir = [];
     this.#seen = 0;
   }
 
-  note(statement: AnsweredStatement): void {
+  record(statement: CompletedStatement): void {
     this.#seen += 1;
-    if (this.#kept.length < SAMPLE_LIMIT) this.#kept.push(statement);
+    if (this.#reservoir.length < MAX_SAMPLED_STATEMENTS) this.#reservoir.push(statement);
     else {
-      const place = Math.floor(this.#random() * this.#seen);
-      if (place < SAMPLE_LIMIT) this.#kept[place] = statement;
+      const index = Math.floor(this.#random() * this.#seen);
+      if (index < MAX_SAMPLED_STATEMENTS) this.#reservoir[index] = statement;
     }
   }
 
   /** Returns the sample since the last call, or null if no statement was routed. */
-  take(nowMs: number): StatementSample | null {
+  takeSample(nowMs: number): StatementSample | null {
     if (this.#seen === 0) return null;
-    const statements = this.#kept.map(({ fingerprint, ...rest }) => ({ text: textOf(fingerprint), ...rest }));
+    const statements = this.#reservoir.map(({ fingerprint, ...rest }) => ({ text: formatFingerprint(fingerprint), ...rest }));
     const sample = { atMs: nowMs, statements, seen: this.#seen };
-    this.#kept = [];
+    this.#reservoir = [];
     this.#seen = 0;
     return sample;
   }
 }
 
 /** Decodes and truncates a fingerprint, which is a statement's text without literals and comments. */
-export function textOf(fingerprint: Uint8Array): string {
-  const text = Buffer.from(fingerprint.buffer, fingerprint.byteOffset, Math.min(fingerprint.length, TEXT_LIMIT_BYTES)).toString('utf8');
-  return fingerprint.length > TEXT_LIMIT_BYTES ? `${text}…` : text;
+export function formatFingerprint(fingerprint: Uint8Array): string {
+  const text = Buffer.from(fingerprint.buffer, fingerprint.byteOffset, Math.min(fingerprint.length, MAX_TEXT_BYTES)).toString('utf8');
+  return fingerprint.length > MAX_TEXT_BYTES ? `${text}…` : text;
 }

@@ -1,12 +1,12 @@
 // The router's counters and histograms, shown by `SHOW understudy.stats` and in the metrics.
 
-import { type Histogram, newHistogram, observe, observed } from '@understudy/core/routing';
+import { type Histogram, newHistogram, recordDuration, histogramCount } from '@understudy/core/routing';
 
 /** The reason why a held statement failed: no server became available in time, or too many statements were already held. */
 export type HoldFailure = 'timed-out' | 'full';
 
 /** Counters of one router since it started. */
-export class StatsCounter {
+export class RouterCounters {
   readonly reads: Map<string, number> = new Map();
   readonly retries: Map<string, number> = new Map();
   writes = 0;
@@ -16,15 +16,15 @@ export class StatsCounter {
   cancels = 0;
 
   /** Response times by member. */
-  readonly answers: Map<string, Histogram> = new Map();
+  readonly responseTimes: Map<string, Histogram> = new Map();
   /** Times for which statements were held while waiting for a primary. */
   readonly holds: Histogram = newHistogram();
   readonly holdFailures: Record<HoldFailure, number> = { 'timed-out': 0, full: 0 };
 
-  answered(member: string, ms: number): void {
-    let answers = this.answers.get(member);
-    if (answers === undefined) this.answers.set(member, (answers = newHistogram()));
-    observe(answers, ms);
+  recordResponseTime(member: string, ms: number): void {
+    let responseTimes = this.responseTimes.get(member);
+    if (responseTimes === undefined) this.responseTimes.set(member, (responseTimes = newHistogram()));
+    recordDuration(responseTimes, ms);
   }
 
   countRead(member: string): void {
@@ -40,8 +40,8 @@ export class StatsCounter {
     yield ['writes', this.writes];
     yield ['refused_logins', this.refusedLogins];
     yield ['cancels', this.cancels];
-    yield ['holds', observed(this.holds)];
-    for (const [why, count] of Object.entries(this.holdFailures)) yield [`holds.${why}`, count];
+    yield ['holds', histogramCount(this.holds)];
+    for (const [reason, count] of Object.entries(this.holdFailures)) yield [`holds.${reason}`, count];
     yield ['reads.lanes', this.laneReads];
     for (const [member, count] of this.reads) yield [`reads.${member}`, count];
     for (const [cause, count] of this.retries) yield [`retries.${cause}`, count];

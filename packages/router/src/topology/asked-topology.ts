@@ -1,10 +1,10 @@
 // A topology source for clusters that Understudy does not manage. It derives the topology by polling each server for its role.
 
-import { type Address, addressName, Discovery, type SelfReport, type Topology } from '@understudy/core/routing';
+import { type Address, formatAddress, TopologyDiscovery, type ServerRoleReport, type Topology } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
-import { PatroniWatch } from './patroni-watch.ts';
-import type { WatchedTopology } from './ports.ts';
-import { ServerWatch, type WatchHost } from './server-watch.ts';
+import { PatroniPoller } from './patroni-watch.ts';
+import type { ManagedTopologySource } from './ports.ts';
+import { RolePoller, type RolePollerHost } from './server-watch.ts';
 
 /** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
 export type ServerSource =
@@ -12,35 +12,35 @@ export type ServerSource =
   | { readonly kind: 'patroni'; readonly apis: readonly Address[] };
 
 /** Maximum time that `start` waits for unresponsive servers. */
-const FIRST_ANSWERS_MS = 2_000;
+const STARTUP_TIMEOUT_MS = 2_000;
 
 /** Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. */
-export function askedTopology(options: RouterOptions, source: ServerSource): AskedTopology {
+export function createPolledTopology(options: RouterOptions, source: ServerSource): PolledTopology {
   switch (source.kind) {
     case 'addresses':
-      return new AskedTopology(options, source.addresses, null);
+      return new PolledTopology(options, source.addresses, null);
     case 'patroni':
-      return new AskedTopology(options, [], new PatroniWatch(source.apis));
+      return new PolledTopology(options, [], new PatroniPoller(source.apis));
     default:
       return source satisfies never;
   }
 }
 
 /** Runs one {@link RolePoller} per server and combines their reports into a topology. */
-export class AskedTopology implements WatchedTopology, WatchHost {
+export class PolledTopology implements ManagedTopologySource, RolePollerHost {
   /** Always null: an unmanaged cluster does not announce switchovers. */
   readonly drainingFor: null = null;
   readonly #options: RouterOptions;
-  readonly #patroni: PatroniWatch | null;
-  readonly #discovery: Discovery = new Discovery([]);
-  readonly #watches = new Map<string, ServerWatch>();
+  readonly #patroni: PatroniPoller | null;
+  readonly #discovery: TopologyDiscovery = new TopologyDiscovery([]);
+  readonly #pollers = new Map<string, RolePoller>();
   readonly #listeners = new Set<(topology: Topology) => void>();
   readonly #addresses: readonly Address[];
   /** The first poll of each server, which `start` waits for. */
-  #first: Promise<void>[] | null = [];
+  #initialPolls: Promise<void>[] | null = [];
 
   /** @param patroni Supplies the server addresses if they are not given in `addresses`. */
-  constructor(options: RouterOptions, addresses: readonly Address[], patroni: PatroniWatch | null) {
+  constructor(options: RouterOptions, addresses: readonly Address[], patroni: PatroniPoller | null) {
     this.#options = options;
     this.#patroni = patroni;
     this.#addresses = addresses;
@@ -56,16 +56,16 @@ export class AskedTopology implements WatchedTopology, WatchHost {
   }
 
   async start(): Promise<void> {
-    const impatient = new Promise<void>(resolve => setTimeout(resolve, FIRST_ANSWERS_MS).unref());
-    await Promise.race([this.#begin(), impatient]);
+    const timeout = new Promise<void>(resolve => setTimeout(resolve, STARTUP_TIMEOUT_MS).unref());
+    await Promise.race([this.#begin(), timeout]);
   }
 
   async #begin(): Promise<void> {
-    if (this.#patroni === null) this.#watch(this.#addresses);
-    else await this.#patroni.start(addresses => this.#watch(addresses));
-    const first = this.#first ?? [];
-    this.#first = null;
-    await Promise.all(first);
+    if (this.#patroni === null) this.#setAddresses(this.#addresses);
+    else await this.#patroni.start(addresses => this.#setAddresses(addresses));
+    const initialPolls = this.#initialPolls ?? [];
+    this.#initialPolls = null;
+    await Promise.all(initialPolls);
   }
 
   /** No-op: polling the servers keeps the view current. */
@@ -73,7 +73,7 @@ export class AskedTopology implements WatchedTopology, WatchHost {
 
   stop(): void {
     this.#patroni?.stop();
-    for (const watch of this.#watches.values()) watch.end();
+    for (const poller of this.#pollers.values()) poller.end();
     this.#listeners.clear();
   }
 
@@ -83,29 +83,29 @@ export class AskedTopology implements WatchedTopology, WatchHost {
     return this.current().primary.kind === 'absent';
   }
 
-  onReport(id: string, report: SelfReport | null): void {
-    if (this.#discovery.report(id, report)) this.#tell();
+  onReport(id: string, report: ServerRoleReport | null): void {
+    if (this.#discovery.report(id, report)) this.#notify();
   }
 
-  #watch(addresses: readonly Address[]): void {
-    const wanted = new Map(addresses.map(address => [addressName(address), address]));
-    for (const [id, watch] of this.#watches) {
+  #setAddresses(addresses: readonly Address[]): void {
+    const wanted = new Map(addresses.map(address => [formatAddress(address), address]));
+    for (const [id, poller] of this.#pollers) {
       if (wanted.has(id)) continue;
-      watch.end();
-      this.#watches.delete(id);
+      poller.end();
+      this.#pollers.delete(id);
     }
     const changed = this.#discovery.setAddresses(addresses);
     for (const [id, address] of wanted) {
-      if (this.#watches.has(id)) continue;
-      const watch = new ServerWatch(address, this.#options, this);
-      this.#watches.set(id, watch);
-      const looking = watch.look();
-      this.#first?.push(looking);
+      if (this.#pollers.has(id)) continue;
+      const poller = new RolePoller(address, this.#options, this);
+      this.#pollers.set(id, poller);
+      const poll = poller.poll();
+      this.#initialPolls?.push(poll);
     }
-    if (changed) this.#tell();
+    if (changed) this.#notify();
   }
 
-  #tell(): void {
+  #notify(): void {
     const topology = this.current();
     for (const listener of this.#listeners) listener(topology);
   }

@@ -6,7 +6,7 @@ import type { RouterOptions } from '../options.ts';
 import type { RouterEvent, TopologySource } from './ports.ts';
 
 /** Follows a topology source, wakes held requests on every change, and emits the `held`, `released` and `switched` events. */
-export class ClusterWatch {
+export class TopologyTracker {
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #options: Pick<RouterOptions, 'maxHeld'>;
   readonly #waiting = new Set<() => void>();
@@ -28,9 +28,9 @@ export class ClusterWatch {
     this.#onChange = onChange;
     this.#onEvent = onEvent;
     this.#topology = source.current();
-    this.xidBoundaries.note(this.#topology);
-    this.#noteSwitch(this.#topology);
-    this.#unsubscribe = source.subscribe(topology => this.#change(topology));
+    this.xidBoundaries.record(this.#topology);
+    this.#detectPrimaryChange(this.#topology);
+    this.#unsubscribe = source.subscribe(topology => this.#onTopology(topology));
   }
 
   get topology(): Topology {
@@ -57,7 +57,7 @@ export class ClusterWatch {
   }
 
   /** True if fewer than `maxHeld` statements are waiting. */
-  get hasRoom(): boolean {
+  get canHoldMore(): boolean {
     return this.#waiting.size < this.#options.maxHeld;
   }
 
@@ -86,10 +86,10 @@ export class ClusterWatch {
     for (const done of this.#waiting) done();
   }
 
-  #change(topology: Topology): void {
+  #onTopology(topology: Topology): void {
     this.#topology = topology;
-    this.xidBoundaries.note(topology);
-    this.#noteSwitch(topology);
+    this.xidBoundaries.record(topology);
+    this.#detectPrimaryChange(topology);
     if (topology.primary.kind === 'open' && this.#heldSinceMs !== null) {
       this.#onEvent({ kind: 'released', heldMs: performance.now() - this.#heldSinceMs });
       this.#heldSinceMs = null;
@@ -99,7 +99,7 @@ export class ClusterWatch {
   }
 
   /** Emits `switched` when the primary of a new term opens for writes, not when it is first named. The first primary that the router sees does not count. */
-  #noteSwitch({ primary, term }: Topology): void {
+  #detectPrimaryChange({ primary, term }: Topology): void {
     if (primary.kind !== 'open' || term <= this.#openTerm) return;
     if (this.#openTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });
     this.#openTerm = term;

@@ -1,15 +1,15 @@
 // Discovers the members of a Patroni cluster through its REST API.
 
-import { type Address, addressName, patroniMembers } from '@understudy/core/routing';
+import { type Address, formatAddress, parsePatroniMembers } from '@understudy/core/routing';
 
-const LOOK_MS = 2_000;
-const ANSWER_TIMEOUT_MS = 2_000;
-const MAX_ANSWER_BYTES = 4 * 1024 * 1024;
+const POLL_INTERVAL_MS = 2_000;
+const RESPONSE_TIMEOUT_MS = 2_000;
+const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
 /** Polls Patroni for the cluster's member addresses. Roles come from the servers themselves, which is faster than Patroni's loop. */
-export class PatroniWatch {
+export class PatroniPoller {
   readonly #apis: readonly Address[];
-  #known = '';
+  #lastMembers = '';
   #timer: NodeJS.Timeout | null = null;
   #stopped = false;
 
@@ -19,14 +19,14 @@ export class PatroniWatch {
 
   /** Calls `onMembers` with the addresses, and again whenever they change. Resolves after the first poll. */
   async start(onMembers: (addresses: readonly Address[]) => void): Promise<void> {
-    const addresses = await membersOf(this.#apis).catch(() => null);
+    const addresses = await fetchPatroniMembers(this.#apis).catch(() => null);
     if (this.#stopped) return;
-    const names = addresses?.map(addressName).sort().join() ?? this.#known;
-    if (addresses !== null && names !== this.#known) {
-      this.#known = names;
+    const names = addresses?.map(formatAddress).sort().join() ?? this.#lastMembers;
+    if (addresses !== null && names !== this.#lastMembers) {
+      this.#lastMembers = names;
       onMembers(addresses);
     }
-    this.#timer = setTimeout(() => void this.start(onMembers), LOOK_MS).unref();
+    this.#timer = setTimeout(() => void this.start(onMembers), POLL_INTERVAL_MS).unref();
   }
 
   stop(): void {
@@ -36,29 +36,29 @@ export class PatroniWatch {
 }
 
 /** Returns the members from the first API that lists any. Rejects with the last API's error if none does. */
-export async function membersOf(apis: readonly Address[]): Promise<readonly Address[]> {
+export async function fetchPatroniMembers(apis: readonly Address[]): Promise<readonly Address[]> {
   let failure: Error = new Error('no API is named');
   for (const api of apis) {
     try {
-      const addresses = patroniMembers(await clusterAt(api));
+      const addresses = parsePatroniMembers(await fetchCluster(api));
       if (addresses.length > 0) return addresses;
-      failure = new Error(`${addressName(api)} names no members`);
+      failure = new Error(`${formatAddress(api)} names no members`);
     } catch (error) {
       const { message, cause } = error as Error;
-      failure = new Error(`${addressName(api)}: ${cause instanceof Error ? cause.message : message}`);
+      failure = new Error(`${formatAddress(api)}: ${cause instanceof Error ? cause.message : message}`);
     }
   }
   throw failure;
 }
 
-async function clusterAt(api: Address): Promise<unknown> {
-  const response = await fetch(`http://${addressName(api)}/cluster`, { signal: AbortSignal.timeout(ANSWER_TIMEOUT_MS) });
+async function fetchCluster(api: Address): Promise<unknown> {
+  const response = await fetch(`http://${formatAddress(api)}/cluster`, { signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS) });
   if (response.status !== 200) throw new Error(`status ${response.status}`);
   const chunks: Uint8Array[] = [];
   let bytes = 0;
   for await (const chunk of response.body ?? []) {
     bytes += (chunk as Uint8Array).length;
-    if (bytes > MAX_ANSWER_BYTES) throw new Error('the answer is too long');
+    if (bytes > MAX_RESPONSE_BYTES) throw new Error('the answer is too long');
     chunks.push(chunk as Uint8Array);
   }
   return JSON.parse(Buffer.concat(chunks).toString('utf8')) as unknown;

@@ -12,7 +12,7 @@ export interface TopologySource {
 }
 
 /** A topology source that the proxy process starts, stops and keeps up to date. */
-export interface WatchedTopology extends TopologySource {
+export interface ManagedTopologySource extends TopologySource {
   /** ID of the switchover that the router is draining for, or null. */
   readonly drainingFor: string | null;
   /** Resolves when an initial topology is available, or after a timeout. */

@@ -2,35 +2,35 @@
 
 import { type CachedStatement, isEndOfTransaction, type SqlClassifier } from '@understudy/core/sql';
 import { type FrameHandler, Frontend, frontend, HEADER_BYTES, ProtocolError } from '@understudy/wire';
-import { addText, type ClientMessage, type ClientUnit, forgets, forgetsAll, newUnit, onlyPrepares } from './client-unit.ts';
+import { addStatementText, type ClientMessage, type ClientRequest, effectDeallocatesAll, textDeallocatesAll, createRequest, onlyPrepares } from './client-unit.ts';
 import { type NameChange, StatementNames } from './statement-names.ts';
 import type { PreparedStatement } from '../servers/prepared.ts';
-import type { KnownText, Texts } from '../servers/statements.ts';
+import type { CachedQueryText, QueryTextCache } from '../servers/statements.ts';
 
 /** Maximum number of prepared statements per client. */
 const MAX_STATEMENTS = 10_000;
 /** Maximum number of portals whose statement is remembered. */
 const MAX_PORTALS = 1_000;
 /** Maximum number of statement names with changes that the backend has not confirmed yet. */
-const MAX_OPEN_NAMES = 1_000;
+const MAX_PENDING_NAMES = 1_000;
 /** The longest sequence for one execution: Close, Parse, Describe, Bind, Describe, Execute. */
-const MESSAGES_OF_A_RUN = 6;
+const MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
-export interface UnitReceiver {
+export interface RequestReceiver {
   /** A request is complete, or must be served as far as it has arrived (see `complete`). Called again for each further part. */
-  onUnit(unit: ClientUnit): void;
+  onRequest(request: ClientRequest): void;
   /** CopyData, CopyDone or CopyFail for the running statement. */
-  onCopy(message: ClientMessage): void;
+  onCopy(createMessage: ClientMessage): void;
   /** A Sync without preceding messages. Returns true if it belongs to the running COPY. */
-  takesLoneSync(message: ClientMessage): boolean;
+  consumeLoneSync(createMessage: ClientMessage): boolean;
   onTerminate(): void;
   /** Returns true if all requests before this one have completed. With null, all requests received so far. */
-  isAnswered(unit: ClientUnit | null): boolean;
+  isDrainedBefore(request: ClientRequest | null): boolean;
   /** Returns true if all earlier requests have completed, and this one belongs to a transaction that is on a replica or may start on one. */
-  isForReplica(unit: ClientUnit): boolean;
+  isInReplicaTransaction(request: ClientRequest): boolean;
   /** Returns true if the classifier reads the text as the server does. */
-  reads(chunk: Buffer, start: number, end: number): boolean;
+  canScan(chunk: Buffer, start: number, end: number): boolean;
   nowMs(): number;
 }
 
@@ -42,22 +42,22 @@ interface HeldMessage {
 }
 
 /** Builds requests from a client's messages, and tracks its statement and portal names. Names are resolved in order of arrival, so a pipeline keeps its meaning even if its parts run on different servers. A message whose meaning depends on an outstanding response is held until that arrives, together with all later messages. */
-export class ClientReader implements FrameHandler {
-  readonly #receiver: UnitReceiver;
+export class RequestReader implements FrameHandler {
+  readonly #receiver: RequestReceiver;
   readonly #classifier: SqlClassifier;
-  readonly #texts: Texts;
+  readonly #texts: QueryTextCache;
   /** An extended-protocol request is served in parts of this size before its Sync arrives, so that no client can exhaust memory. */
   readonly #maxOpenBytes: number;
   readonly #names = new StatementNames();
   readonly #portals = new Map<string, PreparedStatement | null>();
-  #building: ClientUnit | null = null;
+  #building: ClientRequest | null = null;
   /** The request that continues a replica transaction after a Flush. */
-  #ofReplica: ClientUnit | null = null;
+  #replicaContinuation: ClientRequest | null = null;
   /** Number of messages received since a part of the request became due. */
-  #overdue = 0;
+  #overdueMessages = 0;
   #held: HeldMessage[] = [];
 
-  constructor(receiver: UnitReceiver, classifier: SqlClassifier, texts: Texts, maxOpenBytes: number) {
+  constructor(receiver: RequestReceiver, classifier: SqlClassifier, texts: QueryTextCache, maxOpenBytes: number) {
     this.#receiver = receiver;
     this.#classifier = classifier;
     this.#texts = texts;
@@ -70,47 +70,47 @@ export class ClientReader implements FrameHandler {
   }
 
   /** True if the held messages can be processed now. */
-  get mayGoOn(): boolean {
-    return this.#held.length > 0 && this.#receiver.isAnswered(this.#building);
+  get canResume(): boolean {
+    return this.#held.length > 0 && this.#receiver.isDrainedBefore(this.#building);
   }
 
   /** Processes the held messages. Throws as {@link onFrame} does. */
-  goOn(): void {
+  resume(): void {
     for (const { type, chunk, start, end } of this.#held.splice(0)) this.onFrame(type, chunk, start, end);
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
-    if (this.#held.length > 0 || !this.#take(type, chunk, start, end)) this.#held.push({ type, chunk, start, end });
+    if (this.#held.length > 0 || !this.#tryHandle(type, chunk, start, end)) this.#held.push({ type, chunk, start, end });
   }
 
   /** Returns false if the message cannot be interpreted yet. */
-  #take(type: number, chunk: Buffer, start: number, end: number): boolean {
+  #tryHandle(type: number, chunk: Buffer, start: number, end: number): boolean {
     switch (type) {
       case Frontend.query:
-        return this.#query(chunk, start, end);
+        return this.#handleQuery(chunk, start, end);
       case Frontend.parse:
-        return this.#parse(chunk, start, end);
+        return this.#handleParse(chunk, start, end);
       case Frontend.bind:
-        return this.#bind(chunk, start, end);
+        return this.#handleBind(chunk, start, end);
       case Frontend.describe:
       case Frontend.close:
-        return this.#named(type, chunk, start, end);
+        return this.#handleDescribeOrClose(type, chunk, start, end);
       case Frontend.execute:
-        this.#execute(chunk, start, end);
+        this.#handleExecute(chunk, start, end);
         return true;
       case Frontend.sync:
-        this.#sync(chunk, start, end);
+        this.#handleSync(chunk, start, end);
         return true;
       case Frontend.flush:
-        this.#flush(chunk, start, end);
+        this.#handleFlush(chunk, start, end);
         return true;
       case Frontend.functionCall:
-        this.#alone(this.#unit('function'), message(type, chunk, start, end, null), null);
+        this.#completeWithoutSync(this.#currentRequest('function'), createMessage(type, chunk, start, end, null), null);
         return true;
       case Frontend.copyData:
       case Frontend.copyDone:
       case Frontend.copyFail:
-        this.#copy(message(type, chunk, start, end, null));
+        this.#handleCopy(createMessage(type, chunk, start, end, null));
         return true;
       case Frontend.terminate:
         this.#receiver.onTerminate();
@@ -126,214 +126,214 @@ export class ClientReader implements FrameHandler {
   }
 
   /** COPY data that arrives before its statement was sent is queued behind that statement. */
-  #copy(sent: ClientMessage): void {
-    const unit = this.#building;
-    if (unit !== null && unit.sent < unit.messages.length) this.#add(unit, sent);
-    else this.#receiver.onCopy(sent);
+  #handleCopy(clientMessage: ClientMessage): void {
+    const request = this.#building;
+    if (request !== null && request.sent < request.messages.length) this.#add(request, clientMessage);
+    else this.#receiver.onCopy(clientMessage);
   }
 
   /** Returns true if the name's meaning depends on the outcome of an earlier request. */
   #mustWait(name: string): boolean {
-    if (!this.#names.isOpen(name, this.#building)) return false;
-    if (!this.#receiver.isAnswered(this.#building)) return true;
-    this.#names.settle(this.#building);
+    if (!this.#names.isPending(name, this.#building)) return false;
+    if (!this.#receiver.isDrainedBefore(this.#building)) return true;
+    this.#names.confirmPending(this.#building);
     return false;
   }
 
-  #query(chunk: Buffer, start: number, end: number): boolean {
+  #handleQuery(chunk: Buffer, start: number, end: number): boolean {
     if (chunk[end - 1] !== 0 || end - start <= HEADER_BYTES) throw new ProtocolError('a Query message has no end');
-    const isRead = this.#receiver.reads(chunk, start + HEADER_BYTES, end - 1);
-    const sql = isRead
+    const isScannable = this.#receiver.canScan(chunk, start + HEADER_BYTES, end - 1);
+    const sql = isScannable
       ? this.#classifier.classifyBytes(chunk, start + HEADER_BYTES, end - 1)
-      : this.#classifier.unreadable(chunk, start + HEADER_BYTES, end - 1);
+      : this.#classifier.classifyUnscannable(chunk, start + HEADER_BYTES, end - 1);
     const name = deallocatedName(sql);
     if (name !== null && this.#mustWait(name)) return false;
-    const unit = this.#unit('query');
+    const request = this.#currentRequest('query');
     const target = name === null ? null : this.#names.get(name);
-    const change = this.#forget(sql, target, unit);
-    if (this.#names.get('') !== null) this.#names.take([''], unit);
-    this.#alone(unit, message(Frontend.query, chunk, start, end, target, change), sql);
+    const change = this.#applyDeallocations(sql, target, request);
+    if (this.#names.get('') !== null) this.#names.remove([''], request);
+    this.#completeWithoutSync(request, createMessage(Frontend.query, chunk, start, end, target, change), sql);
     return true;
   }
 
   /** Completes a request with a message that needs no Sync. Earlier extended-protocol messages without a Sync belong to the same transaction. */
-  #alone(unit: ClientUnit, sent: ClientMessage, sql: CachedStatement | null): void {
+  #completeWithoutSync(request: ClientRequest, clientMessage: ClientMessage, sql: CachedStatement | null): void {
     this.#building = null;
-    unit.complete = true;
-    if (sql === null) runUnknown(unit);
-    else addText(unit, sql, true);
-    this.#receiver.onUnit(withMessage(unit, sent));
+    request.complete = true;
+    if (sql === null) markRunsUnknown(request);
+    else addStatementText(request, sql, true);
+    this.#receiver.onRequest(appendMessage(request, clientMessage));
   }
 
   /** Removes the statement names that executing this text deallocates. */
-  #forget(sql: CachedStatement, target: PreparedStatement | null, unit: ClientUnit): NameChange | null {
-    if (target !== null) return this.#names.take([target.clientName], unit);
-    if (!forgetsAll(sql)) return null;
-    const change = this.#names.takeAll(unit);
-    const at = sql.unit.statements.findIndex(statement => statement.kind === 'session' && forgets(statement.effect));
+  #applyDeallocations(sql: CachedStatement, target: PreparedStatement | null, request: ClientRequest): NameChange | null {
+    if (target !== null) return this.#names.remove([target.clientName], request);
+    if (!textDeallocatesAll(sql)) return null;
+    const change = this.#names.removeAll(request);
+    const at = sql.parsed.statements.findIndex(statement => statement.kind === 'session' && effectDeallocatesAll(statement.effect));
     return { settle: (ok, done) => change.settle(ok || done > at, done) };
   }
 
-  #parse(chunk: Buffer, start: number, end: number): boolean {
+  #handleParse(chunk: Buffer, start: number, end: number): boolean {
     const nameEnd = chunk[start + HEADER_BYTES] === 0 ? start + HEADER_BYTES : chunk.indexOf(0, start + HEADER_BYTES);
     const textEnd = nameEnd < 0 ? -1 : chunk.indexOf(0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
     const name = chunk.toString('latin1', start + HEADER_BYTES, nameEnd);
-    if (name !== '' && (this.#mustWait(name) || this.#hasTooManyOpen())) return false;
-    const how = this.#receiver.reads(chunk, nameEnd + 1, textEnd) ? 'find' : 'unreadable';
-    const text = this.#texts[how](chunk, nameEnd + 1, textEnd, end);
+    if (name !== '' && (this.#mustWait(name) || this.#hasTooManyPendingNames())) return false;
+    const lookup = this.#receiver.canScan(chunk, nameEnd + 1, textEnd) ? 'find' : 'createOpaque';
+    const text = this.#texts[lookup](chunk, nameEnd + 1, textEnd, end);
     const deallocated = deallocatedName(text.sql);
     if (deallocated !== null && this.#mustWait(deallocated)) return false;
-    const unit = this.#unit();
-    const { statement, change } = this.#remember(name, text, deallocated, unit);
-    addText(unit, text.sql, false);
-    this.#add(unit, message(Frontend.parse, chunk, start, end, statement, change));
+    const request = this.#currentRequest();
+    const { statement, change } = this.#registerStatement(name, text, deallocated, request);
+    addStatementText(request, text.sql, false);
+    this.#add(request, createMessage(Frontend.parse, chunk, start, end, statement, change));
     return true;
   }
 
   /** Limits a client that keeps preparing new statements without waiting for responses. */
-  #hasTooManyOpen(): boolean {
-    if (this.#names.openCount < MAX_OPEN_NAMES || !this.#receiver.isAnswered(this.#building))
-      return this.#names.openCount >= MAX_OPEN_NAMES;
-    this.#names.settle(this.#building);
+  #hasTooManyPendingNames(): boolean {
+    if (this.#names.pendingCount < MAX_PENDING_NAMES || !this.#receiver.isDrainedBefore(this.#building))
+      return this.#names.pendingCount >= MAX_PENDING_NAMES;
+    this.#names.confirmPending(this.#building);
     return false;
   }
 
-  #remember(
+  #registerStatement(
     name: string,
-    text: KnownText,
+    text: CachedQueryText,
     deallocated: string | null,
-    unit: ClientUnit,
+    request: ClientRequest,
   ): { readonly statement: PreparedStatement; readonly change: NameChange | null } {
     const before = name === '' ? null : this.#names.get(name);
     if (before === null && this.#names.size >= MAX_STATEMENTS) throw new ProtocolError('too many prepared statements');
     const statement: PreparedStatement = {
       clientName: name,
       text,
-      onServers: null,
+      backendStatement: null,
       sql: text.sql,
       conflictsWith: before !== null && before.state !== 'refused' ? before : null,
       deallocates: deallocated === null ? null : this.#names.get(deallocated),
       state: 'pending',
-      taken: false,
+      parsedFromCache: false,
     };
-    return { statement, change: statement.conflictsWith === null ? this.#names.give(name, statement, unit) : null };
+    return { statement, change: statement.conflictsWith === null ? this.#names.define(name, statement, request) : null };
   }
 
-  #bind(chunk: Buffer, start: number, end: number): boolean {
+  #handleBind(chunk: Buffer, start: number, end: number): boolean {
     const target = frontend.readBindTarget(chunk, start, end);
     if (this.#mustWait(target.statement)) return false;
     const statement = this.#names.get(target.statement);
     this.#portals.set(target.portal, statement);
     // Portals end with their transaction, which is not visible here, so evict the oldest. Executing an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
-    const unit = this.#unit();
-    if (statement !== null) this.#addPrepared(unit, statement, false);
-    this.#add(unit, message(Frontend.bind, chunk, start, end, statement));
+    const request = this.#currentRequest();
+    if (statement !== null) this.#addPrepared(request, statement, false);
+    this.#add(request, createMessage(Frontend.bind, chunk, start, end, statement));
     return true;
   }
 
-  #named(type: number, chunk: Buffer, start: number, end: number): boolean {
+  #handleDescribeOrClose(type: number, chunk: Buffer, start: number, end: number): boolean {
     const target = frontend.readNamedTarget(chunk, start, end);
-    const ofPortal = target.kind === 'portal';
-    if (!ofPortal && this.#mustWait(target.name)) return false;
-    const statement = (ofPortal ? this.#portals.get(target.name) : this.#names.get(target.name)) ?? null;
-    const unit = this.#unit();
+    const targetsPortal = target.kind === 'portal';
+    if (!targetsPortal && this.#mustWait(target.name)) return false;
+    const statement = (targetsPortal ? this.#portals.get(target.name) : this.#names.get(target.name)) ?? null;
+    const request = this.#currentRequest();
     let change: NameChange | null = null;
     if (type === Frontend.close) {
-      if (ofPortal) this.#portals.delete(target.name);
-      else if (statement !== null) change = this.#names.take([target.name], unit);
-    } else if (statement !== null) this.#addPrepared(unit, statement, false);
-    this.#add(unit, { type, chunk, start, end, statement, ofPortal, change });
+      if (targetsPortal) this.#portals.delete(target.name);
+      else if (statement !== null) change = this.#names.remove([target.name], request);
+    } else if (statement !== null) this.#addPrepared(request, statement, false);
+    this.#add(request, { type, chunk, start, end, statement, targetsPortal, change });
     return true;
   }
 
-  #execute(chunk: Buffer, start: number, end: number): void {
+  #handleExecute(chunk: Buffer, start: number, end: number): void {
     const { portal } = frontend.readExecute(chunk, start, end);
     const statement = this.#portals.get(portal) ?? null;
-    const unit = this.#unit();
-    const sent = message(Frontend.execute, chunk, start, end, statement);
+    const request = this.#currentRequest();
+    const clientMessage = createMessage(Frontend.execute, chunk, start, end, statement);
     if (statement === null) {
-      runUnknown(unit);
-      return this.#add(unit, sent);
+      markRunsUnknown(request);
+      return this.#add(request, clientMessage);
     }
-    this.#addPrepared(unit, statement, true);
-    const change = this.#forget(statement.sql, statement.deallocates, unit);
-    this.#add(unit, change === null ? sent : { ...sent, change });
+    this.#addPrepared(request, statement, true);
+    const change = this.#applyDeallocations(statement.sql, statement.deallocates, request);
+    this.#add(request, change === null ? clientMessage : { ...clientMessage, change });
   }
 
-  #sync(chunk: Buffer, start: number, end: number): void {
-    const sync = message(Frontend.sync, chunk, start, end, null);
-    if (this.#building === null && this.#receiver.takesLoneSync(sync)) return;
-    const unit = withMessage(this.#unit(), sync);
-    unit.complete = true;
+  #handleSync(chunk: Buffer, start: number, end: number): void {
+    const sync = createMessage(Frontend.sync, chunk, start, end, null);
+    if (this.#building === null && this.#receiver.consumeLoneSync(sync)) return;
+    const request = appendMessage(this.#currentRequest(), sync);
+    request.complete = true;
     this.#building = null;
-    this.#receiver.onUnit(unit);
+    this.#receiver.onRequest(request);
   }
 
-  #flush(chunk: Buffer, start: number, end: number): void {
-    const unit = this.#building;
+  #handleFlush(chunk: Buffer, start: number, end: number): void {
+    const request = this.#building;
     // Right after a split, there is nothing to flush.
-    if (unit === null || unit.messages.length === 0) return;
+    if (request === null || request.messages.length === 0) return;
     // Splitting here lets each part be checked separately: whether the replica is fresh enough, and whether it may run the part.
-    const isPart = unit.sent === 0 && (unit === this.#ofReplica || this.#receiver.isForReplica(unit)) && isSameWithSync(unit);
+    const isPart = request.sent === 0 && (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) && canEndWithSync(request);
     // If more follows in the same packet, the client is not waiting for the responses.
-    if (isPart || (onlyPrepares(unit) && end === chunk.length)) {
-      unit.endsInFlush = true;
-      unit.complete = true;
-      this.#building = { ...newUnit('extended', this.#receiver.nowMs()), behind: unit };
-      this.#ofReplica = isPart && !unit.statements.some(isEndOfTransaction) ? this.#building : null;
+    if (isPart || (onlyPrepares(request) && end === chunk.length)) {
+      request.endsInFlush = true;
+      request.complete = true;
+      this.#building = { ...createRequest('extended', this.#receiver.nowMs()), previousPart: request };
+      this.#replicaContinuation = isPart && !request.statements.some(isEndOfTransaction) ? this.#building : null;
     }
-    this.#receiver.onUnit(withMessage(unit, message(Frontend.flush, chunk, start, end, null)));
+    this.#receiver.onRequest(appendMessage(request, createMessage(Frontend.flush, chunk, start, end, null)));
   }
 
   /** Reclassifies the statement first, because the catalog may have changed since it was prepared. */
-  #addPrepared(unit: ClientUnit, { sql }: PreparedStatement, runs: boolean): void {
-    this.#classifier.bringUpToDate(sql);
-    addText(unit, sql, runs);
+  #addPrepared(request: ClientRequest, { sql }: PreparedStatement, isExecuted: boolean): void {
+    this.#classifier.reclassifyIfStale(sql);
+    addStatementText(request, sql, isExecuted);
   }
 
-  #unit(kind: ClientUnit['kind'] = 'extended'): ClientUnit {
+  #currentRequest(kind: ClientRequest['kind'] = 'extended'): ClientRequest {
     if (this.#building === null) {
-      if (this.#names.openCount > 0 && this.#receiver.isAnswered(null)) this.#names.settle(null);
-      this.#overdue = 0;
-      this.#building = newUnit(kind, this.#receiver.nowMs());
+      if (this.#names.pendingCount > 0 && this.#receiver.isDrainedBefore(null)) this.#names.confirmPending(null);
+      this.#overdueMessages = 0;
+      this.#building = createRequest(kind, this.#receiver.nowMs());
     }
     return this.#building;
   }
 
-  #add(unit: ClientUnit, added: ClientMessage): void {
-    const pieces = Math.floor(unit.bytes / this.#maxOpenBytes);
-    withMessage(unit, added);
-    if (this.#overdue === 0 && unit.bytes < (pieces + 1) * this.#maxOpenBytes) return;
+  #add(request: ClientRequest, added: ClientMessage): void {
+    const pieces = Math.floor(request.bytes / this.#maxOpenBytes);
+    appendMessage(request, added);
+    if (this.#overdueMessages === 0 && request.bytes < (pieces + 1) * this.#maxOpenBytes) return;
     // The next part may go to another server, so keep a Bind together with its Execute.
-    this.#overdue += 1;
-    if (added.type !== Frontend.execute && this.#overdue < MESSAGES_OF_A_RUN) return;
-    this.#overdue = 0;
-    this.#receiver.onUnit(unit);
+    this.#overdueMessages += 1;
+    if (added.type !== Frontend.execute && this.#overdueMessages < MESSAGES_PER_EXECUTION) return;
+    this.#overdueMessages = 0;
+    this.#receiver.onRequest(request);
   }
 }
 
 /** For a request in an open transaction, returns true if a Sync at this point would end nothing. During a COPY, the backend would not even respond to it. */
-function isSameWithSync({ statements, messages }: ClientUnit): boolean {
+function canEndWithSync({ statements, messages }: ClientRequest): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const end = statements.findIndex(isEndOfTransaction);
   return end < 0 || (end === statements.length - 1 && messages.at(-1)?.type === Frontend.execute);
 }
 
 /** Returns the name in a lone DEALLOCATE, or null. The backend may know the statement by another name. */
-function deallocatedName({ unit }: CachedStatement): string | null {
-  const effect = unit.statements.length === 1 ? unit.effects[0] : undefined;
+function deallocatedName({ parsed }: CachedStatement): string | null {
+  const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;
 }
 
 /** Marks a request as running something whose text the router has not seen. */
-function runUnknown(unit: ClientUnit): void {
-  unit.runsUnknown = true;
-  unit.demand = 'primary';
+function markRunsUnknown(request: ClientRequest): void {
+  request.runsUnknown = true;
+  request.demand = 'primary';
 }
 
-function message(
+function createMessage(
   type: number,
   chunk: Buffer,
   start: number,
@@ -341,11 +341,11 @@ function message(
   statement: PreparedStatement | null,
   change: NameChange | null = null,
 ): ClientMessage {
-  return { type, chunk, start, end, statement, ofPortal: false, change };
+  return { type, chunk, start, end, statement, targetsPortal: false, change };
 }
 
-function withMessage(unit: ClientUnit, added: ClientMessage): ClientUnit {
-  unit.messages.push(added);
-  unit.bytes += added.end - added.start;
-  return unit;
+function appendMessage(request: ClientRequest, added: ClientMessage): ClientRequest {
+  request.messages.push(added);
+  request.bytes += added.end - added.start;
+  return request;
 }

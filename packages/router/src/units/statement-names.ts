@@ -3,7 +3,7 @@
 import type { PreparedStatement } from '../servers/prepared.ts';
 
 /** A request. Only its identity matters here. */
-type Unit = object;
+type RequestIdentity = object;
 
 /** A message's change to statement names. */
 export interface NameChange {
@@ -12,23 +12,23 @@ export interface NameChange {
 }
 
 /** The statement that a name refers to after a message. */
-class Meaning implements NameChange {
+class NameBinding implements NameChange {
   /** Null if the name was removed. */
   readonly statement: PreparedStatement | null;
   /** The binding that applies if the message does not take effect. */
-  before: Meaning | null;
+  previous: NameBinding | null;
   /** Number of earlier bindings in the chain. */
   depth: number;
-  isDone = true;
+  isApplied = true;
 
-  constructor(statement: PreparedStatement | null, before: Meaning | null) {
+  constructor(statement: PreparedStatement | null, previous: NameBinding | null) {
     this.statement = statement;
-    this.before = before !== null && before.depth < MAX_DEPTH ? before : null;
-    this.depth = this.before === null ? 0 : this.before.depth + 1;
+    this.previous = previous !== null && previous.depth < MAX_DEPTH ? previous : null;
+    this.depth = this.previous === null ? 0 : this.previous.depth + 1;
   }
 
   settle(ok: boolean): void {
-    this.isDone = ok;
+    this.isApplied = ok;
   }
 }
 
@@ -37,37 +37,37 @@ const MAX_DEPTH = 100;
 
 /** The prepared statement names of one client. A name whose binding depends on the outcome of an earlier request {@link isPending}, and cannot be resolved until that request has completed. */
 export class StatementNames {
-  readonly #meanings = new Map<string, Meaning>();
+  readonly #bindings = new Map<string, NameBinding>();
   /** Names changed by requests that may not have completed, each with the last such request. */
-  readonly #open = new Map<string, Unit>();
+  readonly #pending = new Map<string, RequestIdentity>();
   /** The same for the unnamed statement. It changes with every statement, which would keep rehashing a map. */
-  #unnamedOpenBy: Unit | undefined;
+  #unnamedChangedBy: RequestIdentity | undefined;
 
   get size(): number {
-    return this.#meanings.size;
+    return this.#bindings.size;
   }
 
-  get openCount(): number {
-    return this.#open.size + (this.#unnamedOpenBy === undefined ? 0 : 1);
+  get pendingCount(): number {
+    return this.#pending.size + (this.#unnamedChangedBy === undefined ? 0 : 1);
   }
 
   get(name: string): PreparedStatement | null {
-    return standing(this.#meanings.get(name))?.statement ?? null;
+    return findEffectiveBinding(this.#bindings.get(name))?.statement ?? null;
   }
 
   /** Returns true if an earlier request, which may not have completed, changed the name. */
-  isOpen(name: string, unit: Unit | null): boolean {
-    const by = name === '' ? this.#unnamedOpenBy : this.#open.get(name);
-    return by !== undefined && by !== unit;
+  isPending(name: string, request: RequestIdentity | null): boolean {
+    const changedBy = name === '' ? this.#unnamedChangedBy : this.#pending.get(name);
+    return changedBy !== undefined && changedBy !== request;
   }
 
   /** Binds the name to the statement. */
-  give(name: string, statement: PreparedStatement, by: Unit): NameChange {
-    return this.#change(name, statement, by);
+  define(name: string, statement: PreparedStatement, changedBy: RequestIdentity): NameChange {
+    return this.#change(name, statement, changedBy);
   }
 
-  take(names: readonly string[], by: Unit): NameChange {
-    const changes = names.map(name => this.#change(name, null, by));
+  remove(names: readonly string[], changedBy: RequestIdentity): NameChange {
+    const changes = names.map(name => this.#change(name, null, changedBy));
     return {
       settle: ok => {
         for (const change of changes) change.settle(ok);
@@ -76,44 +76,44 @@ export class StatementNames {
   }
 
   /** Removes all names except the empty one. */
-  takeAll(by: Unit): NameChange {
-    return this.take([...this.#meanings.keys()].filter(Boolean), by);
+  removeAll(changedBy: RequestIdentity): NameChange {
+    return this.remove([...this.#bindings.keys()].filter(Boolean), changedBy);
   }
 
   /** Makes pending changes final. Call this when all requests other than `except` have completed. */
-  settle(but: Unit | null): void {
-    if (this.#unnamedOpenBy !== undefined && this.#unnamedOpenBy !== but) {
-      this.#unnamedOpenBy = undefined;
-      this.#forgetEarlier('');
+  confirmPending(except: RequestIdentity | null): void {
+    if (this.#unnamedChangedBy !== undefined && this.#unnamedChangedBy !== except) {
+      this.#unnamedChangedBy = undefined;
+      this.#dropHistory('');
     }
-    if (this.#open.size === 0) return;
-    for (const [name, by] of this.#open) {
-      if (by === but) continue;
-      this.#open.delete(name);
-      this.#forgetEarlier(name);
+    if (this.#pending.size === 0) return;
+    for (const [name, changedBy] of this.#pending) {
+      if (changedBy === except) continue;
+      this.#pending.delete(name);
+      this.#dropHistory(name);
     }
   }
 
-  #forgetEarlier(name: string): void {
-    const last = this.#meanings.get(name);
-    const meaning = standing(last);
-    if (meaning === null || meaning.statement === null) return void this.#meanings.delete(name);
-    meaning.before = null;
-    meaning.depth = 0;
-    if (meaning !== last) this.#meanings.set(name, meaning);
+  #dropHistory(name: string): void {
+    const last = this.#bindings.get(name);
+    const binding = findEffectiveBinding(last);
+    if (binding === null || binding.statement === null) return void this.#bindings.delete(name);
+    binding.previous = null;
+    binding.depth = 0;
+    if (binding !== last) this.#bindings.set(name, binding);
   }
 
-  #change(name: string, statement: PreparedStatement | null, by: Unit): Meaning {
-    const change = new Meaning(statement, this.#meanings.get(name) ?? null);
-    this.#meanings.set(name, change);
-    if (name === '') this.#unnamedOpenBy = by;
-    else this.#open.set(name, by);
+  #change(name: string, statement: PreparedStatement | null, changedBy: RequestIdentity): NameBinding {
+    const change = new NameBinding(statement, this.#bindings.get(name) ?? null);
+    this.#bindings.set(name, change);
+    if (name === '') this.#unnamedChangedBy = changedBy;
+    else this.#pending.set(name, changedBy);
     return change;
   }
 }
 
-function standing(meaning: Meaning | undefined): Meaning | null {
-  let found = meaning ?? null;
-  while (found !== null && !found.isDone) found = found.before;
+function findEffectiveBinding(binding: NameBinding | undefined): NameBinding | null {
+  let found = binding ?? null;
+  while (found !== null && !found.isApplied) found = found.previous;
   return found;
 }

@@ -1,56 +1,56 @@
 // The queue of a session's requests that have not been sent yet. Its size in bytes drives backpressure on the client.
 
-import type { ClientUnit } from './client-unit.ts';
+import type { ClientRequest } from './client-unit.ts';
 import { Deque } from '../servers/deque.ts';
 
 /** Unsent requests in order, with the bytes that they occupy in the router. Messages already sent to a backend are not counted. */
-export class UnitQueue {
-  readonly #units = new Deque<ClientUnit>();
+export class RequestQueue {
+  readonly #requests = new Deque<ClientRequest>();
   #bytes = 0;
 
   get size(): number {
-    return this.#units.size;
+    return this.#requests.size;
   }
 
   get bytes(): number {
     return this.#bytes;
   }
 
-  get head(): ClientUnit | undefined {
-    return this.#units.peek();
+  get head(): ClientRequest | undefined {
+    return this.#requests.peek();
   }
 
-  get last(): ClientUnit | undefined {
-    return this.#units.last();
+  get last(): ClientRequest | undefined {
+    return this.#requests.last();
   }
 
-  [Symbol.iterator](): Iterator<ClientUnit> {
-    return this.#units[Symbol.iterator]();
+  [Symbol.iterator](): Iterator<ClientRequest> {
+    return this.#requests[Symbol.iterator]();
   }
 
   /** Adds a new request, or accounts for further messages of the last one. */
-  put(unit: ClientUnit): void {
-    if (this.#units.last() !== unit) this.#units.push(unit);
-    this.#count(unit, unit.bytes);
+  enqueue(request: ClientRequest): void {
+    if (this.#requests.last() !== request) this.#requests.push(request);
+    this.#setWaitingBytes(request, request.bytes);
   }
 
   /** Records that everything received of the request was sent or responded to. A complete request leaves the queue. */
-  served(unit: ClientUnit): void {
-    this.#count(unit, 0);
-    if (unit.complete && this.#units.peek() === unit) this.#units.shift();
+  markServed(request: ClientRequest): void {
+    this.#setWaitingBytes(request, 0);
+    if (request.complete && this.#requests.peek() === request) this.#requests.shift();
   }
 
   /** Puts requests back at the front of the queue for a retry. */
-  putBack(units: readonly ClientUnit[]): void {
-    for (const unit of units) {
-      unit.sent = 0;
-      this.#count(unit, unit.bytes);
+  requeue(requests: readonly ClientRequest[]): void {
+    for (const request of requests) {
+      request.sent = 0;
+      this.#setWaitingBytes(request, request.bytes);
     }
-    this.#units.unshiftAll(units);
+    this.#requests.unshiftAll(requests);
   }
 
-  #count(unit: ClientUnit, bytes: number): void {
-    this.#bytes += bytes - unit.waitingBytes;
-    unit.waitingBytes = bytes;
+  #setWaitingBytes(request: ClientRequest, bytes: number): void {
+    this.#bytes += bytes - request.waitingBytes;
+    request.waitingBytes = bytes;
   }
 }

@@ -2,11 +2,11 @@ import { type ChildProcessWithoutNullStreams, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
-import { ChildList } from '../../src/freshness/child-list.ts';
+import { ChildProcessSnapshot } from '../../src/freshness/child-list.ts';
 
 let shell: ChildProcessWithoutNullStreams;
 let child: number;
-let list: ChildList;
+let list: ChildProcessSnapshot;
 
 /** Runs a command in the shell, and resolves with the PID of its newest background process. */
 async function run(command: string): Promise<number> {
@@ -18,7 +18,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('the children of a proc
   beforeEach(async () => {
     shell = spawn('sh', { detached: true });
     child = await run('/bin/true; tail -f /dev/null &');
-    list = await vi.waitUntil(() => ChildList.around(child), { timeout: 20_000 });
+    list = await vi.waitUntil(() => ChildProcessSnapshot.forSiblingsOf(child), { timeout: 20_000 });
   });
 
   afterEach(() => {
@@ -36,7 +36,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))('the children of a proc
     ['one has come and gone', '/bin/true'],
   ])('have changed when %s', async (_, command) => {
     await run(command);
-    (await vi.waitUntil(() => ChildList.around(child), { timeout: 20_000 })).close();
+    (await vi.waitUntil(() => ChildProcessSnapshot.forSiblingsOf(child), { timeout: 20_000 })).close();
     expect(list.isUnchanged()).toBe(false);
   });
 
@@ -48,5 +48,5 @@ describe.runIf(existsSync('/proc/thread-self/children'))('the children of a proc
 });
 
 test('returns null for a process that does not exist', () => {
-  expect(ChildList.around(2 ** 30)).toBeNull();
+  expect(ChildProcessSnapshot.forSiblingsOf(2 ** 30)).toBeNull();
 });

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { FreshWaits } from '../../src/freshness/fresh-waits.ts';
+import { ReadWaiters } from '../../src/freshness/fresh-waits.ts';
 
 const LONG_MS = 60_000;
 
@@ -12,18 +12,18 @@ function watched(): { readonly woken: string[]; readonly watch: (name: string, o
 const settled = (): Promise<void> => new Promise(resolve => setImmediate(resolve));
 
 test('a new position wakes only the waiters that it satisfies, lowest first', async () => {
-  const waits = new FreshWaits(10);
+  const waits = new ReadWaiters(10);
   const { woken, watch } = watched();
-  for (const lsn of [300n, 100n, 200n]) watch(String(lsn), waits.replay(lsn, LONG_MS));
-  watch('question 2', waits.floor(2, LONG_MS));
+  for (const lsn of [300n, 100n, 200n]) watch(String(lsn), waits.waitForReplay(lsn, LONG_MS));
+  watch('question 2', waits.waitForProbe(2, LONG_MS));
   expect([waits.wantedLsn, waits.size]).toEqual([100n, 4]);
   waits.onReplay(200n);
   await settled();
   expect(woken).toEqual(['100', '200']);
-  waits.onFloor(1);
+  waits.onProbeResult(1);
   await settled();
   expect(woken).toEqual(['100', '200']);
-  waits.onFloor(2);
+  waits.onProbeResult(2);
   await settled();
   expect(woken).toEqual(['100', '200', 'question 2']);
   expect(waits.wantedLsn).toBe(300n);
@@ -33,16 +33,16 @@ test('a new position wakes only the waiters that it satisfies, lowest first', as
 });
 
 test('waiters time out, even when the queue is full', async () => {
-  const waits = new FreshWaits(1);
-  await Promise.all([waits.replay(100n, 5), waits.replay(200n, 1), waits.floor(7, 3)]);
+  const waits = new ReadWaiters(1);
+  await Promise.all([waits.waitForReplay(100n, 5), waits.waitForReplay(200n, 1), waits.waitForProbe(7, 3)]);
   expect([waits.size, waits.wantedLsn]).toEqual([0, null]);
 });
 
 test('a completed wait does not keep the process alive', async () => {
   const keeping = (): number => process.getActiveResourcesInfo().filter(name => name === 'Timeout').length;
   const before = keeping();
-  const waits = new FreshWaits(1);
-  const over = waits.replay(100n, LONG_MS);
+  const waits = new ReadWaiters(1);
+  const over = waits.waitForReplay(100n, LONG_MS);
   waits.onReplay(100n);
   await over;
   expect(keeping()).toBe(before);

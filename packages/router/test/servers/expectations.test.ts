@@ -1,49 +1,49 @@
 import { ProtocolError } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { type AnswerKind, Expectations, VISIBLE } from '../../src/servers/expectations.ts';
+import { type ResponseKind, PendingResponses, CLIENT_RESPONSES } from '../../src/servers/expectations.ts';
 
-function expecting(...kinds: readonly AnswerKind[]): Expectations {
-  const due = new Expectations();
-  for (const kind of kinds) due.expect(VISIBLE[kind]);
-  return due;
+function expecting(...kinds: readonly ResponseKind[]): PendingResponses {
+  const pending = new PendingResponses();
+  for (const kind of kinds) pending.expect(CLIENT_RESPONSES[kind]);
+  return pending;
 }
 
-const take = (due: Expectations, letters: string): string[] => [...letters].map(letter => due.take(letter.charCodeAt(0)));
+const take = (pending: PendingResponses, letters: string): string[] => [...letters].map(letter => pending.consume(letter.charCodeAt(0)));
 
 describe('PendingResponses', () => {
   it('tracks the responses to an extended query and a simple query', () => {
-    const due = expecting('parse', 'bind', 'describe', 'execute', 'sync', 'query');
-    expect(take(due, '12TDDCZ')).toEqual(['completes', 'completes', 'completes', 'within', 'within', 'completes', 'ready']);
-    expect(take(due, 'TDCICZ')).toEqual(['within', 'within', 'within', 'within', 'within', 'ready']);
-    expect(due.size).toBe(0);
+    const pending = expecting('parse', 'bind', 'describe', 'execute', 'sync', 'query');
+    expect(take(pending, '12TDDCZ')).toEqual(['completes', 'completes', 'completes', 'within', 'within', 'completes', 'ready']);
+    expect(take(pending, 'TDCICZ')).toEqual(['within', 'within', 'within', 'within', 'within', 'ready']);
+    expect(pending.size).toBe(0);
   });
 
   it('skips to the next Sync after an error, and settles the skipped messages as failed', () => {
     const settled: [string, boolean][] = [];
-    const due = new Expectations();
-    for (const kind of ['parse', 'bind', 'execute'] as const) due.expect({ ...VISIBLE[kind], settle: ok => settled.push([kind, ok]) });
-    due.expect(VISIBLE.sync);
-    due.expect(VISIBLE.bind);
-    due.expect(VISIBLE.sync);
-    expect(take(due, '1EZ')).toEqual(['completes', 'fails', 'ready']);
+    const pending = new PendingResponses();
+    for (const kind of ['parse', 'bind', 'execute'] as const) pending.expect({ ...CLIENT_RESPONSES[kind], settle: ok => settled.push([kind, ok]) });
+    pending.expect(CLIENT_RESPONSES.sync);
+    pending.expect(CLIENT_RESPONSES.bind);
+    pending.expect(CLIENT_RESPONSES.sync);
+    expect(take(pending, '1EZ')).toEqual(['completes', 'fails', 'ready']);
     expect(settled).toEqual([
       ['parse', true],
       ['bind', false],
       ['execute', false],
     ]);
-    expect(take(due, '2Z')).toEqual(['completes', 'ready']);
+    expect(take(pending, '2Z')).toEqual(['completes', 'ready']);
   });
 
   it('skips a failed group up to its Sync, even if that Sync is sent later', () => {
     const settled: boolean[] = [];
-    const due = expecting('parse');
-    expect(take(due, 'E')).toEqual(['fails']);
-    for (const kind of ['bind', 'query', 'execute'] as const) due.expect({ ...VISIBLE[kind], settle: ok => settled.push(ok) });
-    expect([due.size, settled]).toEqual([0, [false, false, false]]);
-    due.expect(VISIBLE.sync);
-    due.expect(VISIBLE.parse);
-    expect(take(due, 'Z1')).toEqual(['ready', 'completes']);
+    const pending = expecting('parse');
+    expect(take(pending, 'E')).toEqual(['fails']);
+    for (const kind of ['bind', 'query', 'execute'] as const) pending.expect({ ...CLIENT_RESPONSES[kind], settle: ok => settled.push(ok) });
+    expect([pending.size, settled]).toEqual([0, [false, false, false]]);
+    pending.expect(CLIENT_RESPONSES.sync);
+    pending.expect(CLIENT_RESPONSES.parse);
+    expect(take(pending, 'Z1')).toEqual(['ready', 'completes']);
   });
 
   it('a suspended portal ends its Execute', () => {
@@ -61,30 +61,30 @@ describe('PendingResponses', () => {
   });
 
   it('a Sync sent during the COPY FROM of a simple query gets no response', () => {
-    const due = expecting('query');
-    take(due, 'G');
-    expect(due.copyingIn).toBe(true);
-    due.expect(VISIBLE.sync);
-    expect(due.size).toBe(1);
-    take(due, 'CZ');
-    expect([due.size, due.copyingIn]).toEqual([0, false]);
+    const pending = expecting('query');
+    take(pending, 'G');
+    expect(pending.copyingIn).toBe(true);
+    pending.expect(CLIENT_RESPONSES.sync);
+    expect(pending.size).toBe(1);
+    take(pending, 'CZ');
+    expect([pending.size, pending.copyingIn]).toEqual([0, false]);
   });
 
   it.each(['C', 'E'])('in an extended COPY FROM, a Sync before the end is ignored and one after it gets a response (%s)', letter => {
-    const due = expecting('execute', 'sync');
-    take(due, 'G');
-    due.copyEnded();
-    due.expect(VISIBLE.sync);
-    take(due, `${letter}Z`);
-    expect(due.size).toBe(0);
+    const pending = expecting('execute', 'sync');
+    take(pending, 'G');
+    pending.copyEnded();
+    pending.expect(CLIENT_RESPONSES.sync);
+    take(pending, `${letter}Z`);
+    expect(pending.size).toBe(0);
   });
 
   it('a COPY FROM that fails before its end was sent waits for the next Sync', () => {
-    const due = expecting('execute', 'sync');
-    take(due, 'GE');
-    expect(due.size).toBe(0);
-    due.expect(VISIBLE.sync);
-    expect(take(due, 'Z')).toEqual(['ready']);
+    const pending = expecting('execute', 'sync');
+    take(pending, 'GE');
+    expect(pending.size).toBe(0);
+    pending.expect(CLIENT_RESPONSES.sync);
+    expect(take(pending, 'Z')).toEqual(['ready']);
   });
 
   it.each([
@@ -94,31 +94,31 @@ describe('PendingResponses', () => {
     ['an end of data that nobody waits for means nothing', ['query', 'copy-end', 'query'], 'CZCZ', [], '', 0],
     ['a statement among the data ends the COPY, and is not run', ['query'], 'G', ['query'], 'EZ', 0],
   ] as const)('%s', (_name, first, begin, later, end, ignored) => {
-    const due = new Expectations();
-    const send = (kind: AnswerKind): void => (kind === 'copy-end' ? due.copyEnded() : due.expect(VISIBLE[kind]));
+    const pending = new PendingResponses();
+    const send = (kind: ResponseKind): void => (kind === 'copy-end' ? pending.copyEnded() : pending.expect(CLIENT_RESPONSES[kind]));
     first.forEach(send);
-    take(due, begin);
+    take(pending, begin);
     later.forEach(send);
-    take(due, end);
-    expect([due.size, due.copyingIn, due.takeIgnoredSyncs()]).toEqual([0, false, ignored]);
+    take(pending, end);
+    expect([pending.size, pending.copyingIn, pending.takeIgnoredSyncs()]).toEqual([0, false, ignored]);
   });
 
   it('throws only ProtocolError and never grows, for any sequence of messages', () => {
-    const kinds = fc.array(fc.constantFrom<AnswerKind>('parse', 'bind', 'close', 'describe', 'execute', 'sync', 'query'), { maxLength: 8 });
+    const kinds = fc.array(fc.constantFrom<ResponseKind>('parse', 'bind', 'close', 'describe', 'execute', 'sync', 'query'), { maxLength: 8 });
     const letters = fc.string({ unit: fc.constantFrom(...'123CDEGHITZcdnst'), maxLength: 20 });
     fc.assert(
-      fc.property(kinds, letters, (due, answers) => {
-        const expectations = expecting(...due);
-        let size = expectations.size;
-        for (const answer of answers) {
+      fc.property(kinds, letters, (pending, responses) => {
+        const queue = expecting(...pending);
+        let size = queue.size;
+        for (const response of responses) {
           try {
-            expectations.take(answer.charCodeAt(0));
+            queue.consume(response.charCodeAt(0));
           } catch (error) {
             expect(error).toBeInstanceOf(ProtocolError);
             return;
           }
-          expect(expectations.size).toBeLessThanOrEqual(size);
-          size = expectations.size;
+          expect(queue.size).toBeLessThanOrEqual(size);
+          size = queue.size;
         }
       }),
       { seed: 5, numRuns: 2000 },

@@ -1,9 +1,9 @@
 import { errorResponse } from '@understudy/wire';
 import { expect, test } from 'vitest';
-import { endedBy } from '../../src/servers/farewell.ts';
+import { classifyFatalError } from '../../src/servers/farewell.ts';
 
 const fatal = (code: string, routine: string) =>
-  endedBy(errorResponse({ severity: 'FATAL', code, message: 'terminating connection', others: new Map([[0x52, routine]]) }));
+  classifyFatalError(errorResponse({ severity: 'FATAL', code, message: 'terminating connection', others: new Map([[0x52, routine]]) }));
 
 test('postmaster death is classified as the loss of the whole server', () => {
   expect(fatal('57P01', 'secure_read')).toBe('server');

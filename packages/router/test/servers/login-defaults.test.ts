@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest';
-import { differences } from '../../src/servers/login-defaults.ts';
+import { diffLoginDefaults } from '../../src/servers/login-defaults.ts';
 
 it('restores the defaults of the first login where role or database settings have changed them', () => {
   const first = {
@@ -19,7 +19,7 @@ it('restores the defaults of the first login where role or database settings hav
     unset: ['y', true],
     new_with_an_upgrade: ['z', true],
   } as const;
-  expect([...differences(first, now)]).toEqual([
+  expect([...diffLoginDefaults(first, now)]).toEqual([
     ['search_path', 'app'],
     ['work_mem', '4MB'],
   ]);

@@ -1,38 +1,38 @@
 import { SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { describe, expect, it } from 'vitest';
-import { ClientReader, type UnitReceiver } from '../../src/units/client-reader.ts';
-import type { ClientUnit } from '../../src/units/client-unit.ts';
-import { learnRun, mayRide } from '../../src/lanes/lanes.ts';
-import { PreparedOnServer, type PreparedStatement } from '../../src/servers/prepared.ts';
+import { RequestReader, type RequestReceiver } from '../../src/units/client-reader.ts';
+import type { ClientRequest } from '../../src/units/client-unit.ts';
+import { recordExecution, canMultiplex } from '../../src/lanes/lanes.ts';
+import { BackendStatementCache, type PreparedStatement } from '../../src/servers/prepared.ts';
 import { SettingsSet } from '../../src/servers/settings-set.ts';
-import { sqlParser } from '../../src/statements/sql-parser.ts';
-import type { Description } from '../../src/servers/description.ts';
-import { isWorthPreparing, READ_FOR_MS, Texts } from '../../src/servers/statements.ts';
+import { loadSqlParser } from '../../src/statements/sql-parser.ts';
+import type { StatementDescription } from '../../src/servers/description.ts';
+import { isWorthPreparing, PARSE_RESULT_TTL_MS, QueryTextCache } from '../../src/servers/statements.ts';
 
-const classifier = new SqlClassifier({ parser: await sqlParser() });
+const classifier = new SqlClassifier({ parser: await loadSqlParser() });
 let ids = 0;
-const texts = new Texts(classifier, () => ++ids);
+const texts = new QueryTextCache(classifier, () => ++ids);
 
 /** Returns the request that these messages form. */
-function unitOf(...messages: readonly Buffer[]): ClientUnit {
-  let unit: ClientUnit | null = null;
-  const receiver: UnitReceiver = {
-    onUnit: made => {
-      unit = made;
+function requestOf(...messages: readonly Buffer[]): ClientRequest {
+  let request: ClientRequest | null = null;
+  const receiver: RequestReceiver = {
+    onRequest: made => {
+      request = made;
     },
     onCopy: () => undefined,
-    takesLoneSync: () => false,
-    isAnswered: () => true,
-    isForReplica: () => false,
+    consumeLoneSync: () => false,
+    isDrainedBefore: () => true,
+    isInReplicaTransaction: () => false,
     onTerminate: () => undefined,
-    reads: () => true,
+    canScan: () => true,
     nowMs: () => 0,
   };
-  const reader = new ClientReader(receiver, classifier, texts, 1 << 20);
+  const reader = new RequestReader(receiver, classifier, texts, 1 << 20);
   for (const message of messages) reader.onFrame(message[0] as number, message, 0, message.length);
-  if (unit === null) throw new Error('no unit');
-  return unit;
+  if (request === null) throw new Error('no unit');
+  return request;
 }
 
 const extended = (sql: string, maxRows = 0): Buffer[] => [
@@ -47,47 +47,47 @@ const text = (sql: string) => {
   const start = parse.indexOf(0, 5) + 1;
   return texts.find(parse, start, parse.indexOf(0, start), parse.length);
 };
-const known = (unit: ClientUnit, ms = 1, bytes = 100): ClientUnit => {
-  for (let i = 0; i < 3; i++) for (const one of new Set(unit.texts)) learnRun(one, ms, bytes);
-  return unit;
+const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequest => {
+  for (let i = 0; i < 3; i++) for (const one of new Set(request.texts)) recordExecution(one, ms, bytes);
+  return request;
 };
 
 describe('which reads can be multiplexed', () => {
   it('accepts a plain read that has been fast and small', () => {
-    const unit = unitOf(...extended('select id from a where id = 1'));
-    expect(mayRide(unit, SettingsSet.EMPTY)).toBe(false);
-    expect(mayRide(known(unit), SettingsSet.EMPTY)).toBe(true);
-    expect(mayRide(known(unitOf(frontend.query('select id from b where id = 1'))), SettingsSet.EMPTY)).toBe(true);
+    const request = requestOf(...extended('select id from a where id = 1'));
+    expect(canMultiplex(request, SettingsSet.EMPTY)).toBe(false);
+    expect(canMultiplex(withRunHistory(request), SettingsSet.EMPTY)).toBe(true);
+    expect(canMultiplex(withRunHistory(requestOf(frontend.query('select id from b where id = 1'))), SettingsSet.EMPTY)).toBe(true);
   });
 
   it.each([
-    ['slow', () => known(unitOf(...extended('select 1 from slow')), 50)],
-    ['large', () => known(unitOf(...extended('select 1 from large')), 1, 1_000_000)],
-    ['volatile', () => known(unitOf(...extended('select random() from v')))],
-    ['a write', () => known(unitOf(...extended('insert into w values (1)')))],
-    ['locking', () => known(unitOf(...extended('select 1 from l for update')))],
-    ['two statements', () => known(unitOf(frontend.query('select 1 from t1; select 2 from t2')))],
-    ['some rows of it only', () => known(unitOf(...extended('select 1 from limited', 5)))],
-    ['two executions in one unit', () => known(unitOf(...extended('select 1 from twice').slice(0, 4), ...extended('select 1 from twice')))],
-    ['cut short', () => ({ ...known(unitOf(...extended('select 1 from open'))), complete: false })],
-    ['sent back by a lane', () => ({ ...known(unitOf(...extended('select 1 from back'))), alone: true })],
+    ['slow', () => withRunHistory(requestOf(...extended('select 1 from slow')), 50)],
+    ['large', () => withRunHistory(requestOf(...extended('select 1 from large')), 1, 1_000_000)],
+    ['volatile', () => withRunHistory(requestOf(...extended('select random() from v')))],
+    ['a write', () => withRunHistory(requestOf(...extended('insert into w values (1)')))],
+    ['locking', () => withRunHistory(requestOf(...extended('select 1 from l for update')))],
+    ['two statements', () => withRunHistory(requestOf(frontend.query('select 1 from t1; select 2 from t2')))],
+    ['some rows of it only', () => withRunHistory(requestOf(...extended('select 1 from limited', 5)))],
+    ['two executions in one unit', () => withRunHistory(requestOf(...extended('select 1 from twice').slice(0, 4), ...extended('select 1 from twice')))],
+    ['cut short', () => ({ ...withRunHistory(requestOf(...extended('select 1 from open'))), complete: false })],
+    ['sent back by a lane', () => ({ ...withRunHistory(requestOf(...extended('select 1 from back'))), needsOwnConnection: true })],
   ])('rejects a request: %s', (_why, make) => {
-    expect(mayRide(make(), SettingsSet.EMPTY)).toBe(false);
+    expect(canMultiplex(make(), SettingsSet.EMPTY)).toBe(false);
   });
 
   it('rejects a read whose client has a statement timeout', () => {
     const settings = SettingsSet.of(new Map([['statement_timeout', '1s']]));
-    expect(mayRide(known(unitOf(...extended('select 1 from timed'))), settings)).toBe(false);
+    expect(canMultiplex(withRunHistory(requestOf(...extended('select 1 from timed'))), settings)).toBe(false);
   });
 });
 
-const description = (result: string, ...types: readonly number[]): Description => {
+const description = (result: string, ...types: readonly number[]): StatementDescription => {
   const parameters = Buffer.alloc(2 + 4 * types.length);
   parameters.writeInt16BE(types.length);
   types.forEach((oid, i) => parameters.writeInt32BE(oid, 2 + 4 * i));
   return { parameters, result };
 };
-const sent = (atMs = 0, readScope = '') => ({ readScope, definitions: texts.definitions, atMs });
+const sent = (atMs = 0, resolutionScope = '') => ({ resolutionScope, catalogVersion: texts.catalogVersion, atMs });
 
 describe('QueryTextCache', () => {
   it('returns one entry for identical bytes', () => {
@@ -98,42 +98,42 @@ describe('QueryTextCache', () => {
 
   it('shares a statement between equal descriptions in the same scope', () => {
     const a = text('select $1 as alike');
-    const first = texts.read(a, description('x', 25), '', sent());
-    expect(texts.read(a, description('x', 25), '', sent(1))).toBe(first);
+    const first = texts.recordParse(a, description('x', 25), '', sent());
+    expect(texts.recordParse(a, description('x', 25), '', sent(1))).toBe(first);
     for (const other of [
-      texts.read(a, description('y', 25), '', sent()),
-      texts.read(a, description('x', 23), '', sent()),
-      texts.read(a, description('x', 25), 'other', sent()),
-      texts.read(a, description('x', 25), '', null),
+      texts.recordParse(a, description('y', 25), '', sent()),
+      texts.recordParse(a, description('x', 23), '', sent()),
+      texts.recordParse(a, description('x', 25), 'other', sent()),
+      texts.recordParse(a, description('x', 25), '', null),
     ])
       expect(other.serverName).not.toBe(first.serverName);
-    expect(texts.read(a, description('x', 25), '', sent(2))).toBe(first);
+    expect(texts.recordParse(a, description('x', 25), '', sent(2))).toBe(first);
   });
 
   it('prepares a statement again with its original parameter types', () => {
-    const statement = texts.read(text('select $1 as typed'), description('x', 23), '', sent());
+    const statement = texts.recordParse(text('select $1 as typed'), description('x', 23), '', sent());
     expect(frontend.readParse(statement.parse)).toEqual({ name: statement.serverName, text: 'select $1 as typed', parameterTypes: [23] });
   });
 
   it('reuses a recent parse result until it expires or the schema changes', () => {
     const a = text('select 1 as read');
-    expect(texts.asReadNow(a, '', 0)).toBe(null);
-    const statement = texts.read(a, description('x'), '', sent(1000));
-    expect([texts.asReadNow(a, '', 1000 + READ_FOR_MS - 1), texts.asReadNow(a, 'another tenant', 1000)]).toEqual([statement, null]);
-    expect(texts.asReadNow(a, '', 1000 + READ_FOR_MS)).toBe(null);
+    expect(texts.findRecentParse(a, '', 0)).toBe(null);
+    const statement = texts.recordParse(a, description('x'), '', sent(1000));
+    expect([texts.findRecentParse(a, '', 1000 + PARSE_RESULT_TTL_MS - 1), texts.findRecentParse(a, 'another tenant', 1000)]).toEqual([statement, null]);
+    expect(texts.findRecentParse(a, '', 1000 + PARSE_RESULT_TTL_MS)).toBe(null);
     const before = sent(2000);
-    texts.definitionChanged();
-    expect(texts.asReadNow(a, '', 1000)).toBe(null);
+    texts.invalidateParseResults();
+    expect(texts.findRecentParse(a, '', 1000)).toBe(null);
     // The Parse was sent before the change and completed after it.
-    texts.read(a, description('x'), '', before);
-    expect(texts.asReadNow(a, '', 2000)).toBe(null);
+    texts.recordParse(a, description('x'), '', before);
+    expect(texts.findRecentParse(a, '', 2000)).toBe(null);
   });
 
   it('limits the number of statements per text', () => {
     const a = text('select 1 as shifting');
-    for (let i = 0; i < 100; i++) texts.read(a, description(String(i)), '', sent(0, `tenant ${i}`));
+    for (let i = 0; i < 100; i++) texts.recordParse(a, description(String(i)), '', sent(0, `tenant ${i}`));
     expect(a.statements.length).toBeLessThan(10);
-    expect(a.readings.size).toBeLessThan(70);
+    expect(a.parseResults.size).toBeLessThan(70);
   });
 
   it('prepares a text only if it recurs and is a single query or DML statement', () => {
@@ -160,57 +160,57 @@ describe('QueryTextCache', () => {
 });
 
 describe('BackendStatementCache', () => {
-  const statement = (sql: string) => texts.likely(text(sql), '', '');
+  const statement = (sql: string) => texts.predictStatement(text(sql), '', '');
 
   it('counts an unconfirmed Parse only within its own group', () => {
-    const on = new PreparedOnServer();
-    const settled = on.add(statement('select 1'));
-    expect(on.has(statement('select 1'))).toBe(true);
-    on.groupEnds();
-    expect(on.has(statement('select 1'))).toBe(false);
+    const cache = new BackendStatementCache();
+    const settled = cache.add(statement('select 1'));
+    expect(cache.has(statement('select 1'))).toBe(true);
+    cache.endGroup();
+    expect(cache.has(statement('select 1'))).toBe(false);
     settled('there');
-    expect(on.has(statement('select 1'))).toBe(true);
+    expect(cache.has(statement('select 1'))).toBe(true);
   });
 
   it('a failure of an older attempt does not undo a newer one', () => {
-    const on = new PreparedOnServer();
-    const first = on.add(statement('select 1'));
-    on.groupEnds();
-    const second = on.add(statement('select 1'));
+    const cache = new BackendStatementCache();
+    const first = cache.add(statement('select 1'));
+    cache.endGroup();
+    const second = cache.add(statement('select 1'));
     first('absent');
     second('there');
-    expect(on.has(statement('select 1'))).toBe(true);
+    expect(cache.has(statement('select 1'))).toBe(true);
   });
 
   it('closes a statement whose description turned out different', () => {
-    const on = new PreparedOnServer();
-    on.add(statement('select 1'))('another');
-    expect(on.has(statement('select 1'))).toBe(false);
-    expect(on.takeClosable(10)).toEqual([statement('select 1')]);
+    const cache = new BackendStatementCache();
+    cache.add(statement('select 1'))('another');
+    expect(cache.has(statement('select 1'))).toBe(false);
+    expect(cache.takeClosable(10)).toEqual([statement('select 1')]);
   });
 
   it('an unnamed statement that was skipped leaves another in its place', () => {
-    const on = new PreparedOnServer();
+    const cache = new BackendStatementCache();
     const mine = { clientName: '' } as PreparedStatement;
-    const settled = on.setUnnamed(mine);
-    expect(on.hasUnnamed(mine)).toBe(true);
-    on.groupEnds();
-    expect(on.hasUnnamed(mine)).toBe(false);
+    const settled = cache.setUnnamed(mine);
+    expect(cache.hasUnnamed(mine)).toBe(true);
+    cache.endGroup();
+    expect(cache.hasUnnamed(mine)).toBe(false);
     settled(false);
-    on.setUnnamed(mine)(true);
-    on.groupEnds();
-    expect(on.hasUnnamed(mine)).toBe(true);
-    on.dropUnnamed();
-    expect(on.hasUnnamed(mine)).toBe(false);
+    cache.setUnnamed(mine)(true);
+    cache.endGroup();
+    expect(cache.hasUnnamed(mine)).toBe(true);
+    cache.dropUnnamed();
+    expect(cache.hasUnnamed(mine)).toBe(false);
   });
 
   it('evicts the least recently used statements over the limit', () => {
-    const on = new PreparedOnServer();
-    for (let i = 0; i < 12; i++) on.add(statement(`select ${i}`))('there');
-    on.has(statement('select 0'));
-    const closed = on.takeClosable(10).map(s => s.text.tail.toString('latin1', 0, s.text.textBytes - 1));
+    const cache = new BackendStatementCache();
+    for (let i = 0; i < 12; i++) cache.add(statement(`select ${i}`))('there');
+    cache.has(statement('select 0'));
+    const closed = cache.takeClosable(10).map(s => s.text.tail.toString('latin1', 0, s.text.textBytes - 1));
     expect(closed).toEqual(['select 1', 'select 2', 'select 3']);
-    expect(on.takeClosable(10)).toEqual([]);
-    expect(on.has(statement('select 1'))).toBe(false);
+    expect(cache.takeClosable(10)).toEqual([]);
+    expect(cache.has(statement('select 1'))).toBe(false);
   });
 });

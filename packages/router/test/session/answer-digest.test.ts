@@ -1,16 +1,16 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { AnswerDigest } from '../../src/session/answer-digest.ts';
+import { ResponseDigest } from '../../src/session/answer-digest.ts';
 
 /** Returns the digest of these rows when they arrive in pieces of these lengths, repeated cyclically. */
 function digestOf(rows: readonly Buffer[], cuts: readonly number[]): string {
-  const digest = new AnswerDigest();
-  const told = Buffer.concat(rows);
-  for (let at = 0, i = 0; at < told.length; i += 1) {
-    const end = Math.min(told.length, at + (cuts[i % cuts.length] as number));
+  const digest = new ResponseDigest();
+  const response = Buffer.concat(rows);
+  for (let at = 0, i = 0; at < response.length; i += 1) {
+    const end = Math.min(response.length, at + (cuts[i % cuts.length] as number));
     // Some pieces are views of one chunk, and others have their own buffer.
-    if (i % 2 === 0) digest.add(told, at, end);
-    else digest.add(Buffer.from(told.subarray(at, end)));
+    if (i % 2 === 0) digest.add(response, at, end);
+    else digest.add(Buffer.from(response.subarray(at, end)));
     at = end;
   }
   return digest.value;

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest';
-import type { HeadWait } from '../../src/session/head-wait.ts';
+import type { RequestWaiter } from '../../src/session/head-wait.ts';
 import { keepListening } from '../../src/session/listening.ts';
 import type { SessionParts } from '../../src/session/session-parts.ts';
 
@@ -7,15 +7,15 @@ it.each([
   { hasEnded: false, connections: 1 },
   { hasEnded: true, connections: 0 },
 ])('a listening session requests $connections connections when hasEnded is $hasEnded', ({ hasEnded, connections }) => {
-  let asked = 0;
+  let requested = 0;
   const parts = {
     context: { watch: { topology: { primary: { kind: 'open' } } } },
     state: { pins: { channels: new Set(['news']) } },
-    servers: { primary: null, hasEnded, acquire: () => new Promise(() => void (asked += 1)) },
+    backends: { primary: null, hasEnded, acquire: () => new Promise(() => void (requested += 1)) },
     queue: { size: 0 },
-    flights: { size: 0 },
+    inFlight: { size: 0 },
   };
-  const wait = { isWaiting: false, during: () => 'blocked' };
-  keepListening(parts as unknown as SessionParts, wait as unknown as HeadWait, () => undefined);
-  expect(asked).toBe(connections);
+  const wait = { isWaiting: false, blockOn: () => 'blocked' };
+  keepListening(parts as unknown as SessionParts, wait as unknown as RequestWaiter, () => undefined);
+  expect(requested).toBe(connections);
 });

@@ -1,18 +1,18 @@
 import { describe, expect, test } from 'vitest';
-import type { RouterWishes } from '../../src/session/router-state.ts';
-import { WishScopes } from '../../src/session/wish-scopes.ts';
+import type { RouterSettings } from '../../src/session/router-state.ts';
+import { SettingScopes } from '../../src/session/wish-scopes.ts';
 import { classifier } from '../units.ts';
 
-const DEFAULTS: RouterWishes = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };
+const DEFAULTS: RouterSettings = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };
 
 /** Runs statements as a session would, and returns the consistency level after each. A leading `!` makes a statement fail. */
 function levels(...texts: readonly string[]): readonly string[] {
-  const scopes = new WishScopes(DEFAULTS);
+  const scopes = new SettingScopes(DEFAULTS);
   let open = false;
   return texts.map(text => {
     const failed = text.startsWith('!');
-    const { unit } = classifier.classifyText(failed ? text.slice(1) : text);
-    const [statement] = unit.statements;
+    const { parsed } = classifier.classifyText(failed ? text.slice(1) : text);
+    const [statement] = parsed.statements;
     if (statement?.kind === 'router') {
       const { command } = statement;
       if (command.kind === 'set' && command.setting.name !== 'token')
@@ -23,7 +23,7 @@ function levels(...texts: readonly string[]): readonly string[] {
         if (control.kind === 'begin') open = true;
         if (control.kind === 'commit' || control.kind === 'rollback') open = control.chain;
       }
-      scopes.ran(unit.statements, failed, open);
+      scopes.applyStatements(parsed.statements, failed, open);
     }
     return scopes.current.consistency;
   });

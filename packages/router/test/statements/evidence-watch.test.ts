@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest';
-import { EvidenceWatch } from '../../src/statements/evidence-watch.ts';
+import { CatalogCache } from '../../src/statements/evidence-watch.ts';
 
 test('waiting repeatedly on a stopped cache does not starve the event loop', async () => {
-  const watch = new EvidenceWatch({ servers: () => [], open: () => Promise.reject(new Error('nobody')), onLearned: () => undefined });
-  watch.stop();
+  const cache = new CatalogCache({ servers: () => [], open: () => Promise.reject(new Error('nobody')), onUpdate: () => undefined });
+  cache.stop();
   let others = 0;
   setImmediate(() => (others += 1));
-  for (let asked = 0; asked < 3; asked++) await watch.learned(1);
+  for (let calls = 0; calls < 3; calls++) await cache.waitForLoad(1);
   expect(others).toBe(1);
 });

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest';
-import { SAMPLE_LIMIT, StatementWatch } from '../../src/telling/statement-watch.ts';
+import { MAX_SAMPLED_STATEMENTS, StatementSampler } from '../../src/telling/statement-watch.ts';
 
-const answered = (text: string) => ({
+const completed = (text: string) => ({
   fingerprint: Buffer.from(text),
   kind: 'read' as const,
   member: 'n2',
@@ -13,26 +13,26 @@ const answered = (text: string) => ({
 
 describe('StatementSampler', () => {
   it('returns the statements recorded since the last sample, once', () => {
-    const watch = new StatementWatch();
-    watch.setActive(true);
-    watch.note(answered('select ?'));
-    expect(watch.take(5)).toEqual({
+    const sampler = new StatementSampler();
+    sampler.setActive(true);
+    sampler.record(completed('select ?'));
+    expect(sampler.takeSample(5)).toEqual({
       atMs: 5,
       seen: 1,
       statements: [{ text: 'select ?', kind: 'read', member: 'n2', reason: 'fresh', waitMs: 0, runMs: 1, endedAtMs: 5 }],
     });
-    expect(watch.take(6)).toBeNull();
+    expect(sampler.takeSample(6)).toBeNull();
   });
 
   it('keeps a bounded sample in which each statement has the same chance', () => {
     let state = 7;
-    const watch = new StatementWatch(() => (state = (state * 16_807) % 2_147_483_647) / 2_147_483_647);
+    const sampler = new StatementSampler(() => (state = (state * 16_807) % 2_147_483_647) / 2_147_483_647);
     const counts = [0, 0, 0, 0];
     for (let round = 0; round < 200; round++) {
-      watch.setActive(true);
-      for (let i = 0; i < 400; i++) watch.note(answered(String(Math.floor(i / 100))));
-      const sample = watch.take(0)!;
-      expect(sample.statements).toHaveLength(SAMPLE_LIMIT);
+      sampler.setActive(true);
+      for (let i = 0; i < 400; i++) sampler.record(completed(String(Math.floor(i / 100))));
+      const sample = sampler.takeSample(0)!;
+      expect(sample.statements).toHaveLength(MAX_SAMPLED_STATEMENTS);
       expect(sample.seen).toBe(400);
       for (const { text } of sample.statements) counts[Number(text)]! += 1;
     }
@@ -41,12 +41,12 @@ describe('StatementSampler', () => {
   });
 
   it('truncates long texts, and discards the sample when deactivated', () => {
-    const watch = new StatementWatch();
-    watch.setActive(true);
-    watch.note(answered('x'.repeat(5000)));
-    expect(watch.take(0)!.statements[0]!.text).toHaveLength(401);
-    watch.note(answered('select ?'));
-    watch.setActive(false);
-    expect(watch.take(0)).toBeNull();
+    const sampler = new StatementSampler();
+    sampler.setActive(true);
+    sampler.record(completed('x'.repeat(5000)));
+    expect(sampler.takeSample(0)!.statements[0]!.text).toHaveLength(401);
+    sampler.record(completed('select ?'));
+    sampler.setActive(false);
+    expect(sampler.takeSample(0)).toBeNull();
   });
 });

@@ -1,21 +1,21 @@
 import { describe, expect, it } from 'vitest';
-import { HARMLESS, NO_FACTS, type Outcome, SqlClassifier } from '@understudy/core/sql';
-import { sqlParser } from '../../src/statements/sql-parser.ts';
+import { NO_EFFECTS, NO_DATABASE_FACTS, type TransitiveEffects, SqlClassifier } from '@understudy/core/sql';
+import { loadSqlParser } from '../../src/statements/sql-parser.ts';
 import {
-  addText,
-  endsTransaction,
-  judgeAnew,
-  leftovers,
+  addStatementText,
+  transactionEndKind,
+  reclassify,
+  hiddenSideEffects,
   looksLikeRead,
   mayCommit,
   mayWrite,
-  mayWriteUnseen,
-  newUnit,
-  noteLoss,
-  statusAfter,
-  unknownNames,
+  mayHaveHiddenWrite,
+  createRequest,
+  recordConnectionLoss,
+  predictTransactionStatus,
+  unresolvedNames,
 } from '../../src/units/client-unit.ts';
-import { unitOf } from '../units.ts';
+import { requestFromSql } from '../units.ts';
 
 describe('the kind of server that a request needs', () => {
   it.each([
@@ -29,15 +29,15 @@ describe('the kind of server that a request needs', () => {
     [['select nextval(1)'], 'primary'],
     [['select pg_sleep(1)', 'begin'], 'primary'],
   ] as const)('%j: %s', (texts, demand) => {
-    expect(unitOf(...texts).demand).toBe(demand);
+    expect(requestFromSql(...texts).demand).toBe(demand);
   });
 });
 
 describe('a request whose catalog has changed since it arrived', () => {
   it('is reclassified with the current catalog', async () => {
-    let f: Outcome = HARMLESS;
-    const classifier = new SqlClassifier({ parser: await sqlParser(), facts: { ...NO_FACTS, function: () => f } });
-    const unit = newUnit('extended', 0);
+    let f: TransitiveEffects = NO_EFFECTS;
+    const classifier = new SqlClassifier({ parser: await loadSqlParser(), facts: { ...NO_DATABASE_FACTS, function: () => f } });
+    const request = createRequest('extended', 0);
     const [text, change] = [classifier.classifyText('select f()'), classifier.classifyText('insert into t values (1)')];
     for (const [sql, runs] of [
       [text, false],
@@ -45,24 +45,24 @@ describe('a request whose catalog has changed since it arrived', () => {
       [change, false],
       [text, true],
     ] as const)
-      addText(unit, sql, runs);
-    expect([unit.demand, leftovers(unit), unit.statements.length]).toEqual(['primary', 'nothing', 2]);
-    const read = newUnit('query', 0);
-    addText(read, text, true);
+      addStatementText(request, sql, runs);
+    expect([request.demand, hiddenSideEffects(request), request.statements.length]).toEqual(['primary', 'nothing', 2]);
+    const read = createRequest('query', 0);
+    addStatementText(read, text, true);
     expect([read.demand, mayWrite(read)]).toEqual(['replica', false]);
-    f = { harm: 'f() → INSERT', leaves: 'state' };
-    classifier.functionsChanged();
-    judgeAnew(read, classifier);
-    judgeAnew(unit, classifier);
-    expect([read.demand, mayWrite(read), leftovers(read)]).toEqual(['primary', true, 'state']);
-    expect(unit.statements.map(({ reason }) => reason.code)).toEqual(['function-leads', 'function-leads']);
+    f = { primaryReason: 'f() → INSERT', sideEffects: 'state' };
+    classifier.invalidate();
+    reclassify(read, classifier);
+    reclassify(request, classifier);
+    expect([read.demand, mayWrite(read), hiddenSideEffects(read)]).toEqual(['primary', true, 'state']);
+    expect(request.statements.map(({ reason }) => reason.code)).toEqual(['function-leads', 'function-leads']);
   });
 
   it('may have written or changed the session if the catalog was stale', () => {
-    const unit = unitOf('select 1');
-    expect([mayWriteUnseen(unit), leftovers(unit)]).toEqual([false, 'nothing']);
-    unit.isUnproven = true;
-    expect([mayWriteUnseen(unit), leftovers(unit)]).toEqual([true, 'state']);
+    const request = requestFromSql('select 1');
+    expect([mayHaveHiddenWrite(request), hiddenSideEffects(request)]).toEqual([false, 'nothing']);
+    request.usedStaleCatalog = true;
+    expect([mayHaveHiddenWrite(request), hiddenSideEffects(request)]).toEqual([true, 'state']);
   });
 });
 
@@ -75,7 +75,7 @@ describe('unresolved names', () => {
     ['select 1; begin', [], false],
     ['', [], false],
   ])('%s', (text, names, isRead) => {
-    expect([unknownNames(unitOf(text)), looksLikeRead(unitOf(text))]).toEqual([names, isRead]);
+    expect([unresolvedNames(requestFromSql(text)), looksLikeRead(requestFromSql(text))]).toEqual([names, isRead]);
   });
 });
 
@@ -98,7 +98,7 @@ describe('what a request may change', () => {
     ['explain analyze insert into t values (1)', true],
     ['select * from t for update', true],
   ])('%s: %s', (text, writes) => {
-    expect(mayWrite(unitOf(text))).toBe(writes);
+    expect(mayWrite(requestFromSql(text))).toBe(writes);
   });
 
   it.each([
@@ -115,7 +115,7 @@ describe('what a request may change', () => {
     ["commit prepared 'x'", 'I', false, true],
     ['do $$ begin end $$', 'I', false, true],
   ] as const)('%s in status %s, wrote before: %s: may commit: %s', (text, status, wrote, expected) => {
-    expect(mayCommit(unitOf(text), status, wrote)).toBe(expected);
+    expect(mayCommit(requestFromSql(text), status, wrote)).toBe(expected);
   });
 
   it.each([
@@ -127,26 +127,26 @@ describe('what a request may change', () => {
     ['rollback', 'E', 'I'],
     ['rollback to a', 'E', 'E'],
   ] as const)('%s takes status %s to %s', (text, before, after) => {
-    expect(statusAfter(unitOf(text), before)).toBe(after);
+    expect(predictTransactionStatus(requestFromSql(text), before)).toBe(after);
   });
 
   it('only a lone COMMIT or ROLLBACK ends a transaction that is lost', () => {
-    expect(endsTransaction(unitOf('commit'))).toBe('commit');
-    expect(endsTransaction(unitOf('ABORT'))).toBe('rollback');
-    expect(endsTransaction(unitOf('commit; select 1'))).toBeNull();
-    expect(endsTransaction(unitOf('select 1'))).toBeNull();
+    expect(transactionEndKind(requestFromSql('commit'))).toBe('commit');
+    expect(transactionEndKind(requestFromSql('ABORT'))).toBe('rollback');
+    expect(transactionEndKind(requestFromSql('commit; select 1'))).toBeNull();
+    expect(transactionEndKind(requestFromSql('select 1'))).toBeNull();
   });
 });
 
 describe('connection losses of a request', () => {
   /** Sends and loses the request once per entry, and returns its attempt count. */
   function attempts(...losses: readonly (readonly [member: string, atMs: number])[]): number {
-    const unit = unitOf('select 1');
+    const request = requestFromSql('select 1');
     for (const [member, atMs] of losses) {
-      unit.attempts += 1;
-      noteLoss(unit, member, atMs);
+      request.attempts += 1;
+      recordConnectionLoss(request, member, atMs);
     }
-    return unit.attempts;
+    return request.attempts;
   }
 
   it('count once per server failure, however many connections were lost', () => {
@@ -162,7 +162,7 @@ describe('connection losses of a request', () => {
 
 it('a batch does not record repetitions of the same statement', () => {
   const rows = Array.from({ length: 1000 }, () => ['insert into t values (1)', 'delete from u']).flat();
-  const unit = unitOf('begin', ...rows, 'rollback', ...rows);
-  expect(unit.statements.length).toBeLessThan(100);
-  expect(mayCommit(unit, 'I', false)).toBe(true);
+  const request = requestFromSql('begin', ...rows, 'rollback', ...rows);
+  expect(request.statements.length).toBeLessThan(100);
+  expect(mayCommit(request, 'I', false)).toBe(true);
 });

@@ -3,19 +3,19 @@
 import type { EventDraft, EventKind, MemberId, ServerReport } from '@understudy/core/cluster';
 import type { Decision } from '@understudy/core/failover';
 
-type Say = (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
+type EmitEvent = (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
 
 /** Emits an event when the server's state, the disk state or the set of alarms differs from the previous iteration. */
-export class Announcements {
+export class TransitionEvents {
   readonly #member: MemberId;
-  readonly #say: Say;
+  readonly #emit: EmitEvent;
   #serverKind: ServerReport['kind'] | null = null;
-  #hasRoom = true;
+  #hasDiskSpace = true;
   #alarms: readonly string[] = [];
 
-  constructor(member: MemberId, say: Say) {
+  constructor(member: MemberId, emit: EmitEvent) {
     this.#member = member;
-    this.#say = say;
+    this.#emit = emit;
   }
 
   /** Codes of the alarms that are currently raised. */
@@ -24,33 +24,33 @@ export class Announcements {
   }
 
   /** Emits the server state changes that no other component reports. `isObserved` is true once the server has responded to an observation. */
-  noteServer(server: ServerReport, isObserved: boolean): void {
-    const before = this.#serverKind;
+  updateServerState(server: ServerReport, isObserved: boolean): void {
+    const previousKind = this.#serverKind;
     this.#serverKind = server.kind;
-    if (before === server.kind) return;
+    if (previousKind === server.kind) return;
     const member = this.#member;
     if (server.kind === 'failing')
-      this.#say('server-failing', `The disk of ${member} cannot be written to (fsync fails).`, { fault: server.fault, was: server.was });
+      this.#emit('server-failing', `The disk of ${member} cannot be written to (fsync fails).`, { fault: server.fault, was: server.was });
     if (server.kind === 'unresponsive')
-      this.#say('server-unresponsive', `PostgreSQL on ${member} does not answer.`, { forMs: server.forMs, was: server.was });
+      this.#emit('server-unresponsive', `PostgreSQL on ${member} does not answer.`, { forMs: server.forMs, was: server.was });
     const isOpen = (server.kind === 'primary' || server.kind === 'replica') && isObserved;
-    if (before === 'starting' && isOpen) this.#say('server-started', `PostgreSQL on ${member} accepts connections, as a ${server.kind}.`);
+    if (previousKind === 'starting' && isOpen) this.#emit('server-started', `PostgreSQL on ${member} accepts connections, as a ${server.kind}.`);
   }
 
   /** Emits an event when the disk becomes full. Returns true if it was full and now has free space again. */
-  noteRoom(hasRoom: boolean): boolean {
-    const isNews = hasRoom !== this.#hasRoom;
-    this.#hasRoom = hasRoom;
-    if (isNews && !hasRoom) this.#say('server-failing', `The disk of ${this.#member} is full.`, { fault: 'disk-full' });
-    return isNews && hasRoom;
+  updateDiskSpace(hasDiskSpace: boolean): boolean {
+    const hasChanged = hasDiskSpace !== this.#hasDiskSpace;
+    this.#hasDiskSpace = hasDiskSpace;
+    if (hasChanged && !hasDiskSpace) this.#emit('server-failing', `The disk of ${this.#member} is full.`, { fault: 'disk-full' });
+    return hasChanged && hasDiskSpace;
   }
 
-  noteAlarms(decisions: readonly Decision[]): void {
+  updateAlarms(decisions: readonly Decision[]): void {
     const alarms = decisions.flatMap(({ action }) => (action.kind === 'alarm' ? [action.code] : []));
     for (const { action, reason, inputs } of decisions) {
-      if (action.kind === 'alarm' && !this.#alarms.includes(action.code)) this.#say('alarm', reason, { ...inputs, code: action.code });
+      if (action.kind === 'alarm' && !this.#alarms.includes(action.code)) this.#emit('alarm', reason, { ...inputs, code: action.code });
     }
-    for (const code of this.#alarms) if (!alarms.includes(code)) this.#say('alarm-cleared', `No longer: ${code}.`, { code });
+    for (const code of this.#alarms) if (!alarms.includes(code)) this.#emit('alarm-cleared', `No longer: ${code}.`, { code });
     this.#alarms = alarms;
   }
 }

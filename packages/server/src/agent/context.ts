@@ -2,28 +2,28 @@
 
 import type { EventDraft, EventKind, MemberId, Settings } from '@understudy/core/cluster';
 import type { PostgresServer } from '../postgres/index.ts';
-import type { FactKeeper } from './facts.ts';
-import type { InstalledPrograms } from './programs.ts';
+import type { LocalFactsTracker } from './facts.ts';
+import type { InstalledBinaries } from './programs.ts';
 import type { PromiseFile } from './promise-file.ts';
-import type { PromotionNote } from './promotion-note.ts';
-import type { ServerWatcher } from './watcher.ts';
+import type { PromotionMarker } from './promotion-note.ts';
+import type { ServerMonitor } from './watcher.ts';
 
 /** Everything that an action needs to operate on the local server. */
-export interface PerformerContext {
+export interface ExecutorContext {
   readonly member: MemberId;
   readonly server: PostgresServer;
-  readonly programs: InstalledPrograms;
+  readonly binaries: InstalledBinaries;
   readonly repository: Settings['repository'];
   readonly promises: PromiseFile;
-  readonly facts: FactKeeper;
-  readonly watcher: ServerWatcher;
-  readonly note: PromotionNote;
+  readonly facts: LocalFactsTracker;
+  readonly monitor: ServerMonitor;
+  readonly promotionMarker: PromotionMarker;
   readonly now: () => number;
   /** Returns the cluster's system identifier. Throws if the cluster has none yet. */
   readonly systemId: () => string;
   /** True if no other member runs on this machine, so that files outside the member's directory (tablespaces) also belong to this member. */
-  readonly isAlone: () => boolean;
-  readonly say: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
+  readonly isOnlyMemberOnHost: () => boolean;
+  readonly emit: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
   /** Writes a line to the agent's log. */
   readonly log: (line: string) => void;
   /** Called when a long-running operation makes progress or ends. */

@@ -1,43 +1,43 @@
 // Tracks the problems that maintenance has found on the local server, for alarms and for the member's report.
 
-import type { EventDraft, EventKind, Finding } from '@understudy/core/cluster';
-import { ALARMS, type FindingCode } from '@understudy/core/failover';
+import type { EventDraft, EventKind, ServerProblem } from '@understudy/core/cluster';
+import { ALARMS, type ServerProblemCode } from '@understudy/core/failover';
 
 /** Problems that may clear up by themselves, or are repaired quickly, are reported only after this time. */
-const PATIENCE_MS = 5000;
-const PASSING: ReadonlySet<FindingCode> = new Set(['login-refused', 'own-objects-lost']);
+const GRACE_PERIOD_MS = 5000;
+const TRANSIENT_CODES: ReadonlySet<ServerProblemCode> = new Set(['login-refused', 'own-objects-lost']);
 
 /** The set of current problems on the local server. Emits one event when a problem appears and one when it clears. */
-export class Findings {
+export class ProblemTracker {
   readonly #now: () => number;
-  readonly #since = new Map<FindingCode, number>();
-  readonly #say: (kind: EventKind, message: string, inputs: EventDraft['inputs']) => void;
-  readonly #found = new Map<FindingCode, string>();
+  readonly #firstSeenAtMs = new Map<ServerProblemCode, number>();
+  readonly #emit: (kind: EventKind, message: string, inputs: EventDraft['inputs']) => void;
+  readonly #active = new Map<ServerProblemCode, string>();
 
-  constructor(now: () => number, say: (kind: EventKind, message: string, inputs: EventDraft['inputs']) => void) {
+  constructor(now: () => number, emit: (kind: EventKind, message: string, inputs: EventDraft['inputs']) => void) {
     this.#now = now;
-    this.#say = say;
+    this.#emit = emit;
   }
 
   /** Sets the state of one problem. `words` is the server's own description of it, or null if the problem is absent. */
-  note(code: FindingCode, words: string | null): void {
-    const before = this.#found.get(code) ?? null;
-    if (words === null) this.#since.delete(code);
-    if (words === before) return;
+  update(code: ServerProblemCode, words: string | null): void {
+    const previous = this.#active.get(code) ?? null;
+    if (words === null) this.#firstSeenAtMs.delete(code);
+    if (words === previous) return;
     if (words === null) {
-      this.#found.delete(code);
-      this.#say('alarm-cleared', `No longer: ${code}.`, { code });
+      this.#active.delete(code);
+      this.#emit('alarm-cleared', `No longer: ${code}.`, { code });
       return;
     }
-    const sinceMs = this.#since.get(code) ?? this.#now();
-    this.#since.set(code, sinceMs);
-    if (PASSING.has(code) && this.#now() - sinceMs < PATIENCE_MS) return;
-    this.#found.set(code, words);
+    const sinceMs = this.#firstSeenAtMs.get(code) ?? this.#now();
+    this.#firstSeenAtMs.set(code, sinceMs);
+    if (TRANSIENT_CODES.has(code) && this.#now() - sinceMs < GRACE_PERIOD_MS) return;
+    this.#active.set(code, words);
     const { sentence, remedy } = ALARMS[code];
-    if (before === null) this.#say('alarm', `${words}: ${sentence} ${remedy}`, { code, words });
+    if (previous === null) this.#emit('alarm', `${words}: ${sentence} ${remedy}`, { code, words });
   }
 
-  get all(): readonly Finding[] {
-    return [...this.#found].map(([code, words]) => ({ code, words }));
+  get all(): readonly ServerProblem[] {
+    return [...this.#active].map(([code, words]) => ({ code, words }));
   }
 }

@@ -1,6 +1,6 @@
 // The IPC messages between the supervisor and an agent process.
 
-import type { Credentials, TlsSources } from '../postgres/index.ts';
+import type { Credentials, TlsFilePaths } from '../postgres/index.ts';
 import type { EventDraft, FailoverConfig, MemberId, PostgresSettings, Settings } from '@understudy/core/cluster';
 
 /** Everything that an agent needs to start. This is plain data because it crosses a process boundary. */
@@ -16,17 +16,17 @@ export interface AgentOptions {
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
   /** Extra delay between iterations while the cluster is idle. It is 0 where missing reports are the only way for the other members to notice that this machine is lost. */
-  readonly restMs: { readonly primary: number; readonly replica: number };
+  readonly idleDelayMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
   readonly repository: Settings['repository'];
   /** Greater than 0 on a delayed replica. */
   readonly applyDelayMs: number;
   /** PEM files of this machine's certificate, used for streaming between members. Null disables TLS. */
-  readonly tls: TlsSources | null;
+  readonly tls: TlsFilePaths | null;
 }
 
-export type ToAgent =
+export type MessageToAgent =
   | { readonly kind: 'begin'; readonly options: AgentOptions }
   /** The routers have drained for this switchover: none has a transaction open on the primary. */
   | { readonly kind: 'drained'; readonly intentId: string }
@@ -37,9 +37,9 @@ export type ToAgent =
   /** Stop making decisions and leave PostgreSQL running, because the whole cluster is about to stop. */
   | { readonly kind: 'retire' }
   /** Stop making decisions, shut PostgreSQL down cleanly within the timeout (otherwise fence it), and exit. */
-  | { readonly kind: 'stop'; readonly deadlineMs: number };
+  | { readonly kind: 'stop'; readonly timeoutMs: number };
 
-export type FromAgent =
+export type MessageFromAgent =
   | { readonly kind: 'event'; readonly event: EventDraft }
   /** The member was asked to leave and has stopped PostgreSQL. Its directory can be removed. */
   | { readonly kind: 'left' }

@@ -7,7 +7,7 @@ import type { SynchronousNames } from '../postgres/index.ts';
  *
  * @throws RangeError for any other form.
  */
-export function toSynchronousNames(value: string): SynchronousNames {
+export function parseSynchronousStandbyNames(value: string): SynchronousNames {
   if (value === '') return { kind: 'none' };
   const match = /^ANY (\d+) \(([a-z0-9_, ]+)\)$/.exec(value);
   if (!match) throw new RangeError(`not synchronous names of ours: ${JSON.stringify(value)}`);

@@ -1,52 +1,52 @@
 // Restores what Understudy needs in the local server after a DBA has changed or dropped it: the managed roles and database, and the `pg_hba.conf` lines for its logins.
 
 import { PostgresError, type PostgresServer } from '../postgres/index.ts';
-import { Recurring } from './recurring.ts';
+import { PeriodicTask } from './recurring.ts';
 
 /** A change to a managed object is noticed within this time, usually before the next login that depends on it. */
 const INTERVAL_MS = 2000;
-const DEADLINE_MS = 5000;
+const QUERY_TIMEOUT_MS = 5000;
 
 /** Periodically reconciles the managed database objects and authentication rules. */
-export class OwnGround {
+export class Reconciler {
   readonly #server: PostgresServer;
-  readonly #rounds: Recurring;
-  readonly #onRestored: (what: readonly string[]) => void;
+  readonly #task: PeriodicTask;
+  readonly #onRestored: (restoredItems: readonly string[]) => void;
   #wasPrimary = false;
 
-  constructor(server: PostgresServer, now: () => number, onRestored: (what: readonly string[]) => void) {
+  constructor(server: PostgresServer, now: () => number, onRestored: (restoredItems: readonly string[]) => void) {
     this.#server = server;
-    this.#rounds = new Recurring(INTERVAL_MS, now);
+    this.#task = new PeriodicTask(INTERVAL_MS, now);
     this.#onRestored = onRestored;
   }
 
-  hasten(): void {
-    this.#rounds.hasten();
+  expedite(): void {
+    this.#task.expedite();
   }
 
   /** Runs one last time before the server stops. After that, no session is left that could undo a recent change. */
-  async settle(): Promise<void> {
-    this.#rounds.hasten();
-    await this.round(true);
+  async runBeforeShutdown(): Promise<void> {
+    this.#task.expedite();
+    await this.runIfDue(true);
   }
 
   /** Reconciles authentication rules on every server, and database objects only on a primary. Returns PostgreSQL's error message if they could not be restored, null if they are correct, and undefined if the run was not due or was inconclusive. */
-  async round(isPrimary: boolean): Promise<string | null | undefined> {
-    if (isPrimary && !this.#wasPrimary) this.#rounds.hasten();
+  async runIfDue(isPrimary: boolean): Promise<string | null | undefined> {
+    if (isPrimary && !this.#wasPrimary) this.#task.expedite();
     this.#wasPrimary = isPrimary;
-    return this.#server.pid === null ? undefined : this.#rounds.round(() => this.#keep(isPrimary));
+    return this.#server.pid === null ? undefined : this.#task.runIfDue(() => this.#reconcile(isPrimary));
   }
 
-  async #keep(isPrimary: boolean): Promise<string | null | undefined> {
+  async #reconcile(isPrimary: boolean): Promise<string | null | undefined> {
     try {
-      const lines = await this.#server.keepOwnLines();
+      const lines = await this.#server.reconcileConfigFiles();
       if (lines.length > 0) this.#onRestored(lines);
       if (!isPrimary) return null;
-      const restored = await this.#server.keepOwnObjects(DEADLINE_MS);
+      const restored = await this.#server.reconcileManagedObjects(QUERY_TIMEOUT_MS);
       if (restored.length > 0) {
         this.#onRestored(restored);
         // A database that was just restored may contain more to repair, so run again soon.
-        this.#rounds.hasten();
+        this.#task.expedite();
       }
       return null;
     } catch (error) {

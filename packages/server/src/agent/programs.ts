@@ -1,28 +1,28 @@
 // Tracks the installed PostgreSQL binaries, so that a minor upgrade is reported and takes effect at the next start.
 
 import { stat } from 'node:fs/promises';
-import { versionNumber, type Provider } from '../postgres/index.ts';
+import { versionNumber, type PostgresProvider } from '../postgres/index.ts';
 
 /** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */
-export class InstalledPrograms {
-  readonly #find: () => Promise<Provider>;
-  readonly #witness: (provider: Provider) => string;
-  #provider: Provider;
+export class InstalledBinaries {
+  readonly #find: () => Promise<PostgresProvider>;
+  readonly #sentinelFile: (provider: PostgresProvider) => string;
+  #provider: PostgresProvider;
   /** Cached because finding the file takes longer than checking it. Null if it must be looked up again. */
-  #witnessPath: string | null = null;
-  #mark: string | null = null;
+  #sentinelPath: string | null = null;
+  #fingerprint: string | null = null;
 
   /**
    * @param find Locates the installed binaries again.
    * @param sentinelFile Returns the path of a file that changes whenever the binaries do.
    */
-  constructor(provider: Provider, find: () => Promise<Provider>, witness: (provider: Provider) => string) {
+  constructor(provider: PostgresProvider, find: () => Promise<PostgresProvider>, sentinelFile: (provider: PostgresProvider) => string) {
     this.#provider = provider;
     this.#find = find;
-    this.#witness = witness;
+    this.#sentinelFile = sentinelFile;
   }
 
-  get provider(): Provider {
+  get provider(): PostgresProvider {
     return this.#provider;
   }
 
@@ -32,26 +32,26 @@ export class InstalledPrograms {
   }
 
   /** Picks up newly installed binaries. Rejects if they are unusable, and keeps the previous ones in that case. */
-  async look(): Promise<void> {
-    const mark = await this.#look();
-    if (mark === this.#mark) return;
-    if (this.#mark !== null) this.#provider = await this.#find();
-    this.#witnessPath = null;
-    this.#mark = mark;
+  async refresh(): Promise<void> {
+    const fingerprint = await this.#readFingerprint();
+    if (fingerprint === this.#fingerprint) return;
+    if (this.#fingerprint !== null) this.#provider = await this.#find();
+    this.#sentinelPath = null;
+    this.#fingerprint = fingerprint;
   }
 
-  async #look(): Promise<string> {
-    this.#witnessPath ??= this.#witness(this.#provider);
+  async #readFingerprint(): Promise<string> {
+    this.#sentinelPath ??= this.#sentinelFile(this.#provider);
     try {
-      return await markOf(this.#witnessPath);
+      return await fingerprintFile(this.#sentinelPath);
     } catch (error) {
-      this.#witnessPath = null;
+      this.#sentinelPath = null;
       throw error;
     }
   }
 }
 
-async function markOf(path: string): Promise<string> {
+async function fingerprintFile(path: string): Promise<string> {
   const { ino, size, mtimeMs } = await stat(path);
   return `${ino} ${size} ${mtimeMs}`;
 }

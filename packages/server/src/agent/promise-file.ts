@@ -3,7 +3,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { writeDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 
 /** A member's durable promise not to accept WAL from a primary of a lower term. It is written with fsync before it is reported. The file is outside the data directory, so that a clone or a rewind cannot restore an older promise. */
 export class PromiseFile {
@@ -28,7 +28,7 @@ export class PromiseFile {
   promise(term: number): void {
     if (term < this.#term) throw new RangeError(`term ${term} is below the promised ${this.#term}`);
     if (term === this.#term) return;
-    writeDurably(this.#path, `${JSON.stringify({ term })}\n`);
+    writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
     this.#term = term;
   }
 }

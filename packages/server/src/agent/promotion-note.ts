@@ -2,10 +2,10 @@
 
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { writeDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 
 /** Marks a promotion that has started and is not known to have finished. An abandoned promotion can still take effect later, on a server that has meanwhile voted in another election. An agent that finds the marker at startup therefore kills the server before it publishes a report. */
-export class PromotionNote {
+export class PromotionMarker {
   readonly #path: string;
 
   constructor(memberDirectory: string) {
@@ -18,7 +18,7 @@ export class PromotionNote {
 
   /** The marker is on disk when this returns. */
   write(term: number): void {
-    writeDurably(this.#path, `${JSON.stringify({ term })}\n`);
+    writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
   }
 
   remove(): void {

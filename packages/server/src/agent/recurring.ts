@@ -1,7 +1,7 @@
 // A rate limiter for maintenance work. It has no timer of its own and is driven by the agent's loop.
 
 /** Runs a task at most once per interval, and never concurrently with itself. */
-export class Recurring {
+export class PeriodicTask {
   readonly #intervalMs: number;
   readonly #now: () => number;
   #dueAtMs = Number.NEGATIVE_INFINITY;
@@ -13,12 +13,12 @@ export class Recurring {
   }
 
   /** Makes the task due immediately. */
-  hasten(): void {
+  expedite(): void {
     this.#dueAtMs = Number.NEGATIVE_INFINITY;
   }
 
   /** Runs `work` if the task is due, and passes on its result or error. Returns undefined if the task is not due or is still running. */
-  async round<T>(work: () => Promise<T>): Promise<T | undefined> {
+  async runIfDue<T>(work: () => Promise<T>): Promise<T | undefined> {
     const now = this.#now();
     if (this.#running || now < this.#dueAtMs) return undefined;
     this.#running = true;

@@ -6,42 +6,42 @@ import {
   type Account,
   type AdoptionRecord,
   DEFAULT_SETTINGS,
-  diskBytes,
-  giveTo,
+  getDiskSizeBytes,
+  chownToAccount,
   installTls,
-  keptSettings,
+  getAdoptedSettings,
   memberPaths,
-  placeOf,
-  type Provider,
+  getServerLocation,
+  type PostgresProvider,
   restrictMode,
   type ServerSpec,
-  walLimits,
+  computeWalLimits,
 } from '../postgres/index.ts';
 import type { AgentOptions } from './messages.ts';
 
 /** Creates the member's directory, installs its certificate, and returns the fixed configuration of its server. `adoption` is null for a server that Understudy created. */
-export async function prepareServer(
+export async function prepareServerSpec(
   options: AgentOptions,
-  provider: Provider,
+  provider: PostgresProvider,
   account: Account | null,
   adoption: AdoptionRecord | null,
 ): Promise<ServerSpec> {
   const { directory, port, host, applyDelayMs, postgres, credentials } = options;
   await mkdir(directory, { recursive: true, mode: 0o700 });
-  await giveTo(account, directory);
+  await chownToAccount(account, directory);
   const tlsDirectory = options.tls ? join(directory, 'tls') : null;
   if (options.tls && tlsDirectory) await installTls(account, options.tls, tlsDirectory);
-  const paths = memberPaths(directory, adoption && placeOf(adoption));
+  const paths = memberPaths(directory, adoption && getServerLocation(adoption));
   await restrictMode(paths.dataDirectory, 0o750);
   const settings = {
     ...DEFAULT_SETTINGS,
-    ...walLimits(await diskBytes(adoption?.dataDirectory ?? directory)),
+    ...computeWalLimits(await getDiskSizeBytes(adoption?.dataDirectory ?? directory)),
     port,
     listenAddress: host,
     applyDelayMs,
     tlsDirectory,
     operator: postgres,
-    adopted: adoption && keptSettings(adoption),
+    adopted: adoption && getAdoptedSettings(adoption),
   };
   return { provider, account, paths, settings, credentials };
 }

@@ -4,14 +4,14 @@ import {
   type ClusterState,
   type EventDraft,
   type EventKind,
-  eventsOfChange,
+  deriveStateChangeEvents,
   type MemberId,
   type MemberReport,
   type Store,
   type VersionedState,
 } from '@understudy/core/cluster';
-import { type Decision, hear, type HeardMember } from '@understudy/core/failover';
-import type { FactKeeper } from './facts.ts';
+import { type Decision, recordMemberReport, type ObservedMember } from '@understudy/core/failover';
+import type { LocalFactsTracker } from './facts.ts';
 import type { AgentOptions } from './messages.ts';
 
 /** Delay before the next change after the store has failed. A change that lost to another member's is decided again at once. */
@@ -19,54 +19,54 @@ const STORE_RETRY_MS = 200;
 
 const monotonicMs = (): number => performance.now();
 
-interface TalkPorts {
+interface StoreClientDependencies {
   readonly store: Store;
-  readonly facts: FactKeeper;
-  readonly say: (kind: EventKind, message: string) => void;
+  readonly facts: LocalFactsTracker;
+  readonly emit: (kind: EventKind, message: string) => void;
   readonly onEvent: (event: EventDraft) => void;
   /** Called when something has changed that may lead to a different decision. */
-  readonly onNews: () => void;
+  readonly onChange: () => void;
 }
 
 /** Publishes this member's reports, caches the cluster state and all members' reports, and submits state changes. */
-export class StoreTalk {
+export class StoreClient {
   readonly #options: AgentOptions;
-  readonly #ports: TalkPorts;
-  readonly #heard = new Map<MemberId, HeardMember>();
-  #now: VersionedState | null = null;
-  #answeredAtMs = monotonicMs();
-  #backAtMs = monotonicMs();
+  readonly #deps: StoreClientDependencies;
+  readonly #members = new Map<MemberId, ObservedMember>();
+  #current: VersionedState | null = null;
+  #confirmedAtMs = monotonicMs();
+  #reconnectedAtMs = monotonicMs();
   #sequence = 0;
-  #lastTold = { signature: '', atMs: Number.NEGATIVE_INFINITY, restMs: 0 };
+  #lastPublished = { signature: '', atMs: Number.NEGATIVE_INFINITY, restMs: 0 };
   #isChanging = false;
   /** True while the outcome of a submitted change is unknown. It starts as true because a previous agent process may have left one. */
-  #isUnsettled = true;
+  #hasChangeInDoubt = true;
   #changedAtMs = Number.NEGATIVE_INFINITY;
   #retryAtMs = 0;
 
-  constructor(options: AgentOptions, ports: TalkPorts) {
+  constructor(options: AgentOptions, deps: StoreClientDependencies) {
     this.#options = options;
-    this.#ports = ports;
+    this.#deps = deps;
   }
 
   /** The latest cluster state, or null before the first one has arrived. */
   get state(): ClusterState | null {
-    return this.#now?.state ?? null;
+    return this.#current?.state ?? null;
   }
 
   /** The latest report of each member, including this one. */
-  get heard(): ReadonlyMap<MemberId, HeardMember> {
-    return this.#heard;
+  get members(): ReadonlyMap<MemberId, ObservedMember> {
+    return this.#members;
   }
 
   /** The send time of the latest report that the store has confirmed. */
-  get answeredAtMs(): number {
-    return this.#answeredAtMs;
+  get confirmedAtMs(): number {
+    return this.#confirmedAtMs;
   }
 
   /** Returns how long the store has confirmed nothing, not counting the idle delay, during which no report was sent. */
   unansweredMs(now: number): number {
-    return Math.max(0, now - this.#answeredAtMs - this.#lastTold.restMs);
+    return Math.max(0, now - this.#confirmedAtMs - this.#lastPublished.restMs);
   }
 
   get nextSequence(): number {
@@ -77,8 +77,8 @@ export class StoreTalk {
     return this.#isChanging;
   }
 
-  get isUnsettled(): boolean {
-    return this.#isUnsettled;
+  get hasChangeInDoubt(): boolean {
+    return this.#hasChangeInDoubt;
   }
 
   /** When the last change was submitted. */
@@ -87,49 +87,49 @@ export class StoreTalk {
   }
 
   /** Starts watching the store. Returns a function that stops it. */
-  listen(): () => void {
-    return this.#ports.store.watch({ state: now => this.#hearState(now), report: report => this.#hearReport(report) });
+  subscribe(): () => void {
+    return this.#deps.store.watch({ state: now => this.#onState(now), report: report => this.#onReport(report) });
   }
 
-  #hearState(now: VersionedState): void {
-    const at = monotonicMs();
-    if (this.#now && now.revision <= this.#now.revision) return;
-    this.#now = now;
-    this.#ports.facts.noteState(now.state, at);
-    this.#ports.onNews();
+  #onState(versioned: VersionedState): void {
+    const nowMs = monotonicMs();
+    if (this.#current && versioned.revision <= this.#current.revision) return;
+    this.#current = versioned;
+    this.#deps.facts.recordState(versioned.state, nowMs);
+    this.#deps.onChange();
   }
 
-  #hearReport(report: MemberReport): void {
-    const at = monotonicMs();
+  #onReport(report: MemberReport): void {
+    const nowMs = monotonicMs();
     if (report.id === this.#options.member) return;
-    const known = this.#heard.get(report.id);
+    const previous = this.#members.get(report.id);
     const { leaseMs } = this.#options.failover;
-    this.#heard.set(report.id, hear(known, report, at, { leaseMs, storeBackAtMs: this.#backAtMs }));
-    this.#ports.facts.noteReport(report, at);
-    if (!known || signatureOf(known.report) !== signatureOf(report)) this.#ports.onNews();
+    this.#members.set(report.id, recordMemberReport(previous, report, nowMs, { leaseMs, storeReconnectedAtMs: this.#reconnectedAtMs }));
+    this.#deps.facts.recordReport(report, nowMs);
+    if (!previous || reportSignature(previous.report) !== reportSignature(report)) this.#deps.onChange();
   }
 
   /** Makes this member's report available to its own decisions at once, whether or not it is published. */
-  noteOwn(report: MemberReport, now: number): void {
-    this.#heard.set(report.id, { report, heardAtMs: now });
-    this.#ports.facts.noteReport(report, now);
+  recordOwnReport(report: MemberReport, now: number): void {
+    this.#members.set(report.id, { report, lastSeenAtMs: now });
+    this.#deps.facts.recordReport(report, now);
   }
 
   /** Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has changed. `restMs` announces by how much idle mode delays the next heartbeat. */
-  tell(report: MemberReport, now: number, restMs: number): void {
-    const signature = signatureOf(report);
-    const last = this.#lastTold;
+  publishReport(report: MemberReport, now: number, restMs: number): void {
+    const signature = reportSignature(report);
+    const last = this.#lastPublished;
     if (signature === last.signature && restMs === last.restMs && now - last.atMs < this.#options.failover.heartbeatMs - 10) return;
-    this.#lastTold = { signature, atMs: now, restMs };
+    this.#lastPublished = { signature, atMs: now, restMs };
     this.#sequence = report.sequence;
-    this.#ports.store.report(restMs === 0 ? report : { ...report, restMs }).then(
+    this.#deps.store.report(restMs === 0 ? report : { ...report, restMs }).then(
       () => {
-        this.#ports.facts.noteLease(now);
-        if (now - this.#answeredAtMs - last.restMs > this.#options.failover.leaseMs) this.#backAtMs = monotonicMs();
+        this.#deps.facts.recordLeaseRenewal(now);
+        if (now - this.#confirmedAtMs - last.restMs > this.#options.failover.leaseMs) this.#reconnectedAtMs = monotonicMs();
         // Use the send time, so that a delayed response does not make the other members appear unresponsive for longer than they were.
-        this.#answeredAtMs = Math.max(this.#answeredAtMs, now);
+        this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
         // Missing members are now known to have been missing for longer, which may change the decision.
-        if (report.sight) this.#ports.onNews();
+        if (report.sight) this.#deps.onChange();
       },
       () => undefined,
     );
@@ -137,18 +137,18 @@ export class StoreTalk {
 
   /** Submits a state change by compare-and-swap. Does nothing while another change is in flight or just after the store has failed; `decide` will return the change again. */
   async change(next: ClusterState, reason: string, inputs: Decision['inputs']): Promise<void> {
-    await this.#swap(async before => {
+    await this.#runChange(async before => {
       this.#changedAtMs = monotonicMs();
       try {
-        const result = await this.#ports.store.change(before.revision, next);
-        this.#isUnsettled = false;
-        this.#hearState(result.now);
+        const result = await this.#deps.store.change(before.revision, next);
+        this.#hasChangeInDoubt = false;
+        this.#onState(result.now);
         if (result.kind === 'conflict') return;
-        for (const event of eventsOfChange(before.state, next, { by: this.#options.member, atMs: Date.now(), reason, inputs }))
-          this.#ports.onEvent(event);
+        for (const event of deriveStateChangeEvents(before.state, next, { by: this.#options.member, atMs: Date.now(), reason, inputs }))
+          this.#deps.onEvent(event);
       } catch (error) {
-        this.#isUnsettled = true;
-        this.#ports.say('decision', `The store could not be changed: ${(error as Error).message}`);
+        this.#hasChangeInDoubt = true;
+        this.#deps.emit('decision', `The store could not be changed: ${(error as Error).message}`);
         throw error;
       }
     });
@@ -159,30 +159,30 @@ export class StoreTalk {
    *
    * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later. This must be ruled out before `synchronous_standby_names` is set from the state that the store appears to have.
    */
-  async settle(): Promise<void> {
-    await this.#swap(async ({ revision, state }) => {
-      this.#hearState((await this.#ports.store.change(revision, state)).now);
-      this.#isUnsettled = false;
+  async fencePendingChanges(): Promise<void> {
+    await this.#runChange(async ({ revision, state }) => {
+      this.#onState((await this.#deps.store.change(revision, state)).now);
+      this.#hasChangeInDoubt = false;
     });
   }
 
   /** Runs one change at a time, and pauses briefly after a failure. */
-  async #swap(swap: (before: VersionedState) => Promise<void>): Promise<void> {
-    if (!this.#now || this.#isChanging || monotonicMs() < this.#retryAtMs) return;
+  async #runChange(attempt: (before: VersionedState) => Promise<void>): Promise<void> {
+    if (!this.#current || this.#isChanging || monotonicMs() < this.#retryAtMs) return;
     this.#isChanging = true;
-    await swap(this.#now)
+    await attempt(this.#current)
       .catch(() => {
         this.#retryAtMs = monotonicMs() + STORE_RETRY_MS;
       })
       .finally(() => {
         this.#isChanging = false;
-        this.#ports.onNews();
+        this.#deps.onChange();
       });
   }
 }
 
 /** Summarizes the fields that affect other members' decisions. A change in these is published at once, and any other change with the next heartbeat. */
-function signatureOf(report: MemberReport): string {
+function reportSignature(report: MemberReport): string {
   const { server, promisedTerm, openTerm, operation, alarms, startedAtMs, pendingRestart, installedVersion, sight } = report;
   const parts: unknown[] = [
     server.kind,

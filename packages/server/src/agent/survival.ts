@@ -6,10 +6,10 @@ import { promisify } from 'node:util';
 import { PostgresError } from '../postgres/index.ts';
 
 /** The values of systemd's KillMode that leave the other processes of a service running when its main process exits. */
-const SURVIVED: ReadonlySet<string> = new Set(['process', 'none']);
+const SAFE_KILL_MODES: ReadonlySet<string> = new Set(['process', 'none']);
 
 /** Returns the systemd service named in the contents of /proc/PID/cgroup, or null if the process belongs to none. */
-export function serviceOf(cgroup: string): string | null {
+export function parseSystemdService(cgroup: string): string | null {
   const path = cgroup.split('\n').find(line => line.startsWith('0::') || line.includes(':name=systemd:'));
   // A desktop terminal is a scope below user@UID.service, which does not stop when this process exits.
   if (path?.endsWith('.scope')) return null;
@@ -21,19 +21,19 @@ export function serviceOf(cgroup: string): string | null {
  *
  * @throws `release-failed`
  */
-export async function requireSurvival(pid: number | null): Promise<void> {
+export async function assertServerOutlivesAgent(pid: number | null): Promise<void> {
   if (pid === null || process.platform !== 'linux') return;
   if (process.ppid === 1)
     throw new PostgresError('release-failed', 'this service is the first process of a container: PostgreSQL would end with it');
-  const [server, own] = await Promise.all([pid, 'self'].map(of => readFile(`/proc/${of}/cgroup`, 'utf8').then(serviceOf, () => null)));
-  if (server == null || server !== own) return;
-  const mode = await promisify(execFile)('systemctl', ['show', '--property=KillMode', '--value', server]).then(
+  const [serverService, agentService] = await Promise.all([pid, 'self'].map(processId => readFile(`/proc/${processId}/cgroup`, 'utf8').then(parseSystemdService, () => null)));
+  if (serverService == null || serverService !== agentService) return;
+  const mode = await promisify(execFile)('systemctl', ['show', '--property=KillMode', '--value', serverService]).then(
     ({ stdout }) => stdout.trim(),
     () => 'unknown',
   );
-  if (!SURVIVED.has(mode))
+  if (!SAFE_KILL_MODES.has(mode))
     throw new PostgresError(
       'release-failed',
-      `systemd would kill PostgreSQL with ${server} (KillMode=${mode}): set KillMode=process, and systemctl daemon-reload`,
+      `systemd would kill PostgreSQL with ${serverService} (KillMode=${mode}): set KillMode=process, and systemctl daemon-reload`,
     );
 }

@@ -3,23 +3,23 @@
 import { type MemberId, parseBytes, UnderstudyError } from '@understudy/core/cluster';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
-import { asUnderstudyError, errorAnswer, statusOf } from './errors.ts';
-import { EVENTS_LIMIT_DEFAULT, EVENTS_LIMIT_MAX, eventStream } from './events.ts';
+import { asUnderstudyError, toErrorResponse, httpStatusForError } from './errors.ts';
+import { EVENTS_LIMIT_DEFAULT, EVENTS_LIMIT_MAX, createEventStream } from './events.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { FailoverMeter } from './failover-meter.ts';
 import { refuseCrossSite, refuseForeignHosts, requireToken } from './guard.ts';
 import { checkHealth, HEALTH_CHECKS, type HealthPath } from './health.ts';
-import { openApiDocument } from './openapi.ts';
-import { addOperations, check, existing, restartRequest } from './operations.ts';
-import { addPage } from './page.ts';
+import { buildOpenApiDocument } from './openapi.ts';
+import { addOperationRoutes, validateRequest, resolveMemberId, buildRestartRequest } from './operations.ts';
+import { addDashboardRoutes } from './page.ts';
 import { changesPrimary, planOperation } from './plan.ts';
-import { withoutPassword } from './redact.ts';
-import { eventsQuery, type PlanQuery, planQuery } from './schemas.ts';
-import { statementStream } from './statements.ts';
-import { addTopology } from './topology.ts';
-import { addTour } from './tour.ts';
+import { removeUrlPassword } from './redact.ts';
+import { eventsQuerySchema, type PlanQuery, planQuerySchema } from './schemas.ts';
+import { createStatementStream } from './statements.ts';
+import { addTopologyRoute } from './topology.ts';
+import { addTourRoutes } from './tour.ts';
 import type { StatusDocument } from './types.ts';
-import { loadAnswer } from './warnings.ts';
+import { buildLoadResponse } from './warnings.ts';
 
 export interface ApiOptions {
   /** The listen address. On a loopback address, the Host header is checked to prevent DNS rebinding. */
@@ -36,32 +36,32 @@ export interface ApiOptions {
 /** Creates the HTTP API of a cluster. Use `serveApi` to listen on a port. */
 export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   const app = new Hono({ strict: false });
-  app.use(secureHeaders({ strictTransportSecurity: false, contentSecurityPolicy: PAGE_POLICY }));
+  app.use(secureHeaders({ strictTransportSecurity: false, contentSecurityPolicy: CONTENT_SECURITY_POLICY }));
   app.use(refuseForeignHosts(options.host));
-  app.use(keepOutOfCaches);
+  app.use(disableCaching);
   app.onError((error, c) => {
-    const known = asUnderstudyError(error);
-    return c.json(errorAnswer(known), statusOf(known.code));
+    const understudyError = asUnderstudyError(error);
+    return c.json(toErrorResponse(understudyError), httpStatusForError(understudyError.code));
   });
-  app.notFound(c => c.json(errorAnswer(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
+  app.notFound(c => c.json(toErrorResponse(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
 
-  addHealth(app, facade, options.member);
-  addReading(app, facade, options);
-  addTopology(app, facade);
-  addOperations(app, facade);
-  addTour(app, facade);
-  addPage(app, facade, options.dashboardDirectory);
+  addHealthRoutes(app, facade, options.member);
+  addReadRoutes(app, facade, options);
+  addTopologyRoute(app, facade);
+  addOperationRoutes(app, facade);
+  addTourRoutes(app, facade);
+  addDashboardRoutes(app, facade, options.dashboardDirectory);
   return app;
 }
 
 /** Keeps intermediate caches from serving an outdated cluster state. */
-const keepOutOfCaches: MiddlewareHandler = async (c, next) => {
+const disableCaching: MiddlewareHandler = async (c, next) => {
   await next();
   if (c.res.headers.get('Content-Type')?.startsWith('application/json')) c.header('Cache-Control', 'no-store');
 };
 
 /** The dashboard loads nothing from other origins. Inline styles are allowed because the charts set the sizes of their elements. */
-const PAGE_POLICY = {
+const CONTENT_SECURITY_POLICY = {
   defaultSrc: ["'self'"],
   styleSrc: ["'self'", "'unsafe-inline'"],
   imgSrc: ["'self'", 'data:'],
@@ -73,10 +73,10 @@ const PAGE_POLICY = {
 /** HAProxy sends OPTIONS or HEAD as well as GET. All three get the same status code. */
 const HEALTH_METHODS = ['GET', 'OPTIONS'];
 
-function addHealth(app: Hono, facade: ClusterFacade, own: MemberId | undefined): void {
+function addHealthRoutes(app: Hono, facade: ClusterFacade, localMember: MemberId | undefined): void {
   const answer = (c: Context, path: HealthPath, id: string | undefined): Response => {
-    const member = id === undefined && own !== undefined ? own : existing(facade, id);
-    const { ok, answer } = checkHealth(facade.status(), { path, member, maxLagBytes: lagOf(c) });
+    const member = id === undefined && localMember !== undefined ? localMember : resolveMemberId(facade, id);
+    const { ok, answer } = checkHealth(facade.status(), { path, member, maxLagBytes: parseLagParameter(c) });
     return c.req.method === 'OPTIONS' ? c.body(null, ok ? 200 : 503) : c.json(answer, ok ? 200 : 503);
   };
   for (const path of Object.keys(HEALTH_CHECKS) as HealthPath[]) {
@@ -85,7 +85,7 @@ function addHealth(app: Hono, facade: ClusterFacade, own: MemberId | undefined):
   }
 }
 
-function lagOf(c: Context): number | null {
+function parseLagParameter(c: Context): number | null {
   const text = c.req.query('lag');
   if (text === undefined) return null;
   const bytes = parseBytes(text);
@@ -96,21 +96,21 @@ function lagOf(c: Context): number | null {
 /** HTTP proxies may close a connection that is idle for longer. */
 const KEEP_ALIVE_MS = 15_000;
 
-function addReading(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
+function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
   app.get('/status', c => c.json(publicStatus(facade.status())));
   // Requires the token, because statements reveal what an application does even without their literals.
   app.get('/statements', refuseCrossSite(), requireToken(facade), c =>
-    c.body(statementStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
+    c.body(createStatementStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
   );
   app.get('/samples', c => c.json({ samples: facade.samples() }));
-  app.get('/load', async c => c.json(loadAnswer(await facade.load(), facade.status(), Date.now())));
+  app.get('/load', async c => c.json(buildLoadResponse(await facade.load(), facade.status(), Date.now())));
   app.get('/history', c => c.json({ terms: facade.state().history }));
   app.get('/events', c => events(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
   app.get('/plan', async c => {
-    const query = check(planQuery, c.req.query());
+    const query = validateRequest(planQuerySchema, c.req.query());
     // The name is not validated for a move, because a member that has already moved is no longer in the cluster.
-    const member = query.kind === 'move' ? (query.member ?? null) : existing(facade, query.member);
-    const request = plannedRequest(member, query);
+    const member = query.kind === 'move' ? (query.member ?? null) : resolveMemberId(facade, query.member);
+    const request = toOperationRequest(member, query);
     const plan = planOperation(facade, request);
     if (!plan.allowed || !changesPrimary(facade, request)) return c.json(plan);
     const losses = await facade.losses();
@@ -120,8 +120,8 @@ function addReading(app: Hono, facade: ClusterFacade, options: ApiOptions): void
   app.get('/metrics', async c => {
     const inputs = { status: facade.status(), history: facade.state().history, load: await facade.load(), meter, version: options.version };
     // Loaded on demand: prom-client takes longer to load than the rest of the API, and most development clusters are never scraped.
-    const { METRICS_CONTENT_TYPE, metricsText } = await import('./metrics.ts');
-    const body = await metricsText(inputs);
+    const { METRICS_CONTENT_TYPE, renderMetrics } = await import('./metrics.ts');
+    const body = await renderMetrics(inputs);
     return c.body(body, 200, { 'Content-Type': METRICS_CONTENT_TYPE });
   });
   app.get('/url', refuseCrossSite(), requireToken(facade), async c => {
@@ -131,14 +131,14 @@ function addReading(app: Hono, facade: ClusterFacade, options: ApiOptions): void
     }
     return c.json({ url: await facade.currentUrl(role) });
   });
-  app.get('/openapi.json', c => c.json(openApiDocument(options.version)));
+  app.get('/openapi.json', c => c.json(buildOpenApiDocument(options.version)));
 }
 
 function publicStatus(status: StatusDocument): StatusDocument {
-  return { ...status, endpoints: { ...status.endpoints, router: withoutPassword(status.endpoints.router) } };
+  return { ...status, endpoints: { ...status.endpoints, router: removeUrlPassword(status.endpoints.router) } };
 }
 
-function plannedRequest(
+function toOperationRequest(
   member: string | null,
   { kind, acceptDataLoss, all, to, applyDelayMs, follows, split, standbyOf }: PlanQuery,
 ): OperationRequest {
@@ -151,7 +151,7 @@ function plannedRequest(
       if (member === null) throw new UnderstudyError('bad-request', { why: 'member is missing' });
       return { kind, id: member };
     case 'restart':
-      return restartRequest(member, all === 'true');
+      return buildRestartRequest(member, all === 'true');
     case 'move':
       if (member === null || to === undefined) throw new UnderstudyError('bad-request', { why: 'member or to is missing' });
       return { kind, from: member, to };
@@ -174,14 +174,14 @@ function plannedRequest(
 }
 
 function events(c: Context, facade: ClusterFacade, keepAliveMs: number): Response {
-  const { after, limit = EVENTS_LIMIT_DEFAULT } = check(eventsQuery, c.req.query());
+  const { after, limit = EVENTS_LIMIT_DEFAULT } = validateRequest(eventsQuerySchema, c.req.query());
   const lastEventId = Number(c.req.header('last-event-id') ?? Number.NaN);
   const afterId = Number.isSafeInteger(lastEventId) ? lastEventId : (after ?? null);
   const bounded = Math.min(limit, EVENTS_LIMIT_MAX);
   if (!(c.req.header('accept') ?? '').includes('text/event-stream')) {
     return c.json({ events: facade.eventsAfter(afterId ?? 0, bounded) });
   }
-  return c.body(eventStream(facade, { afterId, limit: bounded, keepAliveMs }), 200, STREAM_HEADERS);
+  return c.body(createEventStream(facade, { afterId, limit: bounded, keepAliveMs }), 200, STREAM_HEADERS);
 }
 
 const STREAM_HEADERS = {

@@ -1,11 +1,11 @@
 // Maps errors from the error catalogue to HTTP status codes and response bodies.
 
-import { ERRORS, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
+import { ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import { HTTPException } from 'hono/http-exception';
-import type { ErrorAnswer } from './types.ts';
+import type { ErrorResponse } from './types.ts';
 
 /** Errors whose HTTP status is more specific than the one derived from their exit code. */
-const STATUS: Partial<Record<ErrorCode, ErrorStatus>> = {
+const STATUS_OVERRIDES: Partial<Record<ErrorCode, HttpErrorStatus>> = {
   'bad-token': 401,
   'cross-site': 403,
   'no-such-path': 404,
@@ -15,12 +15,12 @@ const STATUS: Partial<Record<ErrorCode, ErrorStatus>> = {
 };
 
 /** The HTTP status codes of error responses. */
-export type ErrorStatus = 400 | 401 | 403 | 404 | 409 | 413 | 500 | 503 | 504;
+export type HttpErrorStatus = 400 | 401 | 403 | 404 | 409 | 413 | 500 | 503 | 504;
 
-export function statusOf(code: ErrorCode): ErrorStatus {
-  const own = STATUS[code];
-  if (own !== undefined) return own;
-  const { exit } = ERRORS[code];
+export function httpStatusForError(code: ErrorCode): HttpErrorStatus {
+  const override = STATUS_OVERRIDES[code];
+  if (override !== undefined) return override;
+  const { exit } = ERROR_CATALOG[code];
   switch (exit) {
     case 'usage':
       return 400;
@@ -37,7 +37,7 @@ export function statusOf(code: ErrorCode): ErrorStatus {
   }
 }
 
-export function errorAnswer(error: UnderstudyError): ErrorAnswer {
+export function toErrorResponse(error: UnderstudyError): ErrorResponse {
   return { error: { code: error.code, message: error.message, action: error.action, details: error.details } };
 }
 

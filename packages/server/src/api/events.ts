@@ -1,7 +1,7 @@
 // Streams the cluster's event log as server-sent events for GET /events.
 
 import type { ClusterEvent } from '@understudy/core/cluster';
-import { Doorbell } from '../waiting.ts';
+import { WakeSignal } from '../waiting.ts';
 import type { ClusterFacade } from './facade.ts';
 
 /** Maximum number of events in one response or stream chunk. */
@@ -22,43 +22,43 @@ export interface EventStreamOptions {
  *
  * Nothing is queued per client. Each has a cursor into the event log and gets the next events once it has read the previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues from there.
  */
-export function eventStream(facade: ClusterFacade, options: EventStreamOptions): ReadableStream<Uint8Array> {
+export function createEventStream(facade: ClusterFacade, options: EventStreamOptions): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
-  const doorbell = new Doorbell();
+  const wakeup = new WakeSignal();
   let closed = false;
   let unsubscribe = (): void => {};
   let lastId = options.afterId;
   return new ReadableStream<Uint8Array>(
     {
       start(controller) {
-        unsubscribe = facade.subscribe(() => doorbell.ring());
+        unsubscribe = facade.subscribe(() => wakeup.notify());
         controller.enqueue(encoder.encode('retry: 1000\n\n'));
       },
       async pull(controller) {
         while (!closed) {
           const events = facade.eventsAfter(lastId ?? 0, lastId === null ? options.limit : EVENTS_LIMIT_MAX);
-          const chunk = gapBefore(lastId, events[0]) + events.map(formatEvent).join('');
+          const chunk = formatGap(lastId, events[0]) + events.map(formatSseEvent).join('');
           lastId = events.at(-1)?.id ?? lastId ?? 0;
           if (chunk !== '') return controller.enqueue(encoder.encode(chunk));
-          if ((await doorbell.wait(options.keepAliveMs)) === 'silence') return controller.enqueue(encoder.encode(': keep-alive\n\n'));
+          if ((await wakeup.wait(options.keepAliveMs)) === 'timeout') return controller.enqueue(encoder.encode(': keep-alive\n\n'));
         }
       },
       cancel() {
         unsubscribe();
         closed = true;
-        doorbell.ring();
+        wakeup.notify();
       },
     },
     { highWaterMark: 1 },
   );
 }
 
-function gapBefore(lastId: number | null, next: ClusterEvent | undefined): string {
+function formatGap(lastId: number | null, next: ClusterEvent | undefined): string {
   const missed = !lastId || !next ? 0 : next.id - lastId - 1;
   return missed > 0 ? `event: gap\ndata: ${JSON.stringify({ missed })}\n\n` : '';
 }
 
 /** Formats one event as an SSE message. Serialized JSON has no line breaks, so one data line is enough. */
-export function formatEvent(event: ClusterEvent): string {
+export function formatSseEvent(event: ClusterEvent): string {
   return `id: ${event.id}\ndata: ${JSON.stringify(event)}\n\n`;
 }

@@ -1,10 +1,10 @@
 // The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the dashboard's development server can supply a fake.
 
 import type { ClusterEvent, ClusterState, MemberId, UnderstudyError } from '@understudy/core/cluster';
-import type { PromotionVerdict, PromotionWish, RestartStep } from '@understudy/core/failover';
+import type { PromotionCheck, PromotionOptions, RestartStep } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import type { ServerLoad } from '../postgres/server-load.ts';
-import type { NodeStatus } from '../store/etcd/nodes.ts';
+import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { StatusDocument, StatusSample, TourChapter, TourDocument } from './types.ts';
 
 /** An operation that an operator requests. */
@@ -21,7 +21,7 @@ export type OperationRequest =
   /** Leaves all servers running without Understudy. */
   | { readonly kind: 'release' }
   /** Promotes a standby cluster so that it accepts writes. */
-  | ({ readonly kind: 'promote' } & PromotionWish)
+  | ({ readonly kind: 'promote' } & PromotionOptions)
   /** Turns the cluster into a standby of the cluster at the connection string `standbyOf`. */
   | { readonly kind: 'demote'; readonly standbyOf: string }
   | { readonly kind: 'shutdown' };
@@ -51,12 +51,12 @@ export interface ClusterLoad {
   /** Null if the operating system does not report it. */
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
   /** The certificates of this machine. */
-  readonly certificates: readonly CertificateLife[];
+  readonly certificates: readonly CertificateExpiry[];
   /** Empty if the cluster runs without etcd. */
-  readonly etcd: readonly NodeStatus[];
+  readonly etcd: readonly EtcdNodeStatus[];
 }
 
-export interface CertificateLife {
+export interface CertificateExpiry {
   readonly file: string;
   readonly endsAtMs: number;
 }
@@ -81,14 +81,14 @@ export interface ClusterFacade {
   /** Returns the reason why the cluster cannot be released now, or null if it can. */
   releaseRefusal(): UnderstudyError | null;
   /** Returns what a promotion would do now. Throws `UnderstudyError` if it would be refused. */
-  promotion(wish: PromotionWish): Extract<PromotionVerdict, { kind: 'ready' }>;
+  promotion(options: PromotionOptions): Extract<PromotionCheck, { kind: 'ready' }>;
   /** Throws `UnderstudyError` if a demotion would be refused. Does not contact the source. */
   checkDemotion(standbyOf: string): void;
   /** Whether `add-replica` creates a member on this machine, or an operator starts it on another. */
   readonly newMembers: 'here' | 'elsewhere';
   /** The user's existing server, if this is a single-machine cluster that adopted one. */
   readonly adopted?: { readonly member: MemberId; readonly dataDirectory: string } | null;
-  readonly tour: TourDoor;
+  readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
   /** Returns a connection URL. The role `router` connects through the proxy, and the others directly to a server. */
@@ -104,7 +104,7 @@ export interface ClusterFacade {
 export type UrlRole = 'router' | 'primary' | 'replica' | 'agent';
 
 /** Controls the guided tour on the running cluster. Refusals and failures are thrown as `UnderstudyError`. */
-export interface TourDoor {
+export interface TourController {
   document(): TourDocument;
   /** Creates the sample blog and starts its readers and its writer. */
   start(): Promise<TourDocument>;

@@ -34,14 +34,14 @@ export function refuseCrossSite(): MiddlewareHandler {
     if (site !== undefined && site !== 'same-origin' && site !== 'none')
       throw new UnderstudyError('cross-site', { why: `Sec-Fetch-Site ${site}` });
     const origin = c.req.header('origin');
-    if (origin !== undefined && hostOf(origin) !== c.req.header('host')?.toLowerCase()) {
+    if (origin !== undefined && parseOriginHost(origin) !== c.req.header('host')?.toLowerCase()) {
       throw new UnderstudyError('cross-site', { why: `Origin ${origin}` });
     }
     await next();
   };
 }
 
-function hostOf(origin: string): string | null {
+function parseOriginHost(origin: string): string | null {
   try {
     return new URL(origin).host;
   } catch {
@@ -52,8 +52,8 @@ function hostOf(origin: string): string | null {
 /** Requires the bearer token. It is read for each request because it may have been rotated. */
 export function requireToken(holder: { readonly token: string }): MiddlewareHandler {
   return async (c, next) => {
-    const given = /^Bearer (.+)$/i.exec(c.req.header('authorization') ?? '')?.[1];
-    if (given === undefined || !equalInConstantTime(given, holder.token)) throw new UnderstudyError('bad-token');
+    const presented = /^Bearer (.+)$/i.exec(c.req.header('authorization') ?? '')?.[1];
+    if (presented === undefined || !equalInConstantTime(presented, holder.token)) throw new UnderstudyError('bad-token');
     await next();
   };
 }

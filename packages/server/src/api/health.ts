@@ -1,7 +1,7 @@
 // Evaluates the health checks for load balancers, such as GET /primary and GET /replica, against a status document.
 
 import { formatDuration, type MemberId } from '@understudy/core/cluster';
-import type { HealthAnswer, MemberStatus, StatusDocument } from './types.ts';
+import type { HealthResponse, MemberStatus, StatusDocument } from './types.ts';
 
 /** Maps each health check path to its kind. The paths are those of Patroni's REST API, including its legacy aliases. */
 export const HEALTH_CHECKS = {
@@ -26,7 +26,7 @@ export const HEALTH_CHECKS = {
 export type HealthPath = keyof typeof HEALTH_CHECKS;
 type HealthKind = (typeof HEALTH_CHECKS)[HealthPath];
 
-export interface HealthQuestion {
+export interface HealthCheckRequest {
   readonly path: HealthPath;
   /** The member to check. If null, any member can satisfy the check. */
   readonly member: MemberId | null;
@@ -35,14 +35,14 @@ export interface HealthQuestion {
 }
 
 /** Evaluates a health check. `ok` selects the HTTP status, 200 or 503. */
-export function checkHealth(status: StatusDocument, question: HealthQuestion): { readonly ok: boolean; readonly answer: HealthAnswer } {
-  const kind = HEALTH_CHECKS[question.path];
-  if (kind === 'liveness') return { ok: true, answer: describe(null, 'the supervisor answers') };
-  const asked = question.member === null ? status.members : status.members.filter(member => member.id === question.member);
-  const found = asked.find(member => satisfies(status, member, kind, question.maxLagBytes)) ?? null;
-  if (found) return { ok: true, answer: describe(found, `${found.id} is ${found.role}, ${found.state}`) };
-  const only = question.member === null ? null : (asked[0] ?? null);
-  return { ok: false, answer: describe(only, only ? whyNot(status, only) : status.summary) };
+export function checkHealth(status: StatusDocument, request: HealthCheckRequest): { readonly ok: boolean; readonly answer: HealthResponse } {
+  const kind = HEALTH_CHECKS[request.path];
+  if (kind === 'liveness') return { ok: true, answer: toHealthResponse(null, 'the supervisor answers') };
+  const candidates = request.member === null ? status.members : status.members.filter(member => member.id === request.member);
+  const found = candidates.find(member => satisfies(status, member, kind, request.maxLagBytes)) ?? null;
+  if (found) return { ok: true, answer: toHealthResponse(found, `${found.id} is ${found.role}, ${found.state}`) };
+  const namedMember = request.member === null ? null : (candidates[0] ?? null);
+  return { ok: false, answer: toHealthResponse(namedMember, namedMember ? describeFailure(status, namedMember) : status.summary) };
 }
 
 function satisfies(
@@ -85,15 +85,15 @@ function withinLag(member: MemberStatus, maxLagBytes: number | null): boolean {
   return maxLagBytes === null || (member.lagBytes !== null && member.lagBytes <= maxLagBytes);
 }
 
-function whyNot(status: StatusDocument, member: MemberStatus): string {
-  const doing = member.detail ?? member.state;
+function describeFailure(status: StatusDocument, member: MemberStatus): string {
+  const activity = member.detail ?? member.state;
   if (member.role === 'primary' && status.verdict === 'no-primary') return status.summary;
   if (member.applyDelayMs !== undefined) return `${member.id} is a delayed replica (${formatDuration(member.applyDelayMs)})`;
   const lag = member.lagBytes === null ? '' : `, ${member.lagBytes} bytes behind`;
-  return `${member.id}: ${member.role === 'none' ? doing : `${member.role}, ${doing}${lag}`}`;
+  return `${member.id}: ${member.role === 'none' ? activity : `${member.role}, ${activity}${lag}`}`;
 }
 
-function describe(member: MemberStatus | null, message: string): HealthAnswer {
+function toHealthResponse(member: MemberStatus | null, message: string): HealthResponse {
   return {
     member: member?.id ?? null,
     role: member?.role ?? null,

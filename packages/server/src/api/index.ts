@@ -1,7 +1,7 @@
 // The HTTP API: health checks, status, events, metrics and operations.
 
 export { createApi } from './create.ts';
-export { errorAnswer } from './errors.ts';
+export { toErrorResponse } from './errors.ts';
 export type * from './facade.ts';
 export { type ApiServer, type ApiTls, serveApi } from './serve.ts';
 export type * from './types.ts';

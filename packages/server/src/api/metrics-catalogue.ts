@@ -180,17 +180,17 @@ export const METRICS = {
 export type MetricName = keyof typeof METRICS;
 
 /** Returns the definition of a metric. */
-export function specOf(name: MetricName): MetricSpec {
+export function getMetricSpec(name: MetricName): MetricSpec {
   return METRICS[name];
 }
 
 /** The names of all metrics of type `T`. */
-export type MetricOf<T extends MetricSpec['type']> = { [N in MetricName]: (typeof METRICS)[N]['type'] extends T ? N : never }[MetricName];
+export type MetricNameOfType<T extends MetricSpec['type']> = { [N in MetricName]: (typeof METRICS)[N]['type'] extends T ? N : never }[MetricName];
 
 /** The label values that metric `N` requires. */
-export type LabelsOf<N extends MetricName> = Readonly<Record<(typeof METRICS)[N]['labels'][number], string>>;
+export type MetricLabels<N extends MetricName> = Readonly<Record<(typeof METRICS)[N]['labels'][number], string>>;
 
 /** Returns the name as Prometheus sees it, with the `understudy_` prefix. */
-export function fullName(name: MetricName): string {
+export function prefixedMetricName(name: MetricName): string {
   return `understudy_${name}`;
 }

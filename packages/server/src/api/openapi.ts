@@ -2,13 +2,13 @@
 
 import * as z from 'zod';
 import { HEALTH_CHECKS } from './health.ts';
-import { OPERATIONS } from './operations.ts';
+import { API_OPERATIONS } from './operations.ts';
 import * as schemas from './schemas.ts';
 
 type Json = Readonly<Record<string, unknown>>;
 
 /** The response schemas, keyed by their names in the OpenAPI document. */
-export const ANSWER_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
+export const RESPONSE_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
   Status: schemas.statusSchema,
   Events: schemas.eventsSchema,
   History: schemas.historySchema,
@@ -20,12 +20,12 @@ export const ANSWER_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
   Url: schemas.urlSchema,
   Tour: schemas.tourSchema,
   TourChapter: schemas.chapterSchema,
-  OperationResult: schemas.resultSchema,
+  OperationResult: schemas.operationResultSchema,
   Error: schemas.errorSchema,
 };
 
 /** Builds the OpenAPI 3.1 document from the same schemas that validate requests. */
-export function openApiDocument(version: string): Json {
+export function buildOpenApiDocument(version: string): Json {
   return {
     openapi: '3.1.0',
     info: {
@@ -34,9 +34,9 @@ export function openApiDocument(version: string): Json {
       description: 'Health checks, status and operations of one primary–replica PostgreSQL cluster.',
       license: { name: 'MIT', identifier: 'MIT' },
     },
-    paths: { ...healthPaths(), ...readingPaths(), ...operationPaths() },
+    paths: { ...healthPaths(), ...readOnlyPaths(), ...operationPaths() },
     components: {
-      schemas: Object.fromEntries(Object.entries(ANSWER_SCHEMAS).map(([name, schema]) => [name, jsonSchema(schema)])),
+      schemas: Object.fromEntries(Object.entries(RESPONSE_SCHEMAS).map(([name, schema]) => [name, jsonSchema(schema)])),
       securitySchemes: {
         token: { type: 'http', scheme: 'bearer', description: 'The token of the data directory (run/supervisor.json).' },
       },
@@ -69,12 +69,12 @@ function healthPaths(): Json {
     query('member', 'Ask about this member instead of the cluster.'),
   ];
   const responses = { 200: json('Health', 'Yes.'), 503: json('Health', 'No.'), default: ERROR };
-  const get = (path: string, more: readonly Json[]): [string, Json] => [
+  const get = (path: string, extra: readonly Json[]): [string, Json] => [
     path,
     {
       get: {
         summary: HEALTH_SUMMARIES[HEALTH_CHECKS[path.slice(path.lastIndexOf('/') + 1) as keyof typeof HEALTH_CHECKS]],
-        parameters: more,
+        parameters: extra,
         responses,
       },
     },
@@ -99,10 +99,10 @@ const HEALTH_SUMMARIES: Readonly<Record<(typeof HEALTH_CHECKS)[keyof typeof HEAL
   liveness: 'Does the supervisor answer?',
 };
 
-function readingPaths(): Json {
+function readOnlyPaths(): Json {
   const token = [{ token: [] }];
-  const get = (summary: string, ok: Json, parameters: readonly Json[] = [], more: Json = {}): Json => ({
-    get: { summary, parameters, responses: { 200: ok, default: ERROR }, ...more },
+  const get = (summary: string, ok: Json, parameters: readonly Json[] = [], extra: Json = {}): Json => ({
+    get: { summary, parameters, responses: { 200: ok, default: ERROR }, ...extra },
   });
   const integer = { type: 'integer', minimum: 0 };
   const events = {
@@ -130,7 +130,7 @@ function readingPaths(): Json {
     '/history': get('How each term came to be.', json('History', 'The last terms.')),
     '/plan': get('What an operation would do now. Touches nothing.', json('Plan', 'The plan.'), [
       {
-        ...query('kind', 'The operation.', { enum: schemas.PLANNED_KINDS }),
+        ...query('kind', 'The operation.', { enum: schemas.PLANNABLE_OPERATIONS }),
         required: true,
       },
       query('member', 'The member that is meant.'),
@@ -163,12 +163,12 @@ function readingPaths(): Json {
 function operationPaths(): Json {
   const security = [{ token: [] }];
   const id = { name: 'id', in: 'path', required: true, schema: { type: 'string' } };
-  const tour = (summary: string, done: string, more: Json = { security }): Json => ({
+  const tour = (summary: string, done: string, extra: Json = { security }): Json => ({
     summary,
-    ...more,
+    ...extra,
     responses: { 200: json('Tour', done), default: ERROR },
   });
-  const paths = OPERATIONS.map(({ method, path, summary, body }) => {
+  const paths = API_OPERATIONS.map(({ method, path, summary, body }) => {
     const operation = {
       summary,
       security,

@@ -6,15 +6,15 @@ import { bodyLimit } from 'hono/body-limit';
 import * as z from 'zod';
 import type { ClusterFacade, OperationRequest, RestartRequest } from './facade.ts';
 import { refuseCrossSite, requireToken } from './guard.ts';
-import { applyDelayMs, memberId } from './schemas.ts';
+import { applyDelayMs, memberIdSchema } from './schemas.ts';
 
 /** Request bodies hold only a name and a few numbers. */
 const BODY_LIMIT_BYTES = 16 * 1024;
 
 /** How long to wait for an operation if the request has no timeout. Adding a replica copies all data, and a restart goes through every server. */
-const TIMEOUT_MS = { operation: 30_000, long: 600_000 } as const;
+const DEFAULT_TIMEOUT_MS = { operation: 30_000, long: 600_000 } as const;
 
-const LONG: ReadonlySet<OperationRequest['kind']> = new Set(['add-replica', 'restart', 'upgrade', 'move', 'release']);
+const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set(['add-replica', 'restart', 'upgrade', 'move', 'release']);
 
 /** Defines one operation: its route, its OpenAPI summary, the schema of its body, and the conversion to an `OperationRequest`. */
 export interface ApiOperation {
@@ -23,7 +23,7 @@ export interface ApiOperation {
   readonly summary: string;
   readonly body: z.ZodType;
   /** Validates the body and builds the request. Throws `bad-request` or `unknown-member`. */
-  readonly read: (body: unknown, facade: ClusterFacade, id: string) => { readonly request: OperationRequest; readonly timeoutMs: number };
+  readonly parse: (body: unknown, facade: ClusterFacade, id: string) => { readonly request: OperationRequest; readonly timeoutMs: number };
 }
 
 /** The largest timeout that a request may set. After the timeout the API returns `timed-out`, and the operation continues. */
@@ -33,38 +33,38 @@ const plainBody = z.strictObject({ timeoutMs });
 const flag = z.boolean().optional();
 
 /** `member` resolves a name to an existing member, and returns null if no name was given. */
-type RequestOf<T> = (body: T, member: (id: string | null | undefined) => MemberId | null, id: string) => OperationRequest;
+type RequestBuilder<T> = (body: T, member: (id: string | null | undefined) => MemberId | null, id: string) => OperationRequest;
 
 function operation<T extends { readonly timeoutMs?: number | undefined }>(
-  place: string,
+  route: string,
   summary: string,
   body: z.ZodType<T>,
-  requestOf: RequestOf<T>,
+  buildRequest: RequestBuilder<T>,
 ): ApiOperation {
-  const [method, path] = place.split(' ') as [ApiOperation['method'], string];
+  const [method, path] = route.split(' ') as [ApiOperation['method'], string];
   return {
     method,
     path,
     summary,
     body,
-    read: (value, facade, id) => {
-      const said = check(body, value);
-      const request = requestOf(said, name => existing(facade, name), id);
-      return { request, timeoutMs: said.timeoutMs ?? (LONG.has(request.kind) ? TIMEOUT_MS.long : TIMEOUT_MS.operation) };
+    parse: (value, facade, id) => {
+      const parsed = validateRequest(body, value);
+      const request = buildRequest(parsed, name => resolveMemberId(facade, name), id);
+      return { request, timeoutMs: parsed.timeoutMs ?? (LONG_OPERATIONS.has(request.kind) ? DEFAULT_TIMEOUT_MS.long : DEFAULT_TIMEOUT_MS.operation) };
     },
   };
 }
 
 /** Defines an operation that has no parameters besides the timeout. */
-function plain(kind: 'upgrade' | 'pause' | 'resume' | 'release' | 'shutdown', summary: string): ApiOperation {
+function simpleOperation(kind: 'upgrade' | 'pause' | 'resume' | 'release' | 'shutdown', summary: string): ApiOperation {
   return operation(`post /${kind}`, summary, plainBody, () => ({ kind }));
 }
 
-export const OPERATIONS: readonly ApiOperation[] = [
+export const API_OPERATIONS: readonly ApiOperation[] = [
   operation(
     'post /switchover',
     'Make another member the primary, as planned.',
-    z.strictObject({ to: memberId.nullish(), timeoutMs }),
+    z.strictObject({ to: memberIdSchema.nullish(), timeoutMs }),
     ({ to }, member) => ({ kind: 'switchover', to: member(to) }),
   ),
   operation(
@@ -82,13 +82,13 @@ export const OPERATIONS: readonly ApiOperation[] = [
   operation(
     'post /failover',
     'Promote a replica now.',
-    z.strictObject({ to: memberId.nullish(), acceptDataLoss: flag, timeoutMs }),
+    z.strictObject({ to: memberIdSchema.nullish(), acceptDataLoss: flag, timeoutMs }),
     ({ to, acceptDataLoss = false }, member) => ({ kind: 'failover', to: member(to), acceptDataLoss }),
   ),
   operation(
     'post /replicas',
     'Add a replica.',
-    z.strictObject({ applyDelayMs: applyDelayMs.optional(), follows: memberId.nullish(), timeoutMs }),
+    z.strictObject({ applyDelayMs: applyDelayMs.optional(), follows: memberIdSchema.nullish(), timeoutMs }),
     ({ applyDelayMs: delayMs, follows }, member) => ({ kind: 'add-replica', applyDelayMs: delayMs, follows: member(follows) }),
   ),
   operation('delete /replicas/:id', 'Remove a replica and its data.', plainBody, (_, member, id) => ({
@@ -98,35 +98,35 @@ export const OPERATIONS: readonly ApiOperation[] = [
   operation(
     'post /restart',
     'Restart the servers with settings that wait for it, all, or one; one after the other.',
-    z.strictObject({ member: memberId.nullish(), all: flag, timeoutMs }),
-    ({ member: id, all = false }, member) => restartRequest(member(id), all),
+    z.strictObject({ member: memberIdSchema.nullish(), all: flag, timeoutMs }),
+    ({ member: id, all = false }, member) => buildRestartRequest(member(id), all),
   ),
   operation(
     'post /move',
     'Have a member on another machine take the place of one.',
-    z.strictObject({ from: memberId, to: memberId, timeoutMs }),
+    z.strictObject({ from: memberIdSchema, to: memberIdSchema, timeoutMs }),
     ({ from, to }) => ({ kind: 'move', from, to }),
   ),
-  plain('upgrade', 'Restart the servers that run another minor version than is installed.'),
-  plain('pause', 'Take no automatic action.'),
-  plain('resume', 'Take automatic actions again.'),
-  plain('release', 'Let all servers go on without Understudy, and end the services of the members.'),
-  plain('shutdown', 'Stop the cluster cleanly.'),
+  simpleOperation('upgrade', 'Restart the servers that run another minor version than is installed.'),
+  simpleOperation('pause', 'Take no automatic action.'),
+  simpleOperation('resume', 'Take automatic actions again.'),
+  simpleOperation('release', 'Let all servers go on without Understudy, and end the services of the members.'),
+  simpleOperation('shutdown', 'Stop the cluster cleanly.'),
 ];
 
 /** Registers the routes that change the cluster. All of them require the token and reject cross-site requests. */
-export function addOperations(app: Hono, facade: ClusterFacade): void {
+export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = [refuseCrossSite(), requireToken(facade), bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: tooLarge })] as const;
-  for (const { method, path, read } of OPERATIONS) {
+  for (const { method, path, parse } of API_OPERATIONS) {
     app[method](path, ...guards, async c => {
-      const { request, timeoutMs: limitMs } = read(await bodyOf(c), facade, c.req.param('id') ?? '');
-      return c.json(await facade.perform(request, limitMs), request.kind === 'add-replica' ? 201 : 200);
+      const { request, timeoutMs: waitMs } = parse(await readJsonBody(c), facade, c.req.param('id') ?? '');
+      return c.json(await facade.perform(request, waitMs), request.kind === 'add-replica' ? 201 : 200);
     });
   }
 }
 
 /** Builds a restart request for one member, all members, or those with pending settings. Throws `bad-request` if both `id` and `all` are given. */
-export function restartRequest(id: MemberId | null, all: boolean): RestartRequest {
+export function buildRestartRequest(id: MemberId | null, all: boolean): RestartRequest {
   if (id !== null && all) throw new UnderstudyError('bad-request', { why: 'name a member, or say all' });
   return { kind: 'restart', which: id !== null ? { kind: 'member', id } : { kind: all ? 'all' : 'pending' } };
 }
@@ -136,7 +136,7 @@ function tooLarge(): never {
 }
 
 /** An empty body counts as an empty object. Throws `bad-request`. */
-async function bodyOf(c: Context): Promise<unknown> {
+async function readJsonBody(c: Context): Promise<unknown> {
   const text = await c.req.text();
   try {
     return text.trim() === '' ? {} : JSON.parse(text);
@@ -146,7 +146,7 @@ async function bodyOf(c: Context): Promise<unknown> {
 }
 
 /** Validates a request's body or query against a schema. Throws `bad-request` with the first issue. */
-export function check<T>(schema: z.ZodType<T>, value: unknown): T {
+export function validateRequest<T>(schema: z.ZodType<T>, value: unknown): T {
   const result = schema.safeParse(value);
   if (result.success) return result.data;
   const issue = result.error.issues[0]!;
@@ -154,7 +154,7 @@ export function check<T>(schema: z.ZodType<T>, value: unknown): T {
 }
 
 /** Returns the ID if it names a member, or null if none was given. Throws `unknown-member` otherwise. */
-export function existing(facade: ClusterFacade, id: string | null | undefined): MemberId | null {
+export function resolveMemberId(facade: ClusterFacade, id: string | null | undefined): MemberId | null {
   if (id === null || id === undefined) return null;
   const members = facade.status().members.map(member => member.id);
   if (!isMemberId(id) || !members.includes(id)) throw new UnderstudyError('unknown-member', { id, members: members.join(', ') });

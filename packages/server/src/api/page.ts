@@ -7,7 +7,7 @@ import type { ClusterFacade } from './facade.ts';
 import type { StatusDocument } from './types.ts';
 
 /** Serves the built dashboard if it exists, and a plain HTML status page otherwise. */
-export function addPage(app: Hono, facade: ClusterFacade, dashboardDirectory: string | null): void {
+export function addDashboardRoutes(app: Hono, facade: ClusterFacade, dashboardDirectory: string | null): void {
   if (dashboardDirectory !== null && existsSync(dashboardDirectory)) {
     app.use('/*', serveStatic({ root: dashboardDirectory }));
     return;

@@ -1,23 +1,23 @@
 // Dry runs of operations, for GET /plan and `--dry-run`. A plan lists the steps that an operation would take, or the reason why it would be refused.
 
 import { type ClusterState, formatDuration, type MemberId, REPLICAS_MAX, UnderstudyError } from '@understudy/core/cluster';
-import { errorAnswer } from './errors.ts';
-import type { PromotionWish, RestartStep } from '@understudy/core/failover';
-import { gapSentence, lossSentences } from './promotion-words.ts';
+import { toErrorResponse } from './errors.ts';
+import type { PromotionOptions, RestartStep } from '@understudy/core/failover';
+import { formatSourceGap, formatPromotionWarnings } from './promotion-words.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
-import type { MemberStatus, PlanAnswer, StatusDocument } from './types.ts';
+import type { MemberStatus, PlanResponse, StatusDocument } from './types.ts';
 
 /** Operations that a standby cluster refuses, because it has no primary. */
-export const ABOUT_A_PRIMARY: ReadonlySet<OperationRequest['kind']> = new Set(['switchover', 'failover', 'restart', 'upgrade', 'move']);
+export const OPERATIONS_REQUIRING_PRIMARY: ReadonlySet<OperationRequest['kind']> = new Set(['switchover', 'failover', 'restart', 'upgrade', 'move']);
 
 /** Returns what the operation would do to the cluster in its current state, or why it would be refused. Changes nothing. */
-export function planOperation(facade: PlanSources, request: OperationRequest): PlanAnswer {
+export function planOperation(facade: PlanSources, request: OperationRequest): PlanResponse {
   try {
-    const { member, steps } = planned(facade, request);
+    const { member, steps } = buildPlan(facade, request);
     return { allowed: true, member, steps, refusal: null };
   } catch (error) {
     if (!(error instanceof UnderstudyError)) throw error;
-    return { allowed: false, member: null, steps: [], refusal: errorAnswer(error).error };
+    return { allowed: false, member: null, steps: [], refusal: toErrorResponse(error).error };
   }
 }
 
@@ -34,14 +34,14 @@ type PlanSources = Pick<
   'state' | 'status' | 'newMembers' | 'adopted' | 'restartSteps' | 'releaseRefusal' | 'promotion' | 'checkDemotion'
 >;
 
-interface Planned {
+interface Plan {
   readonly member: MemberId | null;
   readonly steps: readonly string[];
 }
 
-function planned(facade: PlanSources, request: OperationRequest): Planned {
+function buildPlan(facade: PlanSources, request: OperationRequest): Plan {
   const status = facade.status();
-  if (status.standby && ABOUT_A_PRIMARY.has(request.kind))
+  if (status.standby && OPERATIONS_REQUIRING_PRIMARY.has(request.kind))
     throw new UnderstudyError('standby-cluster', { source: status.standby.source, what: request.kind });
   switch (request.kind) {
     case 'switchover':
@@ -60,7 +60,7 @@ function planned(facade: PlanSources, request: OperationRequest): Planned {
       return { member: null, steps: planResume(status) };
     case 'restart':
     case 'upgrade':
-      return { member: null, steps: facade.restartSteps(request).map(restartSentence) };
+      return { member: null, steps: facade.restartSteps(request).map(describeRestartStep) };
     case 'move':
       return planMove(facade, request.from, request.to);
     case 'release':
@@ -76,10 +76,10 @@ function planned(facade: PlanSources, request: OperationRequest): Planned {
   }
 }
 
-function planSwitchover(status: StatusDocument, specs: ClusterState['members'], to: MemberId | null): Planned {
+function planSwitchover(status: StatusDocument, specs: ClusterState['members'], to: MemberId | null): Plan {
   if (status.paused) throw new UnderstudyError('cluster-paused');
   if (status.primary === null || status.verdict === 'no-primary') throw new UnderstudyError('no-primary', { why: status.summary });
-  const target = to === null ? successor(status, specs) : memberOf(status, to);
+  const target = to === null ? chooseSwitchoverTarget(status, specs) : requireMember(status, to);
   if (target === null) throw new UnderstudyError('intent-refused', { why: 'No replica is running, so there is nobody to switch to.' });
   if (target.id === status.primary) throw new UnderstudyError('intent-refused', { why: `${target.id} is the primary already.` });
   if (target.applyDelayMs !== undefined) throw new UnderstudyError('intent-refused', { why: `${target.id} is a delayed replica.` });
@@ -97,10 +97,10 @@ function planSwitchover(status: StatusDocument, specs: ClusterState['members'], 
   };
 }
 
-function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLoss: boolean): Planned {
+function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLoss: boolean): Plan {
   if (status.paused) throw new UnderstudyError('cluster-paused');
-  const candidates = replicas(status);
-  const target = to === null ? best(candidates) : memberOf(status, to);
+  const candidates = eligibleReplicas(status);
+  const target = to === null ? chooseFailoverTarget(candidates) : requireMember(status, to);
   if (target === null) throw new UnderstudyError('no-primary', { why: 'no replica is running that could become the primary' });
   if (target.applyDelayMs !== undefined) throw new UnderstudyError('intent-refused', { why: `${target.id} is a delayed replica.` });
   if (target.role === 'primary') throw new UnderstudyError('intent-refused', { why: `${target.id} is the primary already.` });
@@ -124,12 +124,12 @@ function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLos
   };
 }
 
-function planRemoval(status: StatusDocument, id: MemberId): Planned {
-  const member = memberOf(status, id);
+function planRemoval(status: StatusDocument, id: MemberId): Plan {
+  const member = requireMember(status, id);
   if (member.id === status.primary) throw new UnderstudyError('remove-primary', { id });
   if (status.paused) throw new UnderstudyError('cluster-paused');
-  const left = replicas(status).filter(replica => replica.id !== id);
-  const protectedAfter = left.length >= Math.max(1, status.durability.acks);
+  const remaining = eligibleReplicas(status).filter(replica => replica.id !== id);
+  const protectedAfter = remaining.length >= Math.max(1, status.durability.acks);
   return {
     member: id,
     steps: [
@@ -141,10 +141,10 @@ function planRemoval(status: StatusDocument, id: MemberId): Planned {
   };
 }
 
-type Addition = Extract<OperationRequest, { kind: 'add-replica' }>;
+type AddReplicaRequest = Extract<OperationRequest, { kind: 'add-replica' }>;
 
-function planAddition(status: StatusDocument, newMembers: 'here' | 'elsewhere', { applyDelayMs = 0, follows = null }: Addition): Planned {
-  if (follows !== null) memberOf(status, follows);
+function planAddition(status: StatusDocument, newMembers: 'here' | 'elsewhere', { applyDelayMs = 0, follows = null }: AddReplicaRequest): Plan {
+  if (follows !== null) requireMember(status, follows);
   if (newMembers === 'elsewhere') throw new UnderstudyError('member-elsewhere');
   if (status.paused) throw new UnderstudyError('cluster-paused');
   if (status.members.length > REPLICAS_MAX) throw new UnderstudyError('too-many-members', { limit: REPLICAS_MAX + 1 });
@@ -173,15 +173,15 @@ function planPause(status: StatusDocument): readonly string[] {
 
 function planResume(status: StatusDocument): readonly string[] {
   if (!status.paused) return ['Nothing: the cluster is not paused.'];
-  const unwell = status.members.filter(({ state, detail }) => state !== 'running' || detail !== null);
+  const unhealthy = status.members.filter(({ state, detail }) => state !== 'running' || detail !== null);
   return [
     'Automatic actions start again at once.',
-    ...unwell.map(({ id, state, detail }) => `${id} is ${detail ?? state}: it is repaired.`),
+    ...unhealthy.map(({ id, state, detail }) => `${id} is ${detail ?? state}: it is repaired.`),
     ...(status.primary === null ? ['There is no primary: a replica is promoted if that is safe.'] : []),
   ];
 }
 
-function planMove(facade: PlanSources, from: MemberId, to: MemberId): Planned {
+function planMove(facade: PlanSources, from: MemberId, to: MemberId): Plan {
   const { members, primary } = facade.status();
   if (facade.newMembers === 'here') throw new UnderstudyError('no-other-machine', { id: from });
   const followers = members.flatMap(({ id, cascade }) => (cascade?.upstream === from && id !== to ? [id] : []));
@@ -196,7 +196,7 @@ function planMove(facade: PlanSources, from: MemberId, to: MemberId): Planned {
   return { member: to, steps };
 }
 
-function planRelease(facade: PlanSources): Planned {
+function planRelease(facade: PlanSources): Plan {
   const refusal = facade.releaseRefusal();
   if (refusal) throw refusal;
   const { primary, members } = facade.status();
@@ -222,14 +222,14 @@ function planRelease(facade: PlanSources): Planned {
 }
 
 /** Throws `promotion-refused`. */
-function planPromotion(facade: PlanSources, wish: PromotionWish): Planned {
-  const { gap, loss } = facade.promotion(wish);
+function planPromotion(facade: PlanSources, options: PromotionOptions): Plan {
+  const { gap, loss } = facade.promotion(options);
   const { standby, term } = facade.status();
   return {
     member: gap.leader,
     steps: [
-      gapSentence(gap),
-      ...lossSentences(loss, standby?.source ?? 'the source'),
+      formatSourceGap(gap),
+      ...formatPromotionWarnings(loss, standby?.source ?? 'the source'),
       `The members stop streaming from the source. ${gap.leader} is promoted in term ${term + 2}, on a new timeline. The other members follow it.`,
       'The router sends writes to it as soon as its replicas have the start of that timeline.',
     ],
@@ -237,7 +237,7 @@ function planPromotion(facade: PlanSources, wish: PromotionWish): Planned {
 }
 
 /** Throws `demotion-refused`. */
-function planDemotion(facade: PlanSources, standbyOf: string): Planned {
+function planDemotion(facade: PlanSources, standbyOf: string): Plan {
   facade.checkDemotion(standbyOf);
   const { primary } = facade.status();
   return {
@@ -251,7 +251,7 @@ function planDemotion(facade: PlanSources, standbyOf: string): Planned {
 }
 
 /** Throws `restart-refused`. */
-function restartSentence(step: RestartStep): string {
+function describeRestartStep(step: RestartStep): string {
   switch (step.kind) {
     case 'restart':
       return `${step.member} restarts. The command waits until it works again.`;
@@ -276,25 +276,25 @@ function planShutdown({ primary, router }: StatusDocument): readonly string[] {
   ];
 }
 
-function memberOf(status: StatusDocument, id: MemberId): MemberStatus {
+function requireMember(status: StatusDocument, id: MemberId): MemberStatus {
   const member = status.members.find(candidate => candidate.id === id);
   if (!member) throw new UnderstudyError('unknown-member', { id, members: status.members.map(each => each.id).join(', ') });
   return member;
 }
 
-function replicas(status: StatusDocument): readonly MemberStatus[] {
+function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
   return status.members.filter(({ role, state, applyDelayMs }) => role === 'replica' && state === 'running' && applyDelayMs === undefined);
 }
 
-/** Predicts the target of a switchover that names none. All replicas have the same WAL by then, so priority decides, then the name. Mirrors `bestTarget` in core. */
-function successor(status: StatusDocument, specs: ClusterState['members']): MemberStatus | null {
-  const fit = replicas(status).filter(({ id, inCohort }) => specs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0));
+/** Predicts the target of a switchover that names none. All replicas have the same WAL by then, so priority decides, then the name. Mirrors `chooseSwitchoverTarget` in core. */
+function chooseSwitchoverTarget(status: StatusDocument, specs: ClusterState['members']): MemberStatus | null {
+  const eligible = eligibleReplicas(status).filter(({ id, inCohort }) => specs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0));
   const priority = ({ id }: MemberStatus): number => specs[id]?.priority ?? 0;
-  return fit.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
+  return eligible.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
 /** Predicts the winner of an election as well as the status allows: cohort members first, then the smallest lag, then the name. */
-function best(candidates: readonly MemberStatus[]): MemberStatus | null {
+function chooseFailoverTarget(candidates: readonly MemberStatus[]): MemberStatus | null {
   const rank = (member: MemberStatus): number => (member.inCohort ? 0 : 1);
   const lag = (member: MemberStatus): number => member.lagBytes ?? Number.MAX_SAFE_INTEGER;
   return candidates.toSorted((a, b) => rank(a) - rank(b) || lag(a) - lag(b) || a.id.localeCompare(b.id))[0] ?? null;

@@ -1,10 +1,10 @@
 // The messages that explain the consequences of promoting a standby cluster.
 
 import { formatDuration } from '@understudy/core/cluster';
-import type { PromotionVerdict, SourceGap } from '@understudy/core/failover';
+import type { PromotionCheck, SourceLag } from '@understudy/core/failover';
 
 /** Describes how far the standby cluster is behind its source, as far as that is known. */
-export function gapSentence({ leader, behindBytes, knownMs, lastCommitAtMs }: SourceGap): string {
+export function formatSourceGap({ leader, behindBytes, knownMs, lastCommitAtMs }: SourceLag): string {
   const commit =
     lastCommitAtMs === null
       ? 'no commit has been replayed since it started'
@@ -15,7 +15,7 @@ export function gapSentence({ leader, behindBytes, knownMs, lastCommitAtMs }: So
 }
 
 /** Describes what the promotion loses, and what the operator must ensure. */
-export function lossSentences(loss: Extract<PromotionVerdict, { kind: 'ready' }>['loss'], source: string): readonly string[] {
+export function formatPromotionWarnings(loss: Extract<PromotionCheck, { kind: 'ready' }>['loss'], source: string): readonly string[] {
   switch (loss) {
     case 'nothing-lost':
       return [

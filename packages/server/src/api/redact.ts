@@ -1,7 +1,7 @@
 // Removes the password from connection URLs before they are shown.
 
 /** Returns the URL without its password. Text that is not a URL is returned unchanged. */
-export function withoutPassword(url: string): string {
+export function removeUrlPassword(url: string): string {
   try {
     const parsed = new URL(url);
     if (parsed.password === '') return url;

@@ -1,13 +1,13 @@
 // Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them.
 
-import { APPLY_DELAY_MS_MAX, ERRORS, type ErrorCode, EVENT_KINDS, type EventKind, TRIGGERS } from '@understudy/core/cluster';
+import { APPLY_DELAY_MS_MAX, ERROR_CATALOG, type ErrorCode, EVENT_KINDS, type EventKind, ELECTION_TRIGGERS } from '@understudy/core/cluster';
 import * as z from 'zod';
 import type { OperationRequest } from './facade.ts';
 import type * as types from './types.ts';
 
 /** A member ID: a lowercase letter followed by up to 15 lowercase letters or digits. */
 
-export const memberId: z.ZodString = z.string().regex(/^[a-z][a-z0-9]{0,15}$/, 'is not the name of a member');
+export const memberIdSchema: z.ZodString = z.string().regex(/^[a-z][a-z0-9]{0,15}$/, 'is not the name of a member');
 const lsn = z.string().regex(/^[0-9A-F]{1,8}\/[0-9A-F]{1,8}$/);
 const count = z.number().int().min(0);
 const port = z.number().int().min(1).max(65_535);
@@ -27,17 +27,17 @@ const traffic = z.strictObject({
   cancels: count,
   sessions: z.strictObject({ active: count, idle: count, inTransaction: count, pinned: count }),
   pools: z.array(
-    z.strictObject({ member: memberId, role: z.enum(['primary', 'replica']), connections: count, idle: count, waiting: count }),
+    z.strictObject({ member: memberIdSchema, role: z.enum(['primary', 'replica']), connections: count, idle: count, waiting: count }),
   ),
   prepared: z.strictObject({ sent: count, reused: count }),
-  answers: z.record(memberId, histogram),
+  answers: z.record(memberIdSchema, histogram),
   waits: z.record(z.string(), histogram),
   holds: histogram,
   holdFailures: counts,
 });
 
 const member = z.strictObject({
-  id: memberId,
+  id: memberIdSchema,
   role: z.enum(['primary', 'replica', 'none']),
   state: z.enum(['running', 'starting', 'cloning', 'rewinding', 'stopped', 'unreachable', 'failed']),
   host: z.string(),
@@ -55,7 +55,7 @@ const member = z.strictObject({
   installedVersion: z.string().optional(),
   pendingRestart: z.array(z.string()).optional(),
   applyDelayMs: applyDelayMs.optional(),
-  cascade: z.strictObject({ upstream: memberId, from: memberId.nullable() }).optional(),
+  cascade: z.strictObject({ upstream: memberIdSchema, from: memberIdSchema.nullable() }).optional(),
   standbyLeader: z.literal(true).optional(),
   inCohort: z.boolean(),
   copied: z.strictObject({ bytes: count, totalBytes: count.nullable() }).optional(),
@@ -70,14 +70,14 @@ export const statusSchema: z.ZodType<types.StatusDocument> = z.strictObject({
   verdict: z.enum(['healthy', 'degraded', 'no-primary']),
   summary: z.string(),
   term: count,
-  primary: memberId.nullable(),
+  primary: memberIdSchema.nullable(),
   paused: z.boolean(),
-  durability: z.strictObject({ mode: z.enum(['quorum', 'async']), acks: count, cohort: z.array(memberId), protected: z.boolean() }),
+  durability: z.strictObject({ mode: z.enum(['quorum', 'async']), acks: count, cohort: z.array(memberIdSchema), protected: z.boolean() }),
   endpoints: z.strictObject({ router: z.string(), http: z.string() }),
   members: z.array(member),
   router: z.strictObject({
     clients: count,
-    reads: z.record(memberId, count),
+    reads: z.record(memberIdSchema, count),
     writes: count,
     held: count,
     pid: count.nullable(),
@@ -86,7 +86,7 @@ export const statusSchema: z.ZodType<types.StatusDocument> = z.strictObject({
   standby: z
     .strictObject({
       source: z.string(),
-      leader: memberId.nullable(),
+      leader: memberIdSchema.nullable(),
       streamsFrom: z.string().nullable(),
       streamsFromRole: z.enum(['primary', 'replica']).nullable(),
       lagBytes: count.nullable(),
@@ -109,7 +109,7 @@ export const statusSchema: z.ZodType<types.StatusDocument> = z.strictObject({
       provenAtMs: z.number().nullable(),
     })
     .optional(),
-  alarms: z.array(z.strictObject({ member: memberId, code: z.string(), message: z.string() })),
+  alarms: z.array(z.strictObject({ member: memberIdSchema, code: z.string(), message: z.string() })),
   supervisorPid: count,
   dataDirectory: z.string(),
 });
@@ -118,21 +118,21 @@ const event = z.strictObject({
   id: count,
   atMs: z.number(),
   kind: z.enum(Object.keys(EVENT_KINDS) as EventKind[]),
-  member: memberId.nullable(),
+  member: memberIdSchema.nullable(),
   term: count.nullable(),
   message: z.string(),
   inputs: z.record(z.string(), z.union([z.string(), z.number(), z.boolean(), z.null()])),
 });
 
-export const eventsSchema: z.ZodType<types.EventsAnswer> = z.strictObject({ events: z.array(event) });
+export const eventsSchema: z.ZodType<types.EventsResponse> = z.strictObject({ events: z.array(event) });
 
-export const historySchema: z.ZodType<types.HistoryAnswer> = z.strictObject({
+export const historySchema: z.ZodType<types.HistoryResponse> = z.strictObject({
   terms: z.array(
     z.strictObject({
       term: count,
-      primary: memberId,
+      primary: memberIdSchema,
       timeline: count,
-      trigger: z.enum(TRIGGERS),
+      trigger: z.enum(ELECTION_TRIGGERS),
       reason: z.string(),
       detectMs: z.number().nullable(),
       raisedAtMs: z.number(),
@@ -146,21 +146,21 @@ export const historySchema: z.ZodType<types.HistoryAnswer> = z.strictObject({
 
 const lagNow = z.strictObject({ bytes: count.nullable(), ms: milliseconds.nullable() });
 
-export const samplesSchema: z.ZodType<types.SamplesAnswer> = z.strictObject({
+export const samplesSchema: z.ZodType<types.SamplesResponse> = z.strictObject({
   samples: z.array(
     z.strictObject({
       atMs: z.number(),
-      primary: memberId.nullable(),
+      primary: memberIdSchema.nullable(),
       routerPid: count.nullable(),
       writes: count,
-      reads: z.record(memberId, count),
-      lag: z.record(memberId, lagNow),
+      reads: z.record(memberIdSchema, count),
+      lag: z.record(memberIdSchema, lagNow),
     }),
   ),
 });
 
 const routableServer = z.strictObject({
-  id: memberId,
+  id: memberIdSchema,
   host: z.string(),
   port: count,
   timeline: count,
@@ -168,7 +168,7 @@ const routableServer = z.strictObject({
   zone: z.string().nullable(),
   applyDelayMs: applyDelayMs.optional(),
 });
-export const topologySchema: z.ZodType<types.TopologyAnswer> = z.strictObject({
+export const topologySchema: z.ZodType<types.TopologyResponse> = z.strictObject({
   version: z.string(),
   topology: z.strictObject({
     term: count,
@@ -187,27 +187,27 @@ export const topologySchema: z.ZodType<types.TopologyAnswer> = z.strictObject({
     history: z.array(z.strictObject({ timeline: count, endLsn: z.string() })),
   }),
 });
-export const urlSchema: z.ZodType<types.UrlAnswer> = z.strictObject({ url: z.string() });
+export const urlSchema: z.ZodType<types.UrlResponse> = z.strictObject({ url: z.string() });
 
 const errorBody = z.strictObject({
-  code: z.enum(Object.keys(ERRORS) as ErrorCode[]),
+  code: z.enum(Object.keys(ERROR_CATALOG) as ErrorCode[]),
   message: z.string(),
   action: z.string(),
   details,
 });
 
-export const errorSchema: z.ZodType<types.ErrorAnswer> = z.strictObject({ error: errorBody });
+export const errorSchema: z.ZodType<types.ErrorResponse> = z.strictObject({ error: errorBody });
 
-export const planSchema: z.ZodType<types.PlanAnswer> = z.strictObject({
+export const planSchema: z.ZodType<types.PlanResponse> = z.strictObject({
   allowed: z.boolean(),
-  member: memberId.nullable(),
+  member: memberIdSchema.nullable(),
   steps: z.array(z.string()),
   refusal: errorBody.nullable(),
   losses: z.array(z.string()).optional(),
 });
 
-export const healthSchema: z.ZodType<types.HealthAnswer> = z.strictObject({
-  member: memberId.nullable(),
+export const healthSchema: z.ZodType<types.HealthResponse> = z.strictObject({
+  member: memberIdSchema.nullable(),
   role: member.shape.role.nullable(),
   state: member.shape.state.nullable(),
   timeline: count.nullable(),
@@ -215,13 +215,13 @@ export const healthSchema: z.ZodType<types.HealthAnswer> = z.strictObject({
   message: z.string(),
 });
 
-export const resultSchema: z.ZodType<{ message: string; member: string | null; term: number | null }> = z.strictObject({
+export const operationResultSchema: z.ZodType<{ message: string; member: string | null; term: number | null }> = z.strictObject({
   message: z.string(),
-  member: memberId.nullable(),
+  member: memberIdSchema.nullable(),
   term: count.nullable(),
 });
 
-export const loadSchema: z.ZodType<types.LoadAnswer> = z.strictObject({
+export const loadSchema: z.ZodType<types.LoadResponse> = z.strictObject({
   warnings: z.array(
     z.strictObject({
       code: z.enum([
@@ -236,14 +236,14 @@ export const loadSchema: z.ZodType<types.LoadAnswer> = z.strictObject({
         'etcd-fills',
         'backup-old',
       ]),
-      member: memberId.nullable(),
+      member: memberIdSchema.nullable(),
       message: z.string(),
     }),
   ),
   disk: z.strictObject({ freeBytes: count, sizeBytes: count }).nullable(),
   members: z.array(
     z.strictObject({
-      id: memberId,
+      id: memberIdSchema,
       databaseBytes: count,
       walBytes: count,
       sessions: count,
@@ -288,7 +288,7 @@ export const tourSchema: z.ZodType<types.TourDocument> = z.strictObject({
   chapters: z.array(chapter),
 });
 
-export const PLANNED_KINDS: readonly [OperationRequest['kind'], ...OperationRequest['kind'][]] = [
+export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...OperationRequest['kind'][]] = [
   'switchover',
   'failover',
   'add-replica',
@@ -316,19 +316,19 @@ export interface PlanQuery {
   readonly standbyOf?: string | undefined;
 }
 
-export const planQuery: z.ZodType<PlanQuery> = z.strictObject({
-  kind: z.enum(PLANNED_KINDS),
-  member: memberId.optional(),
+export const planQuerySchema: z.ZodType<PlanQuery> = z.strictObject({
+  kind: z.enum(PLANNABLE_OPERATIONS),
+  member: memberIdSchema.optional(),
   acceptDataLoss: z.enum(['true', 'false']).optional(),
   all: z.enum(['true', 'false']).optional(),
-  to: memberId.optional(),
+  to: memberIdSchema.optional(),
   applyDelayMs: z.coerce.number().pipe(applyDelayMs).optional(),
-  follows: memberId.optional(),
+  follows: memberIdSchema.optional(),
   split: z.enum(['true', 'false']).optional(),
   standbyOf: z.string().max(4096).optional(),
 });
 
-export const eventsQuery: z.ZodType<{ after?: number | undefined; limit?: number | undefined }> = z.strictObject({
+export const eventsQuerySchema: z.ZodType<{ after?: number | undefined; limit?: number | undefined }> = z.strictObject({
   after: z.coerce.number().int().min(0).optional(),
   limit: z.coerce.number().int().min(1).optional(),
 });

@@ -1,18 +1,18 @@
 // Streams samples of routed statements as server-sent events for GET /statements.
 
 import type { StatementSample } from '@understudy/core/routing';
-import { Doorbell } from '../waiting.ts';
+import { WakeSignal } from '../waiting.ts';
 import type { ClusterFacade } from './facade.ts';
 
 /** Maximum number of samples queued for a slow client. The oldest are dropped first. */
 const BACKLOG_LIMIT = 20;
 
 /** Returns a stream of statement samples. The router takes samples only while such a stream is open. */
-export function statementStream(facade: ClusterFacade, keepAliveMs: number): ReadableStream<Uint8Array> {
+export function createStatementStream(facade: ClusterFacade, keepAliveMs: number): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
   const backlog: StatementSample[] = [];
   let unwatch = (): void => {};
-  const doorbell = new Doorbell();
+  const wakeup = new WakeSignal();
   let closed = false;
   return new ReadableStream<Uint8Array>(
     {
@@ -20,13 +20,13 @@ export function statementStream(facade: ClusterFacade, keepAliveMs: number): Rea
         unwatch = facade.watchStatements(sample => {
           backlog.push(sample);
           if (backlog.length > BACKLOG_LIMIT) backlog.shift();
-          doorbell.ring();
+          wakeup.notify();
         });
         controller.enqueue(encoder.encode('retry: 1000\n\n'));
       },
       async pull(controller) {
         // A wakeup may refer to samples that were already sent, so check again.
-        while (backlog.length === 0 && !closed) if ((await doorbell.wait(keepAliveMs)) === 'silence') break;
+        while (backlog.length === 0 && !closed) if ((await wakeup.wait(keepAliveMs)) === 'timeout') break;
         if (closed) return;
         const chunk = backlog.splice(0).map(sample => `data: ${JSON.stringify(sample)}\n\n`);
         controller.enqueue(encoder.encode(chunk.length > 0 ? chunk.join('') : ': keep-alive\n\n'));
@@ -34,7 +34,7 @@ export function statementStream(facade: ClusterFacade, keepAliveMs: number): Rea
       cancel() {
         closed = true;
         unwatch();
-        doorbell.ring();
+        wakeup.notify();
       },
     },
     { highWaterMark: 1 },

@@ -7,7 +7,7 @@ const SAMPLE_INTERVAL_MS = 1000;
 const SAMPLES_MAX = 300;
 
 /** Extracts the lag and the traffic counters from a status document. */
-export function sampleOf(status: StatusDocument, atMs: number): StatusSample {
+export function toStatusSample(status: StatusDocument, atMs: number): StatusSample {
   const replicas = status.members.filter(({ role }) => role === 'replica');
   return {
     atMs,
@@ -20,13 +20,13 @@ export function sampleOf(status: StatusDocument, atMs: number): StatusSample {
 }
 
 /** Samples the status periodically and keeps the last few minutes. Its timer does not keep the process alive. */
-export class StatusSamples {
+export class StatusSampler {
   readonly #samples: StatusSample[] = [];
   readonly #timer: NodeJS.Timeout;
 
   constructor(status: () => StatusDocument) {
     this.#timer = setInterval(() => {
-      this.#samples.push(sampleOf(status(), Date.now()));
+      this.#samples.push(toStatusSample(status(), Date.now()));
       if (this.#samples.length > SAMPLES_MAX) this.#samples.shift();
     }, SAMPLE_INTERVAL_MS).unref();
   }

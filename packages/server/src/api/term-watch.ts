@@ -4,27 +4,27 @@ import type { TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from './facade.ts';
 
 /** Reports each change of primary once, when its term is established. Skips the cluster's first term and terms that were established before the tracker was created. */
-export class TermWatch {
-  #term: number;
+export class CompletedTermTracker {
+  #lastTerm: number;
 
   constructor(facade: Pick<ClusterFacade, 'state'>) {
-    this.#term = Math.max(
+    this.#lastTerm = Math.max(
       0,
       ...facade
         .state()
-        .history.filter(isOver)
+        .history.filter(isEstablished)
         .map(record => record.term),
     );
   }
 
   /** Returns the terms that have been established since the last call. */
-  take(history: readonly TermRecord[]): readonly TermRecord[] {
-    const ended = history.filter(record => record.term > this.#term && isOver(record));
-    this.#term = Math.max(this.#term, ...ended.map(record => record.term));
-    return ended.filter(record => record.trigger !== 'bootstrap');
+  takeCompleted(history: readonly TermRecord[]): readonly TermRecord[] {
+    const completed = history.filter(record => record.term > this.#lastTerm && isEstablished(record));
+    this.#lastTerm = Math.max(this.#lastTerm, ...completed.map(record => record.term));
+    return completed.filter(record => record.trigger !== 'bootstrap');
   }
 }
 
-function isOver(record: TermRecord): boolean {
+function isEstablished(record: TermRecord): boolean {
   return record.establishedAtMs !== null;
 }

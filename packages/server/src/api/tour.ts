@@ -5,7 +5,7 @@ import type { ClusterFacade } from './facade.ts';
 import { refuseCrossSite, requireToken } from './guard.ts';
 
 /** Reading the tour's state needs no token. Starting, playing and stopping it do, like any other operation. */
-export function addTour(app: Hono, facade: ClusterFacade): void {
+export function addTourRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = [refuseCrossSite(), requireToken(facade)] as const;
   app.get('/tour', c => c.json(facade.tour.document()));
   app.post('/tour', ...guards, async c => c.json(await facade.tour.start()));

@@ -39,8 +39,8 @@ export interface StatusDocument {
 }
 
 /** GET /load: resource usage of the servers and the disk, with warnings. */
-export interface LoadAnswer {
-  readonly warnings: readonly Warning[];
+export interface LoadResponse {
+  readonly warnings: readonly ResourceWarning[];
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
   readonly members: readonly MemberLoad[];
   readonly certificates: readonly { readonly file: string; readonly endsAtMs: number }[];
@@ -48,7 +48,7 @@ export interface LoadAnswer {
 }
 
 /** A condition that is harmless now but will cause a failure unless an operator acts. */
-export interface Warning {
+export interface ResourceWarning {
   readonly code:
     | 'disk-fills'
     | 'sessions-near-limit'
@@ -162,12 +162,12 @@ export interface RouterStatus {
 }
 
 /** GET /events as JSON, oldest first. As SSE, each event is one message with the same fields, and its `id` is the Last-Event-ID. */
-export interface EventsAnswer {
+export interface EventsResponse {
   readonly events: readonly ClusterEvent[];
 }
 
 /** GET /history: how each term began, oldest first. */
-export interface HistoryAnswer {
+export interface HistoryResponse {
   readonly terms: readonly TermRecord[];
 }
 
@@ -182,23 +182,23 @@ export interface StatusSample {
 }
 
 /** GET /samples: one sample per second for the last few minutes, oldest first. */
-export interface SamplesAnswer {
+export interface SamplesResponse {
   readonly samples: readonly StatusSample[];
 }
 
 /** GET /topology: the servers that routers may use. `version` changes whenever the topology does. LSNs are in PostgreSQL's text format. */
-export interface TopologyAnswer {
+export interface TopologyResponse {
   readonly version: string;
   readonly topology: unknown;
 }
 
 /** GET /url, which requires the token. */
-export interface UrlAnswer {
+export interface UrlResponse {
   readonly url: string;
 }
 
 /** GET /plan: what an operation would do now, or why it would be refused. */
-export interface PlanAnswer {
+export interface PlanResponse {
   readonly allowed: boolean;
   /** The member that would become the primary or be removed. Null if that is not known in advance. */
   readonly member: MemberId | null;
@@ -220,12 +220,12 @@ export interface ErrorBody {
 }
 
 /** The body of every error response. */
-export interface ErrorAnswer {
+export interface ErrorResponse {
   readonly error: ErrorBody;
 }
 
 /** The body of a health check's response. The status code carries the result: 200 for pass, 503 for fail. */
-export interface HealthAnswer {
+export interface HealthResponse {
   readonly member: MemberId | null;
   readonly role: MemberStatus['role'] | null;
   readonly state: MemberStatus['state'] | null;
@@ -264,7 +264,7 @@ export interface TourChapter {
   readonly doing: string;
   readonly state: 'ready' | 'running' | 'done' | 'failed';
   /** The measurements, in the order in which they were taken. */
-  readonly findings: readonly TourFinding[];
+  readonly findings: readonly TourMeasurement[];
   /** The error that ended the chapter early, if any. */
   readonly failure: ErrorBody | null;
   readonly question: string;
@@ -275,7 +275,7 @@ export interface TourChapter {
   readonly answer: string;
 }
 
-export interface TourFinding {
+export interface TourMeasurement {
   readonly label: string;
   readonly value: string;
 }

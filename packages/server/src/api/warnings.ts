@@ -3,11 +3,11 @@
 import { formatBytes, type MemberId } from '@understudy/core/cluster';
 import type { ServerLoad } from '../postgres/server-load.ts';
 import type { ClusterLoad } from './facade.ts';
-import type { LoadAnswer, StatusDocument, Warning } from './types.ts';
+import type { LoadResponse, StatusDocument, ResourceWarning } from './types.ts';
 
 const DAY_MS = 86_400_000;
 /** These match docs/monitoring/alerts.yaml. */
-const LIMITS = {
+const THRESHOLDS = {
   diskFree: 0.1,
   sessions: 0.9,
   transactionMs: 3_600_000,
@@ -20,16 +20,16 @@ const LIMITS = {
 } as const;
 
 /** Summarizes the resource usage for GET /load. */
-export function loadAnswer(load: ClusterLoad, status: StatusDocument, nowMs: number): LoadAnswer {
+export function buildLoadResponse(load: ClusterLoad, status: StatusDocument, nowMs: number): LoadResponse {
   const { disk, members, certificates, etcd } = load;
   return {
-    warnings: warningsOf(load, status, nowMs),
+    warnings: findResourceWarnings(load, status, nowMs),
     disk,
     members: [...members].map(([id, server]) => ({
       id,
       databaseBytes: server.databases.reduce((sum, { bytes }) => sum + bytes, 0),
       walBytes: server.walBytes,
-      sessions: sessionsOf(server),
+      sessions: countSessions(server),
       sessionsLimit: server.sessionsLimit,
       blocked: server.blocked,
       longestTransactionMs: server.longestTransactionMs,
@@ -40,27 +40,27 @@ export function loadAnswer(load: ClusterLoad, status: StatusDocument, nowMs: num
   };
 }
 
-function sessionsOf({ sessions }: ServerLoad): number {
+function countSessions({ sessions }: ServerLoad): number {
   return Object.values(sessions).reduce((sum, count) => sum + count, 0);
 }
 
 /** Returns the conditions that will stop or slow down the cluster unless an operator acts. Each message includes advice. */
-export function warningsOf(load: ClusterLoad, { archive }: Pick<StatusDocument, 'archive'>, nowMs: number): readonly Warning[] {
+export function findResourceWarnings(load: ClusterLoad, { archive }: Pick<StatusDocument, 'archive'>, nowMs: number): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = load;
-  const warnings: Warning[] = [];
-  const warn = (code: Warning['code'], member: MemberId | null, message: string): void => void warnings.push({ code, member, message });
-  if (disk !== null && disk.freeBytes / disk.sizeBytes < LIMITS.diskFree)
+  const warnings: ResourceWarning[] = [];
+  const warn = (code: ResourceWarning['code'], member: MemberId | null, message: string): void => void warnings.push({ code, member, message });
+  if (disk !== null && disk.freeBytes / disk.sizeBytes < THRESHOLDS.diskFree)
     warn('disk-fills', null, `Only ${formatBytes(disk.freeBytes)} of the disk are free. Writes stop when it is full.`);
-  for (const [member, server] of members) for (const [code, message] of ofServer(server)) warn(code, member, message);
+  for (const [member, server] of members) for (const [code, message] of findServerWarnings(server)) warn(code, member, message);
   for (const { file, endsAtMs } of certificates) {
-    if (endsAtMs - nowMs > LIMITS.certificateMs) continue;
-    const when = endsAtMs < nowMs ? 'has expired' : `expires in ${days(endsAtMs - nowMs)}`;
+    if (endsAtMs - nowMs > THRESHOLDS.certificateMs) continue;
+    const when = endsAtMs < nowMs ? 'has expired' : `expires in ${formatDays(endsAtMs - nowMs)}`;
     warn('certificate-ends', null, `The certificate ${file} ${when}. Without a new one, connections will be refused.`);
   }
   for (const { name, trouble, alarms, databaseBytes } of etcd) {
     if (trouble !== null)
       warn('etcd-node-down', null, `The etcd node ${name} does not work: ${trouble}. Without most of them there is no failover.`);
-    if (alarms.length > 0 || (databaseBytes ?? 0) > LIMITS.etcdBytes)
+    if (alarms.length > 0 || (databaseBytes ?? 0) > THRESHOLDS.etcdBytes)
       warn(
         'etcd-fills',
         null,
@@ -68,20 +68,20 @@ export function warningsOf(load: ClusterLoad, { archive }: Pick<StatusDocument, 
       );
   }
   const backupAtMs = archive?.lastBackupAtMs ?? null;
-  if (backupAtMs !== null && nowMs - backupAtMs > LIMITS.backupMs)
-    warn('backup-old', null, `The last base backup is ${days(nowMs - backupAtMs)} old. \`understudy events\` says why.`);
+  if (backupAtMs !== null && nowMs - backupAtMs > THRESHOLDS.backupMs)
+    warn('backup-old', null, `The last base backup is ${formatDays(nowMs - backupAtMs)} old. \`understudy events\` says why.`);
   return warnings;
 }
 
-function ofServer(load: ServerLoad): readonly (readonly [Warning['code'], string])[] {
-  const found: (readonly [Warning['code'], string])[] = [];
-  const sessions = sessionsOf(load);
-  if (sessions > load.sessionsLimit * LIMITS.sessions)
+function findServerWarnings(load: ServerLoad): readonly (readonly [ResourceWarning['code'], string])[] {
+  const found: (readonly [ResourceWarning['code'], string])[] = [];
+  const sessions = countSessions(load);
+  if (sessions > load.sessionsLimit * THRESHOLDS.sessions)
     found.push([
       'sessions-near-limit',
       `${sessions} of ${load.sessionsLimit} connections are in use. Connect through the router, which shares them, or raise max_connections.`,
     ]);
-  if (load.longestTransactionMs > LIMITS.transactionMs)
+  if (load.longestTransactionMs > THRESHOLDS.transactionMs)
     found.push([
       'long-transaction',
       `A transaction has been open for ${Math.floor(load.longestTransactionMs / 3_600_000)} h. Until it ends, VACUUM cannot remove old rows.`,
@@ -92,14 +92,14 @@ function ofServer(load: ServerLoad): readonly (readonly [Warning['code'], string
       `${load.waitingLong === 1 ? 'A session has' : `${load.waitingLong} sessions have`} waited for a lock for more than a minute. Held by: process ${load.blockers.join(', ')}.`,
     ]);
   for (const { name, transactionIdAge } of load.databases) {
-    if (transactionIdAge > LIMITS.transactionIdAge)
+    if (transactionIdAge > THRESHOLDS.transactionIdAge)
       found.push([
         'transaction-ids',
         `The database ${name} has used half of its transaction IDs since it was last frozen. Run VACUUM FREEZE there.`,
       ]);
   }
   for (const { name, heldBytes } of load.slots) {
-    if (heldBytes > LIMITS.slotBytes)
+    if (heldBytes > THRESHOLDS.slotBytes)
       found.push([
         'slot-holds-wal',
         `${formatBytes(heldBytes)} of WAL are kept for the replication slot ${name}. If nobody needs it, drop it.`,
@@ -108,7 +108,7 @@ function ofServer(load: ServerLoad): readonly (readonly [Warning['code'], string
   return found;
 }
 
-function days(ms: number): string {
+function formatDays(ms: number): string {
   const count = Math.floor(ms / DAY_MS);
   return count === 1 ? '1 day' : `${count} days`;
 }

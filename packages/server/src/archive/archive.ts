@@ -7,22 +7,22 @@ import {
   type ArchivedPosition,
   type ArchiveListing,
   type ArchivedBackup,
-  chain,
-  historyName,
-  type Moment,
-  parseWalObject,
+  findContiguousParts,
+  timelineHistoryFileName,
+  type RecoveryTarget,
+  parseWalObjectName,
   planRecovery,
-  type RecoveryResult,
-  segmentStart,
+  type RecoveryPlanResult,
+  walSegmentStart,
   type SegmentSource,
-  type SetBack,
+  type InPlaceRestore,
   type WalObject,
   walFolder,
   walObjectName,
 } from '@understudy/core/archive';
 import { parseTimelineHistory } from '../postgres/timeline-files.ts';
 import { compress, decompress } from './compression.ts';
-import { ArchiveError, type ArchivePlace } from './place.ts';
+import { ArchiveError, type ArchiveStorage } from './place.ts';
 
 /** Identifies the cluster that owns an archive. It is written first and never changed. */
 export interface ArchiveOwner {
@@ -58,34 +58,34 @@ export interface BackupRecord {
 }
 
 /** How many times a reader lists an archive that changes while it is being read. */
-const LISTINGS = 10;
+const MAX_LISTING_ATTEMPTS = 10;
 
-const OWNER = 'archive.json';
-const POSITION = 'position.json';
-const PROOF = 'proof.json';
+const OWNER_FILE = 'archive.json';
+const POSITION_FILE = 'position.json';
+const VERIFICATION_FILE = 'proof.json';
 
 /** An archive of WAL and base backups. docs/operating/backups.md describes the layout. */
 export class Archive {
-  readonly place: ArchivePlace;
+  readonly storage: ArchiveStorage;
   readonly owner: ArchiveOwner;
 
-  private constructor(place: ArchivePlace, owner: ArchiveOwner) {
-    this.place = place;
+  private constructor(storage: ArchiveStorage, owner: ArchiveOwner) {
+    this.storage = storage;
     this.owner = owner;
   }
 
   /** Plans the recovery to a target. Partial WAL objects that are merged during the listing can be missed under both their old and new names, so a plan that ends at a gap is retried with a new listing. */
-  async plan(moment: Moment): Promise<RecoveryResult> {
+  async plan(target: RecoveryTarget): Promise<RecoveryPlanResult> {
     for (let tries = 1; ; tries += 1) {
-      const result = planRecovery(await this.listing(), moment);
-      if (!result.ok || !result.plan.endsAtGap || tries === LISTINGS) return result;
+      const result = planRecovery(await this.listing(), target);
+      if (!result.ok || !result.plan.endsAtGap || tries === MAX_LISTING_ATTEMPTS) return result;
     }
   }
 
   /** Opens an existing archive, or returns null if the storage has none. Throws `archive-damaged`. */
-  static async find(place: ArchivePlace): Promise<Archive | null> {
-    const content = await place.read(OWNER);
-    return content === null ? null : new Archive(place, readJson<ArchiveOwner>(OWNER, content));
+  static async find(storage: ArchiveStorage): Promise<Archive | null> {
+    const content = await storage.read(OWNER_FILE);
+    return content === null ? null : new Archive(storage, readJson<ArchiveOwner>(OWNER_FILE, content));
   }
 
   /**
@@ -93,40 +93,40 @@ export class Archive {
    *
    * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has disappeared.
    */
-  static async claim(place: ArchivePlace, owner: ArchiveOwner, mayMake: boolean): Promise<Archive> {
-    if (!(await place.read(OWNER))) {
-      if (!mayMake) throw gone(place);
-      await place.create(OWNER, toJson(owner));
+  static async claim(storage: ArchiveStorage, owner: ArchiveOwner, mayCreate: boolean): Promise<Archive> {
+    if (!(await storage.read(OWNER_FILE))) {
+      if (!mayCreate) throw archiveMissingError(storage);
+      await storage.create(OWNER_FILE, toJson(owner));
     }
-    const found = await Archive.find(place);
+    const found = await Archive.find(storage);
     if (found?.owner.id === owner.id && found.owner.segmentBytes === owner.segmentBytes) return found;
     throw new ArchiveError(
       'archive-foreign',
-      `${place.title} is the archive of another cluster (${found?.owner.cluster ?? 'unknown'}): choose another location for this one`,
+      `${storage.displayName} is the archive of another cluster (${found?.owner.cluster ?? 'unknown'}): choose another location for this one`,
     );
   }
 
   async position(): Promise<ArchivedPosition | null> {
-    const content = await this.place.read(POSITION);
-    return content === null ? null : fromText(readJson<PositionText>(POSITION, content));
+    const content = await this.storage.read(POSITION_FILE);
+    return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
   }
 
   /** Records how far the archive is complete, after checking that it still exists. If its disk was unmounted, the preceding writes may have gone into the empty mount point. This throws `archive-unreachable` then, and the WAL is archived again when the disk is back. */
   async setPosition(position: ArchivedPosition): Promise<void> {
-    if ((await this.place.read(OWNER)) === null) throw gone(this.place);
-    await this.place.replace(POSITION, toJson(toText(position)));
+    if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
+    await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
   }
 
   /** Stores a range of WAL. Throws `archive-damaged` if an object with the same name has different content. */
-  async putWal(stretch: Omit<WalObject, 'name'>, content: Buffer): Promise<WalObject> {
-    const packed = await compress(content);
-    const name = `${walObjectName(stretch, this.owner.segmentBytes)}${packed.ending}`;
-    if (!(await this.place.create(name, packed.content))) await this.#requireSame(name, content);
-    return { name, ...stretch };
+  async putWal(range: Omit<WalObject, 'name'>, content: Buffer): Promise<WalObject> {
+    const compressed = await compress(content);
+    const name = `${walObjectName(range, this.owner.segmentBytes)}${compressed.extension}`;
+    if (!(await this.storage.create(name, compressed.content))) await this.#assertSameContent(name, content);
+    return { name, ...range };
   }
 
   async readWal({ name }: Pick<WalObject, 'name'>): Promise<Buffer> {
-    return await decompress(name, await this.#require(name));
+    return await decompress(name, await this.#readRequired(name));
   }
 
   /** Returns a full-size segment as PostgreSQL expects it, padded with zeros. If the listed parts have been merged since, the segment is listed again; the new objects cover at least the same range. Throws `archive-missing` if they cannot be found. */
@@ -136,10 +136,10 @@ export class Archive {
       // Never accept less WAL than the original listing had.
       const content = (found.at(-1)?.endLsn ?? 0n) >= endLsn ? await this.#assemble(startLsn, found) : null;
       if (content !== null) return content;
-      if (tries === LISTINGS) throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.place.title}`);
-      const there = await this.listWal(timeline);
-      found = chain(
-        there.filter(part => segmentStart(part.startLsn, this.owner.segmentBytes) === startLsn),
+      if (tries === MAX_LISTING_ATTEMPTS) throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.storage.displayName}`);
+      const listed = await this.listWal(timeline);
+      found = findContiguousParts(
+        listed.filter(part => walSegmentStart(part.startLsn, this.owner.segmentBytes) === startLsn),
         startLsn,
       );
     }
@@ -147,151 +147,151 @@ export class Archive {
 
   /** Returns null if a part no longer exists. */
   async #assemble(startLsn: Lsn, parts: readonly WalObject[]): Promise<Buffer | null> {
-    const packed = await Promise.all(parts.map(({ name }) => this.place.read(name)));
+    const compressed = await Promise.all(parts.map(({ name }) => this.storage.read(name)));
     const segment = Buffer.alloc(this.owner.segmentBytes);
-    for (const [i, content] of packed.entries()) {
+    for (const [i, content] of compressed.entries()) {
       if (content === null) return null;
       (await decompress(parts[i]!.name, content)).copy(segment, Number(parts[i]!.startLsn - startLsn));
     }
     return segment;
   }
 
-  async #requireSame(name: string, content: Buffer): Promise<void> {
+  async #assertSameContent(name: string, content: Buffer): Promise<void> {
     if (content.equals(await this.readWal({ name }))) return;
     throw new ArchiveError('archive-damaged', `${name} is in the archive with different content than on this server`);
   }
 
   /** Lists the complete and partial segments of one timeline, or of all timelines if it is null. */
   async listWal(timeline: number | null): Promise<readonly WalObject[]> {
-    const names = await this.place.list(timeline === null ? 'wal/' : walFolder(timeline));
-    return names.flatMap(name => parseWalObject(name, this.owner.segmentBytes) ?? []);
+    const names = await this.storage.list(timeline === null ? 'wal/' : walFolder(timeline));
+    return names.flatMap(name => parseWalObjectName(name, this.owner.segmentBytes) ?? []);
   }
 
   async putHistory(timeline: number, text: string): Promise<void> {
-    const name = `history/${historyName(timeline)}`;
+    const name = `history/${timelineHistoryFileName(timeline)}`;
     const content = Buffer.from(text, 'latin1');
-    if (await this.place.create(name, content)) return;
-    if (!(await this.#require(name)).equals(content))
+    if (await this.storage.create(name, content)) return;
+    if (!(await this.#readRequired(name)).equals(content))
       throw new ArchiveError('archive-damaged', `${name} is in the archive with different content: another cluster writes there`);
   }
 
   /** Returns a timeline history file as it appears in pg_wal. */
   async readHistory(name: string): Promise<Buffer> {
-    return await this.#require(`history/${name}`);
+    return await this.#readRequired(`history/${name}`);
   }
 
-  async putPiece(backup: string, number: number, content: Buffer): Promise<{ readonly name: string; readonly bytes: number }> {
-    const packed = await compress(content);
-    const name = `base/${backup}/base.tar.${String(number).padStart(6, '0')}${packed.ending}`;
-    await this.#createNew(name, packed.content);
-    return { name, bytes: packed.content.length };
+  async putChunk(backup: string, number: number, content: Buffer): Promise<{ readonly name: string; readonly bytes: number }> {
+    const compressed = await compress(content);
+    const name = `base/${backup}/base.tar.${String(number).padStart(6, '0')}${compressed.extension}`;
+    await this.#createNew(name, compressed.content);
+    return { name, bytes: compressed.content.length };
   }
 
-  async readPiece(name: string): Promise<Buffer> {
-    return await decompress(name, await this.#require(name));
+  async readChunk(name: string): Promise<Buffer> {
+    return await decompress(name, await this.#readRequired(name));
   }
 
   /** Completes a backup by writing its manifest and its record. Throws `archive-missing` if one of its chunks is missing. */
   async putBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
-    const there = new Set(await this.place.list(`base/${record.id}/`));
-    const missing = record.pieces.find(name => !there.has(name));
-    if (missing !== undefined) throw new ArchiveError('archive-missing', `${missing} is missing in ${this.place.title}`);
-    const packed = await compress(manifest);
-    await this.#createNew(`base/${record.id}/backup_manifest${packed.ending}`, packed.content);
+    const listed = new Set(await this.storage.list(`base/${record.id}/`));
+    const missing = record.pieces.find(name => !listed.has(name));
+    if (missing !== undefined) throw new ArchiveError('archive-missing', `${missing} is missing in ${this.storage.displayName}`);
+    const compressed = await compress(manifest);
+    await this.#createNew(`base/${record.id}/backup_manifest${compressed.extension}`, compressed.content);
     await this.#createNew(`base/${record.id}/backup.json`, toJson(record));
   }
 
   async readManifest(id: string): Promise<Buffer> {
-    const name = (await this.place.list(`base/${id}/`)).find(each => each.includes('/backup_manifest.'));
+    const name = (await this.storage.list(`base/${id}/`)).find(each => each.includes('/backup_manifest.'));
     if (name === undefined) throw new ArchiveError('archive-damaged', `base/${id} has no manifest`);
-    return await decompress(name, await this.#require(name));
+    return await decompress(name, await this.#readRequired(name));
   }
 
   async backups(): Promise<readonly BackupRecord[]> {
-    const names = (await this.place.list('base/')).filter(name => name.endsWith('/backup.json'));
-    const records = await Promise.all(names.map(async name => readJson<BackupRecord>(name, await this.#require(name))));
+    const names = (await this.storage.list('base/')).filter(name => name.endsWith('/backup.json'));
+    const records = await Promise.all(names.map(async name => readJson<BackupRecord>(name, await this.#readRequired(name))));
     return records.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
   }
 
   /** Removes the record first, so that a partly removed backup is never mistaken for a complete one. */
   async removeBackup(id: string): Promise<void> {
-    await this.place.remove(`base/${id}/backup.json`);
-    for (const name of await this.place.list(`base/${id}/`)) await this.place.remove(name);
+    await this.storage.remove(`base/${id}/backup.json`);
+    for (const name of await this.storage.list(`base/${id}/`)) await this.storage.remove(name);
   }
 
   /** Returns the IDs of backups that have objects but no record. */
   async unfinishedBackups(): Promise<readonly string[]> {
-    const names = await this.place.list('base/');
-    const whole = new Set(names.filter(name => name.endsWith('/backup.json')).map(idOf));
-    return [...new Set(names.map(idOf))].filter(id => !whole.has(id));
+    const names = await this.storage.list('base/');
+    const complete = new Set(names.filter(name => name.endsWith('/backup.json')).map(backupIdFromName));
+    return [...new Set(names.map(backupIdFromName))].filter(id => !complete.has(id));
   }
 
   /** Returns when a test restore last succeeded, or null if none has. */
-  async provenAtMs(): Promise<number | null> {
-    const content = await this.place.read(PROOF);
-    return content === null ? null : readJson<{ readonly atMs: number }>(PROOF, content).atMs;
+  async lastVerifiedAtMs(): Promise<number | null> {
+    const content = await this.storage.read(VERIFICATION_FILE);
+    return content === null ? null : readJson<{ readonly atMs: number }>(VERIFICATION_FILE, content).atMs;
   }
 
-  async noteProof(atMs: number): Promise<void> {
-    await this.place.replace(PROOF, toJson({ atMs }));
+  async recordVerification(atMs: number): Promise<void> {
+    await this.storage.replace(VERIFICATION_FILE, toJson({ atMs }));
   }
 
   /** Stores the cluster state in the same format as a member's local copy. */
-  async noteState(state: ClusterState): Promise<void> {
-    await this.place.replace('state-copy.json', toJson(state));
+  async saveStateCopy(state: ClusterState): Promise<void> {
+    await this.storage.replace('state-copy.json', toJson(state));
   }
 
   /** Records that the cluster was restored onto a new timeline. Overwrites the record of a failed attempt, whose timeline was never used. */
-  async noteSetBack(setBack: SetBack): Promise<void> {
-    await this.place.replace(`set-back/${setBack.timeline}.json`, toJson(setBack));
+  async recordRestore(restore: InPlaceRestore): Promise<void> {
+    await this.storage.replace(`set-back/${restore.timeline}.json`, toJson(restore));
   }
 
   async listing(): Promise<ArchiveListing> {
     // Read the position first, so that everything it covers is included in the listings that follow.
     const position = await this.position();
     const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
-      await Promise.all((await this.place.list(prefix)).map(async name => parse(name, await this.#require(name))));
+      await Promise.all((await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name))));
     const [backups, wal, histories, setBacks] = await Promise.all([
       this.backups(),
       this.listWal(null),
-      read('history/', (name, content) => [Number.parseInt(name.slice('history/'.length), 16), historyOf(name, content)] as const),
-      read('set-back/', readJson<SetBack>),
+      read('history/', (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(name, content)] as const),
+      read('set-back/', readJson<InPlaceRestore>),
     ]);
     return {
       segmentBytes: this.owner.segmentBytes,
-      backups: backups.map(toBackup),
+      backups: backups.map(toArchivedBackup),
       wal,
       histories: new Map(histories),
-      setBacks,
+      inPlaceRestores: setBacks,
       position,
     };
   }
 
   async #createNew(name: string, content: Buffer): Promise<void> {
-    if (!(await this.place.create(name, content))) throw new ArchiveError('archive-damaged', `${name} is there already`);
+    if (!(await this.storage.create(name, content))) throw new ArchiveError('archive-damaged', `${name} is there already`);
   }
 
-  async #require(name: string): Promise<Buffer> {
-    const content = await this.place.read(name);
-    if (content === null) throw new ArchiveError('archive-missing', `${name} is missing in ${this.place.title}`);
+  async #readRequired(name: string): Promise<Buffer> {
+    const content = await this.storage.read(name);
+    if (content === null) throw new ArchiveError('archive-missing', `${name} is missing in ${this.storage.displayName}`);
     return content;
   }
 }
 
-function gone({ title }: ArchivePlace): ArchiveError {
+function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
   return new ArchiveError(
     'archive-unreachable',
-    `${title} no longer has an archive. Is its disk mounted? If the archive was deleted, start a new one: run \`understudy up --backups-to none\`, then again with this location`,
+    `${displayName} no longer has an archive. Is its disk mounted? If the archive was deleted, start a new one: run \`understudy up --backups-to none\`, then again with this location`,
   );
 }
 
-const idOf = (name: string): string => name.split('/')[1] ?? '';
+const backupIdFromName = (name: string): string => name.split('/')[1] ?? '';
 
-export function toBackup({ id, timeline, startLsn, endLsn, endedAtMs, basedOn }: BackupRecord): ArchivedBackup {
+export function toArchivedBackup({ id, timeline, startLsn, endLsn, endedAtMs, basedOn }: BackupRecord): ArchivedBackup {
   return { id, timeline, startLsn: parseLsn(startLsn), endLsn: parseLsn(endLsn), endedAtMs, ...(basedOn && { basedOn }) };
 }
 
-function historyOf(name: string, content: Buffer): TimelineHistory {
+function parseHistory(name: string, content: Buffer): TimelineHistory {
   try {
     return parseTimelineHistory(content.toString('latin1'));
   } catch (error) {
@@ -299,7 +299,7 @@ function historyOf(name: string, content: Buffer): TimelineHistory {
   }
 }
 
-interface PositionText {
+interface PositionJson {
   readonly timeline: number;
   readonly lsn: string;
   readonly history: readonly { readonly timeline: number; readonly endLsn: string }[];
@@ -307,7 +307,7 @@ interface PositionText {
   readonly sinceLsn: string;
 }
 
-const toText = ({ timeline, lsn, history, atMs, sinceLsn }: ArchivedPosition): PositionText => ({
+const positionToJson = ({ timeline, lsn, history, atMs, sinceLsn }: ArchivedPosition): PositionJson => ({
   timeline,
   lsn: formatLsn(lsn),
   history: history.map(end => ({ timeline: end.timeline, endLsn: formatLsn(end.endLsn) })),
@@ -315,7 +315,7 @@ const toText = ({ timeline, lsn, history, atMs, sinceLsn }: ArchivedPosition): P
   sinceLsn: formatLsn(sinceLsn),
 });
 
-const fromText = ({ timeline, lsn, history, atMs, sinceLsn }: PositionText): ArchivedPosition => ({
+const positionFromJson = ({ timeline, lsn, history, atMs, sinceLsn }: PositionJson): ArchivedPosition => ({
   timeline,
   lsn: parseLsn(lsn) satisfies Lsn,
   history: history.map(end => ({ timeline: end.timeline, endLsn: parseLsn(end.endLsn) })),

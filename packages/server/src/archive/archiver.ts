@@ -4,94 +4,94 @@ import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@u
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
 import { type Endpoint, withConnection } from '../postgres/connection.ts';
-import { asSuperuser } from '../postgres/credentials.ts';
+import { superuserLogin } from '../postgres/credentials.ts';
 import { REPLICATION_ROLE } from '../postgres/settings.ts';
 import { advanceSlot } from '../postgres/slots.ts';
 import { Archive } from './archive.ts';
-import { BackupKeeper } from './backup-keeper.ts';
-import type { ArchivedServer, ArchivedServers, ArchiverOptions, FromArchiver } from './messages.ts';
-import { ArchiveError, type ArchivePlace } from './place.ts';
-import { prove } from './prover.ts';
-import { archiveWal, lookAtWal, rest } from './wal-session.ts';
+import { BackupScheduler } from './backup-keeper.ts';
+import type { ArchiverServer, ArchiverTopology, ArchiverOptions, MessageFromArchiver } from './messages.ts';
+import { ArchiveError, type ArchiveStorage } from './place.ts';
+import { verifyRestore } from './prover.ts';
+import { archiveWal, queryWalInfo, abortableSleep } from './wal-session.ts';
 
 /** How often the archive slots are advanced. */
-const SLOTS_MS = 10_000;
+const SLOTS_INTERVAL_MS = 10_000;
 /** Without new WAL, the time up to which the archive is complete is still updated this often. */
-const IDLE_NOTE_MS = 5000;
-const FIRST_RETRY_MS = 250;
-const LAST_RETRY_MS = 10_000;
+const IDLE_POSITION_INTERVAL_MS = 5000;
+const MIN_BACKOFF_MS = 250;
+const MAX_BACKOFF_MS = 10_000;
 /** A storage failure raises an alarm after this time. A server that delivers no WAL gets longer, because it causes events of its own. */
-const ALARM_MS = 20_000;
-const SERVER_ALARM_MS = 300_000;
-const SERVER_DEADLINE_MS = 5000;
+const STORAGE_ALARM_AFTER_MS = 20_000;
+const SERVER_ALARM_AFTER_MS = 300_000;
+const SERVER_TIMEOUT_MS = 5000;
 
 /** Maintains one cluster's archive: streams WAL from the current primary, takes base backups, and applies the retention period. */
 export class Archiver {
   readonly #options: ArchiverOptions;
-  readonly #place: ArchivePlace;
-  readonly #say: (message: FromArchiver) => void;
-  readonly #backups: BackupKeeper;
+  readonly #storage: ArchiveStorage;
+  readonly #send: (message: MessageFromArchiver) => void;
+  readonly #backups: BackupScheduler;
   readonly #stopped = new AbortController();
-  #servers: ArchivedServers;
+  #servers: ArchiverTopology;
   /** Aborted when the primary changes, which ends the current stream or backoff. */
-  #turn = new AbortController();
+  #attempt = new AbortController();
   #running: Promise<unknown> = Promise.resolve();
   /** Whether the archive may be created if it does not exist. */
-  #mayBegin: boolean;
+  #mayCreate: boolean;
   #position: ArchivedPosition | null = null;
-  #notedAtMs = Number.NEGATIVE_INFINITY;
-  #notedState: ArchivedServers['state'];
+  #positionSavedAtMs = Number.NEGATIVE_INFINITY;
+  #savedState: ArchiverTopology['state'];
   #behindBytes: number | null = null;
-  #failure: { readonly why: string; readonly sinceMs: number; readonly told: boolean } | null = null;
+  #failure: { readonly why: string; readonly sinceMs: number; readonly isReported: boolean } | null = null;
 
-  constructor(options: ArchiverOptions, place: ArchivePlace, servers: ArchivedServers, say: (message: FromArchiver) => void) {
+  constructor(options: ArchiverOptions, storage: ArchiveStorage, servers: ArchiverTopology, send: (message: MessageFromArchiver) => void) {
     this.#options = options;
-    this.#place = place;
+    this.#storage = storage;
     this.#servers = servers;
-    this.#say = say;
-    this.#mayBegin = options.isNew;
-    const { everyMs, keepMs, proveMs, prover, credentials } = options;
-    this.#backups = new BackupKeeper({
-      everyMs,
-      keepMs,
-      proveMs,
-      prove: archive => prove(archive, credentials, prover),
+    this.#send = send;
+    this.#mayCreate = options.isNew;
+    const { backupIntervalMs, retentionMs, verifyIntervalMs, verifyOptions, credentials } = options;
+    this.#backups = new BackupScheduler({
+      backupIntervalMs,
+      retentionMs,
+      verifyIntervalMs,
+      verify: archive => verifyRestore(archive, credentials, verifyOptions),
       endpoint: server => this.#endpoint(server),
-      tell: this.#tell.bind(this),
+      emit: this.#emit.bind(this),
     });
   }
 
   /** Updates the list of servers, and reconnects if the primary has changed. */
-  use(servers: ArchivedServers): void {
+  updateServers(servers: ArchiverTopology): void {
     const before = this.#servers.primary;
     this.#servers = servers;
-    if (before?.id !== servers.primary?.id || before?.port !== servers.primary?.port) this.#turn.abort();
+    if (before?.id !== servers.primary?.id || before?.port !== servers.primary?.port) this.#attempt.abort();
   }
 
   /** Runs until `stop` is called. */
   async run(): Promise<void> {
-    this.#running = Promise.all([this.#archiveAlways(), this.#moveSlotsAlways()]);
+    this.#running = Promise.all([this.#archiveLoop(), this.#slotLoop()]);
     await this.#running;
   }
 
-  async #archiveAlways(): Promise<void> {
-    for (let retryMs = FIRST_RETRY_MS; !this.#stopped.signal.aborted; retryMs = Math.min(retryMs * 2, LAST_RETRY_MS)) {
-      this.#turn = new AbortController();
-      const signal = AbortSignal.any([this.#turn.signal, this.#stopped.signal]);
-      const begunMs = performance.now();
+  async #archiveLoop(): Promise<void> {
+    for (let retryMs = MIN_BACKOFF_MS; !this.#stopped.signal.aborted; retryMs = Math.min(retryMs * 2, MAX_BACKOFF_MS)) {
+      this.#attempt = new AbortController();
+      const signal = AbortSignal.any([this.#attempt.signal, this.#stopped.signal]);
+      const startMs = performance.now();
       try {
-        if (this.#leader) await this.#archive(this.#leader, signal);
+        if (this.#localPrimary) await this.#archive(this.#localPrimary, signal);
       } catch (error) {
-        if (!signal.aborted) this.#noteFailure(error as Error);
+        if (!signal.aborted) this.#recordFailure(error as Error);
       }
-      if (performance.now() - begunMs > LAST_RETRY_MS || this.#turn.signal.aborted) retryMs = FIRST_RETRY_MS;
-      await rest(retryMs, signal).catch(() => undefined);
+      if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attempt.signal.aborted) retryMs = MIN_BACKOFF_MS;
+      await abortableSleep(retryMs, signal).catch(() => undefined);
     }
   }
 
   /** The primary if it runs on this machine, in which case this archiver is responsible for its WAL. */
-  get #leader(): ArchivedServer | null {
-    return this.#servers.primary?.isHere ? this.#servers.primary : null;
+  get #localPrimary(): ArchiverServer | null {
+    return this.#servers.primary?.isLocal ? this.#servers.primary : null;
   }
 
   /** Archives the WAL that has already been received, then stops. */
@@ -101,85 +101,85 @@ export class Archiver {
     await this.#running;
   }
 
-  async #archive(primary: ArchivedServer, signal: AbortSignal): Promise<void> {
+  async #archive(primary: ArchiverServer, signal: AbortSignal): Promise<void> {
     const endpoint = this.#endpoint(primary);
-    const wal = await withConnection(endpoint, { deadlineMs: SERVER_DEADLINE_MS, signal }, lookAtWal);
+    const wal = await withConnection(endpoint, { timeoutMs: SERVER_TIMEOUT_MS, signal }, queryWalInfo);
     const { archiveId: id, cluster } = this.#options;
     const owner = { schema: 1, id, cluster, systemId: wal.systemId, segmentBytes: wal.segmentBytes } as const;
-    const archive = await Archive.claim(this.#place, owner, this.#mayBegin);
-    this.#mayBegin = false;
+    const archive = await Archive.claim(this.#storage, owner, this.#mayCreate);
+    this.#mayCreate = false;
     if (wal.historyText !== null) await archive.putHistory(wal.timeline, wal.historyText);
     // Read the position again, because another machine may have continued the archive meanwhile.
-    const known = await archive.position();
-    const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> => this.#note(archive, position, serverLsn);
+    const archived = await archive.position();
+    const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> => this.#recordProgress(archive, position, serverLsn);
     try {
-      await archiveWal({ archive, endpoint, wal, known, signal, onPosition });
+      await archiveWal({ archive, endpoint, wal, archived, signal, onPosition });
     } catch (error) {
-      if (error instanceof ArchiveError && error.code === 'archive-gap') await this.#beginAnew(archive, wal);
-      if (error instanceof ArchiveError && error.code === 'archive-full') await this.#backups.makeRoom(archive).catch(() => undefined);
+      if (error instanceof ArchiveError && error.code === 'archive-gap') await this.#restartAfterGap(archive, wal);
+      if (error instanceof ArchiveError && error.code === 'archive-full') await this.#backups.freeSpace(archive).catch(() => undefined);
       throw error;
     }
   }
 
   /** Restarts archiving at the server's current position after the next WAL was removed. The following WAL is only usable with a new base backup, which thereby becomes due. */
-  async #beginAnew(archive: Archive, { timeline, lsn, history }: Awaited<ReturnType<typeof lookAtWal>>): Promise<void> {
-    this.#tell(
+  async #restartAfterGap(archive: Archive, { timeline, lsn, history }: Awaited<ReturnType<typeof queryWalInfo>>): Promise<void> {
+    this.#emit(
       'archive-gap',
       null,
-      `WAL was removed before it was archived. You cannot go back to moments between ${this.#newestText()} and the next base backup.`,
+      `WAL was removed before it was archived. You cannot go back to moments between ${this.#formatNewestPosition()} and the next base backup.`,
     );
     this.#position = { timeline, lsn, history, atMs: this.#position?.atMs ?? 0, sinceLsn: lsn };
     await archive.setPosition(this.#position);
   }
 
   /** Handles newly archived WAL. The status shows only the position that is saved in the archive, so it never offers a recovery target that the archive does not confirm. */
-  async #note(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
+  async #recordProgress(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
     const isNew = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
     this.#behindBytes = lagBytes(serverLsn, position.lsn);
-    if (isNew || now - this.#notedAtMs >= IDLE_NOTE_MS) {
+    if (isNew || now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS) {
       await archive.setPosition(position);
       this.#position = position;
-      this.#notedAtMs = now;
+      this.#positionSavedAtMs = now;
     }
     const { state } = this.#servers;
-    if (state && state !== this.#notedState) await archive.noteState(state);
-    this.#notedState = state;
-    this.#noteSuccess();
-    this.#backups.look(archive, position, this.#servers);
-    this.#tellStatus();
+    if (state && state !== this.#savedState) await archive.saveStateCopy(state);
+    this.#savedState = state;
+    this.#recordSuccess();
+    this.#backups.runIfDue(archive, position, this.#servers);
+    this.#sendStatus();
   }
 
   /** Advances the local slots to the archived position, whichever machine does the archiving. The agents create these slots, and drop them when archiving is turned off. */
-  async #moveSlotsAlways(): Promise<void> {
+  async #slotLoop(): Promise<void> {
     while (!this.#stopped.signal.aborted) {
-      await rest(SLOTS_MS, this.#stopped.signal).catch(() => undefined);
+      await abortableSleep(SLOTS_INTERVAL_MS, this.#stopped.signal).catch(() => undefined);
       if (this.#stopped.signal.aborted) return;
-      if (this.#leader === null) await this.#lookAtArchive();
-      if (this.#position !== null) await this.#moveSlots(this.#position);
+      if (this.#localPrimary === null) await this.#refreshFromArchive();
+      if (this.#position !== null) await this.#advanceSlots(this.#position);
     }
   }
 
   /** Reads the progress that other machines have made. */
-  async #lookAtArchive(): Promise<void> {
+  async #refreshFromArchive(): Promise<void> {
     try {
-      const archive = await Archive.find(this.#place);
+      const archive = await Archive.find(this.#storage);
       this.#position = (await archive?.position()) ?? null;
-      if (archive) await this.#backups.lookOnly(archive);
-      this.#noteSuccess();
-      this.#tellStatus();
+      if (archive) await this.#backups.refresh(archive);
+      this.#recordSuccess();
+      this.#sendStatus();
     } catch (error) {
-      this.#noteFailure(error as Error);
+      this.#recordFailure(error as Error);
     }
   }
 
   /** Advances the slots of the local servers. An unreachable server retains its WAL a while longer. So does a server on another timeline than the archive, because the same LSN refers to different WAL there, which may not be archived yet (after a restore, the archive's LSN is ahead). */
-  async #moveSlots({ timeline, lsn }: ArchivedPosition): Promise<void> {
+  async #advanceSlots({ timeline, lsn }: ArchivedPosition): Promise<void> {
     const { primary, replicas } = this.#servers;
-    const servers = (primary ? [primary, ...replicas] : replicas).filter(({ isHere }) => isHere);
+    const servers = (primary ? [primary, ...replicas] : replicas).filter(({ isLocal }) => isLocal);
     await Promise.allSettled(
       servers.map(server =>
-        withConnection(this.#endpoint(server), { deadlineMs: SERVER_DEADLINE_MS }, async connection => {
+        withConnection(this.#endpoint(server), { timeoutMs: SERVER_TIMEOUT_MS }, async connection => {
           const [system] = await connection.query('IDENTIFY_SYSTEM');
           if (Number(system?.[0]?.['timeline']) === timeline) await advanceSlot(connection, ARCHIVE_SLOT, lsn);
         }),
@@ -187,44 +187,44 @@ export class Archiver {
     );
   }
 
-  #noteFailure(error: Error): void {
+  #recordFailure(error: Error): void {
     const { message } = error;
-    const patienceMs = error instanceof ArchiveError ? ALARM_MS : SERVER_ALARM_MS;
+    const alarmAfterMs = error instanceof ArchiveError ? STORAGE_ALARM_AFTER_MS : SERVER_ALARM_AFTER_MS;
     const now = performance.now();
-    const { sinceMs, told } = this.#failure ?? { sinceMs: now, told: false };
-    const isAlarm = !told && now - sinceMs >= patienceMs;
-    this.#failure = { why: message, sinceMs, told: told || isAlarm };
+    const { sinceMs, isReported } = this.#failure ?? { sinceMs: now, isReported: false };
+    const isAlarm = !isReported && now - sinceMs >= alarmAfterMs;
+    this.#failure = { why: message, sinceMs, isReported: isReported || isAlarm };
     if (isAlarm) {
       const held = 'The servers keep their WAL until it is archived, up to max_slot_wal_keep_size';
-      this.#tell('archive-failing', null, `WAL cannot be archived to ${this.#place.title}: ${message}. ${held}.`);
+      this.#emit('archive-failing', null, `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${held}.`);
     }
-    this.#tellStatus();
+    this.#sendStatus();
   }
 
-  #noteSuccess(): void {
-    if (this.#failure?.told) this.#tell('archive-recovered', null, `WAL is archived to ${this.#place.title} again. Nothing is missing.`);
+  #recordSuccess(): void {
+    if (this.#failure?.isReported) this.#emit('archive-recovered', null, `WAL is archived to ${this.#storage.displayName} again. Nothing is missing.`);
     this.#failure = null;
   }
 
-  #newestText(): string {
+  #formatNewestPosition(): string {
     return this.#position ? `${new Date(this.#position.atMs).toISOString()} (${formatLsn(this.#position.lsn)})` : 'the last one archived';
   }
 
-  #endpoint({ host, port, isHere }: ArchivedServer): Endpoint {
+  #endpoint({ host, port, isLocal }: ArchiverServer): Endpoint {
     const { credentials, tls } = this.#options;
-    return isHere
-      ? { host, port, ...asSuperuser(credentials) }
+    return isLocal
+      ? { host, port, ...superuserLogin(credentials) }
       : { host, port, user: REPLICATION_ROLE, password: credentials.replication, tls };
   }
 
-  #tell(kind: EventKind, member: MemberId | null, message: string): void {
-    this.#say({ kind: 'event', event: { atMs: Date.now(), kind, member, term: null, message, inputs: {} } });
+  #emit(kind: EventKind, member: MemberId | null, message: string): void {
+    this.#send({ kind: 'event', event: { atMs: Date.now(), kind, member, term: null, message, inputs: {} } });
   }
 
-  #tellStatus(): void {
+  #sendStatus(): void {
     const { records } = this.#backups;
     const status: ArchiveStatus = {
-      to: this.#place.title,
+      to: this.#storage.displayName,
       state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
       why: this.#failure?.why ?? null,
       oldestAtMs: records[0]?.endedAtMs ?? null,
@@ -233,8 +233,8 @@ export class Archiver {
       behindBytes: this.#behindBytes,
       backups: records.length,
       lastBackupAtMs: records.at(-1)?.endedAtMs ?? null,
-      provenAtMs: this.#backups.provenAtMs,
+      provenAtMs: this.#backups.verifiedAtMs,
     };
-    this.#say({ kind: 'status', status });
+    this.#send({ kind: 'status', status });
   }
 }

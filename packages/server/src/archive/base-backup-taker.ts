@@ -2,20 +2,20 @@
 
 import { type Lsn, formatLsn, parseLsn } from '@understudy/core/cluster';
 import { ArchiveDigests } from '../postgres/archive-digests.ts';
-import { requireMatch } from '../postgres/backup.ts';
-import { findMismatches, type FileDigest, MANIFEST_LIMIT_BYTES, parseManifest } from '../postgres/backup-manifest.ts';
+import { assertManifestMatches } from '../postgres/backup.ts';
+import { findManifestMismatches, type FileDigest, MANIFEST_LIMIT_BYTES, parseManifest } from '../postgres/backup-manifest.ts';
 import { type BackupSink, streamBaseBackup } from '../postgres/base-backup.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/connection.ts';
 import { PostgresError } from '../postgres/errors.ts';
-import { BLOCK_BYTES, BLOCKS_IN_FILE } from '../postgres/incremental-files.ts';
-import { disposable } from '../postgres/spent-memory.ts';
+import { BLOCK_BYTES, BLOCKS_PER_SEGMENT } from '../postgres/incremental-files.ts';
+import { markDisposable } from '../postgres/spent-memory.ts';
 import type { Tablespace } from '../postgres/tablespaces.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
 /** A backup is stored in chunks of this size. Each is compressed, uploaded, verified and fetched on its own. */
-const PIECE_BYTES = 16 * 1024 * 1024;
+const CHUNK_BYTES = 16 * 1024 * 1024;
 /** Limits the concurrent uploads, and thus the memory use. */
-const PIECES_WAITING = 4;
+const MAX_PENDING_CHUNKS = 4;
 
 /**
  * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against PostgreSQL's manifest while streaming. After an error, the partial backup is removed, since the archive may be full.
@@ -29,18 +29,18 @@ export async function takeBaseBackup(
   signal: AbortSignal,
   base: string | null = null,
 ): Promise<BackupRecord> {
-  return await withConnection(server.endpoint, { deadlineMs: null, applicationName: 'understudy_backup', signal }, async connection => {
+  return await withConnection(server.endpoint, { timeoutMs: null, applicationName: 'understudy_backup', signal }, async connection => {
     const [version] = await connection.query(
       "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text",
     );
-    const basedOn = base !== null && (await knowsChanges(connection)) ? base : null;
-    const since = basedOn === null ? undefined : await archive.readManifest(basedOn);
+    const basedOn = base !== null && (await supportsIncrementalBackup(connection)) ? base : null;
+    const baseManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
     const id = new Date().toISOString().replaceAll(/[-:]/g, '');
-    const sink = new PieceSink(archive, id);
+    const sink = new ChunkSink(archive, id);
     try {
-      await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, since);
-      const about = { id, from: server.id, serverVersion: version?.[0]?.['text'] ?? '', ...(basedOn && { basedOn }) };
-      return await finish(connection, about, archive, sink);
+      await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, baseManifest);
+      const metadata = { id, from: server.id, serverVersion: version?.[0]?.['text'] ?? '', ...(basedOn && { basedOn }) };
+      return await finish(connection, metadata, archive, sink);
     } catch (error) {
       await sink.abandon();
       // There is no time for this during shutdown. The next cleanup removes the objects.
@@ -50,26 +50,26 @@ export async function takeBaseBackup(
   });
 }
 
-async function knowsChanges(connection: Connection): Promise<boolean> {
+async function supportsIncrementalBackup(connection: Connection): Promise<boolean> {
   const [rows] = await connection.query(`SELECT name FROM pg_catalog.pg_settings
-    WHERE (name, setting) IN (('summarize_wal', 'on'), ('block_size', '${BLOCK_BYTES}'), ('segment_size', '${BLOCKS_IN_FILE}'))`);
+    WHERE (name, setting) IN (('summarize_wal', 'on'), ('block_size', '${BLOCK_BYTES}'), ('segment_size', '${BLOCKS_PER_SEGMENT}'))`);
   return rows?.length === 3;
 }
 
 async function finish(
   connection: Connection,
-  about: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn'>,
+  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn'>,
   archive: Archive,
-  sink: PieceSink,
+  sink: ChunkSink,
 ): Promise<BackupRecord> {
   const { digests, pieces, storedBytes } = await sink.end();
   const manifest = Buffer.concat(sink.manifest);
-  requireMatch(findMismatches(parseManifest(manifest), digests));
+  assertManifestMatches(findManifestMismatches(parseManifest(manifest), digests));
   const [clock] = await connection.query('SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now');
-  const { timeline, startLsn, endLsn } = walRange(manifest);
+  const { timeline, startLsn, endLsn } = parseManifestWalRange(manifest);
   const record: BackupRecord = {
     schema: 1,
-    ...about,
+    ...metadata,
     timeline,
     startLsn: formatLsn(startLsn),
     endLsn: formatLsn(endLsn),
@@ -85,7 +85,7 @@ async function finish(
 }
 
 /** Returns the WAL range that a backup needs. The manifest has one range per timeline, newest first. */
-export function walRange(manifest: Buffer): { timeline: number; startLsn: Lsn; endLsn: Lsn } {
+export function parseManifestWalRange(manifest: Buffer): { timeline: number; startLsn: Lsn; endLsn: Lsn } {
   const { 'WAL-Ranges': ranges = [] } = JSON.parse(manifest.toString('utf8')) as {
     'WAL-Ranges'?: readonly { readonly Timeline: number; readonly 'Start-LSN': string; readonly 'End-LSN': string }[];
   };
@@ -96,21 +96,21 @@ export function walRange(manifest: Buffer): { timeline: number; startLsn: Lsn; e
 }
 
 /** Splits the tar stream into chunks and uploads them. It also parses the stream as a restore would, to compute the files' checksums. */
-class PieceSink implements BackupSink {
+class ChunkSink implements BackupSink {
   bytes = 0;
   /** The offsets at which the tablespaces' tar archives end. They precede that of the data directory. */
   readonly tablespaces: { readonly oid: string; readonly endBytes: number }[] = [];
   readonly manifest: Buffer[] = [];
   readonly #archive: Archive;
   readonly #id: string;
-  readonly #digests = new ArchiveDigests(() => this.#makeRoom());
-  readonly #pieces: Promise<{ readonly name: string; readonly bytes: number }>[] = [];
+  readonly #digests = new ArchiveDigests(() => this.#resumeIfPossible());
+  readonly #chunks: Promise<{ readonly name: string; readonly bytes: number }>[] = [];
   /** Buffers of uploaded chunks are reused, because allocating one costs more than filling it. */
-  readonly #free: Buffer[] = [];
+  readonly #freeBuffers: Buffer[] = [];
   #tablespace: Tablespace | null = null;
-  #piece: Buffer | null = null;
-  #pieceBytes = 0;
-  #waiting = 0;
+  #chunk: Buffer | null = null;
+  #chunkBytes = 0;
+  #pendingChunks = 0;
   #manifestBytes = 0;
   #failure: unknown = null;
   #resume: () => void = () => undefined;
@@ -131,15 +131,15 @@ class PieceSink implements BackupSink {
   writeArchive(data: Buffer): boolean {
     if (this.#failure !== null) throw this.#failure;
     this.bytes += data.length;
-    for (let taken = 0; taken < data.length; ) {
-      this.#piece ??= this.#free.pop() ?? Buffer.allocUnsafeSlow(PIECE_BYTES);
-      const bytes = data.copy(this.#piece, this.#pieceBytes, taken);
-      taken += bytes;
-      this.#pieceBytes += bytes;
-      if (this.#pieceBytes === PIECE_BYTES) this.#cut(this.#piece);
+    for (let offset = 0; offset < data.length; ) {
+      this.#chunk ??= this.#freeBuffers.pop() ?? Buffer.allocUnsafeSlow(CHUNK_BYTES);
+      const bytes = data.copy(this.#chunk, this.#chunkBytes, offset);
+      offset += bytes;
+      this.#chunkBytes += bytes;
+      if (this.#chunkBytes === CHUNK_BYTES) this.#uploadChunk(this.#chunk);
     }
-    this.#digests.write(disposable(data));
-    return this.#hasRoom;
+    this.#digests.write(markDisposable(data));
+    return this.#hasCapacity;
   }
 
   writeManifest(data: Buffer): void {
@@ -154,37 +154,37 @@ class PieceSink implements BackupSink {
 
   /** Uploads the last chunk and waits for all uploads. */
   async end(): Promise<{ digests: ReadonlyMap<string, FileDigest>; pieces: readonly string[]; storedBytes: number }> {
-    if (this.#piece !== null) this.#cut(this.#piece);
-    const [digests, pieces] = await Promise.all([this.#digests.end(), Promise.all(this.#pieces)]);
+    if (this.#chunk !== null) this.#uploadChunk(this.#chunk);
+    const [digests, pieces] = await Promise.all([this.#digests.end(), Promise.all(this.#chunks)]);
     return { digests, pieces: pieces.map(({ name }) => name), storedBytes: pieces.reduce((sum, { bytes }) => sum + bytes, 0) };
   }
 
   /** Resolves when no upload is in progress any more. */
   async abandon(): Promise<void> {
     this.#digests.abandon();
-    await Promise.allSettled(this.#pieces);
+    await Promise.allSettled(this.#chunks);
   }
 
-  get #hasRoom(): boolean {
-    return this.#waiting < PIECES_WAITING && !this.#digests.isFull;
+  get #hasCapacity(): boolean {
+    return this.#pendingChunks < MAX_PENDING_CHUNKS && !this.#digests.isFull;
   }
 
-  #makeRoom(): void {
-    if (this.#hasRoom) this.#resume();
+  #resumeIfPossible(): void {
+    if (this.#hasCapacity) this.#resume();
   }
 
-  #cut(memory: Buffer): void {
-    const piece = this.#archive.putPiece(this.#id, this.#pieces.length, memory.subarray(0, this.#pieceBytes));
-    this.#piece = null;
-    this.#pieceBytes = 0;
-    this.#waiting += 1;
-    this.#pieces.push(piece);
+  #uploadChunk(buffer: Buffer): void {
+    const chunk = this.#archive.putChunk(this.#id, this.#chunks.length, buffer.subarray(0, this.#chunkBytes));
+    this.#chunk = null;
+    this.#chunkBytes = 0;
+    this.#pendingChunks += 1;
+    this.#chunks.push(chunk);
     const settle = (): void => {
-      this.#free.push(memory);
-      this.#waiting -= 1;
-      this.#makeRoom();
+      this.#freeBuffers.push(buffer);
+      this.#pendingChunks -= 1;
+      this.#resumeIfPossible();
     };
-    piece.then(settle, (error: unknown) => {
+    chunk.then(settle, (error: unknown) => {
       this.#failure ??= error;
       settle();
     });

@@ -4,7 +4,7 @@ import { promisify } from 'node:util';
 import * as zlib from 'node:zlib';
 import { ArchiveError } from './place.ts';
 
-type Work = (content: Buffer, options: { readonly chunkSize: number; readonly level?: number }) => Promise<Buffer>;
+type Codec = (content: Buffer, options: { readonly chunkSize: number; readonly level?: number }) => Promise<Buffer>;
 
 /** Node.js supports Zstandard from version 22.15. */
 type MaybeZstd = Partial<
@@ -13,26 +13,26 @@ type MaybeZstd = Partial<
 const { zstdCompress, zstdDecompress } = zlib as MaybeZstd;
 
 /** The asynchronous functions run in the thread pool and do not block the event loop. */
-const gzip = promisify(zlib.gzip) as Work;
-const gunzip = promisify(zlib.gunzip) as Work;
-const zstd = zstdCompress ? (promisify(zstdCompress) as Work) : null;
-const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Work) : null;
+const gzip = promisify(zlib.gzip) as Codec;
+const gunzip = promisify(zlib.gunzip) as Codec;
+const zstd = zstdCompress ? (promisify(zstdCompress) as Codec) : null;
+const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
 
 /** The fastest level. WAL is mostly zeros and repetitions, so higher levels gain little. */
 const GZIP_LEVEL = 1;
 
 /** zlib assembles its output from buffers of this size. The default of 16 KB takes three times as long. */
-const PACKED_CHUNK_BYTES = 1024 * 1024;
+const MIN_OUTPUT_BUFFER_BYTES = 1024 * 1024;
 /** Large enough for one chunk of a base backup. */
-const LARGEST_CHUNK_BYTES = 16 * 1024 * 1024 + 1;
+const MAX_OUTPUT_BUFFER_BYTES = 16 * 1024 * 1024 + 1;
 /** The compression ratio is rarely higher than this. */
-const LIKELY_RATIO = 32;
+const EXPECTED_MAX_RATIO = 32;
 
 /** Returns the compressed content with the usual file extension, so that an administrator can unpack it with gunzip or zstd. */
-export async function compress(content: Buffer): Promise<{ readonly ending: '.zst' | '.gz'; readonly content: Buffer }> {
+export async function compress(content: Buffer): Promise<{ readonly extension: '.zst' | '.gz'; readonly content: Buffer }> {
   return zstd
-    ? { ending: '.zst', content: await zstd(content, { chunkSize: PACKED_CHUNK_BYTES }) }
-    : { ending: '.gz', content: await gzip(content, { level: GZIP_LEVEL, chunkSize: PACKED_CHUNK_BYTES }) };
+    ? { extension: '.zst', content: await zstd(content, { chunkSize: MIN_OUTPUT_BUFFER_BYTES }) }
+    : { extension: '.gz', content: await gzip(content, { level: GZIP_LEVEL, chunkSize: MIN_OUTPUT_BUFFER_BYTES }) };
 }
 
 /** Chooses the algorithm by the extension of `name`. Throws `archive-damaged`. */
@@ -43,7 +43,7 @@ export async function decompress(name: string, content: Buffer): Promise<Buffer>
       `${name} is compressed with Zstandard, which Node.js ${process.version} does not have: use 22.15 or later`,
     );
   try {
-    const chunkSize = Math.min(Math.max(content.length * LIKELY_RATIO, PACKED_CHUNK_BYTES), LARGEST_CHUNK_BYTES);
+    const chunkSize = Math.min(Math.max(content.length * EXPECTED_MAX_RATIO, MIN_OUTPUT_BUFFER_BYTES), MAX_OUTPUT_BUFFER_BYTES);
     return await (name.endsWith('.zst') ? unzstd! : gunzip)(content, { chunkSize });
   } catch (error) {
     throw new ArchiveError('archive-damaged', `${name} cannot be unpacked: ${(error as Error).message}`, { cause: error });

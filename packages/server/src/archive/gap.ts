@@ -4,7 +4,7 @@ import type { RecoveryPlan } from '@understudy/core/archive';
 import { formatLsn } from '@understudy/core/cluster';
 
 /** Returns the error message for a plan that ends at a gap in the WAL, without a final period. */
-export function tellGap({ segments }: RecoveryPlan): string {
+export function formatWalGap({ segments }: RecoveryPlan): string {
   const end = formatLsn(segments.at(-1)!.parts.at(-1)!.endLsn);
   return `WAL is missing in the archive after ${end}; you can only go back to moments before that, or after the next base backup`;
 }

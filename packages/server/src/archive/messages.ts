@@ -3,15 +3,15 @@
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
 import type { Credentials } from '../postgres/credentials.ts';
-import type { TlsSources } from '../postgres/tls-files.ts';
-import type { ProverOptions } from './prover.ts';
+import type { TlsFilePaths } from '../postgres/tls-files.ts';
+import type { VerifyRestoreOptions } from './prover.ts';
 
 /** A server of the cluster. The archiver connects to a local one as the superuser, and to a remote one as the replication role. */
-export interface ArchivedServer {
+export interface ArchiverServer {
   readonly id: MemberId;
   readonly host: string;
   readonly port: number;
-  readonly isHere: boolean;
+  readonly isLocal: boolean;
 }
 
 export interface ArchiverOptions {
@@ -24,31 +24,31 @@ export interface ArchiverOptions {
   readonly cluster: string;
   readonly credentials: Credentials;
   /** This machine's certificate, for connections to remote servers. */
-  readonly tls: TlsSources | null;
+  readonly tls: TlsFilePaths | null;
   /** Interval between base backups. */
-  readonly everyMs: number;
+  readonly backupIntervalMs: number;
   /** The retention period. */
-  readonly keepMs: number;
+  readonly retentionMs: number;
   /** Interval between test restores. */
-  readonly proveMs: number;
-  readonly prover: ProverOptions;
+  readonly verifyIntervalMs: number;
+  readonly verifyOptions: VerifyRestoreOptions;
 }
 
 /** The cluster's current servers. The primary's machine archives the WAL, and the other servers retain what is not archived yet. */
-export interface ArchivedServers {
+export interface ArchiverTopology {
   /** Null while there is no primary. */
-  readonly primary: ArchivedServer | null;
-  readonly replicas: readonly ArchivedServer[];
+  readonly primary: ArchiverServer | null;
+  readonly replicas: readonly ArchiverServer[];
   /** The cluster state from etcd, which is saved beside the backups. It contains no secrets. Absent in a single-machine cluster. */
   readonly state?: ClusterState;
 }
 
-export type ToArchiver =
-  | { readonly kind: 'begin'; readonly options: ArchiverOptions; readonly servers: ArchivedServers }
-  | { readonly kind: 'servers'; readonly servers: ArchivedServers }
+export type MessageToArchiver =
+  | { readonly kind: 'begin'; readonly options: ArchiverOptions; readonly servers: ArchiverTopology }
+  | { readonly kind: 'servers'; readonly servers: ArchiverTopology }
   /** Archive the WAL that has been received, and exit. */
   | { readonly kind: 'stop' };
 
-export type FromArchiver =
+export type MessageFromArchiver =
   | { readonly kind: 'event'; readonly event: EventDraft }
   | { readonly kind: 'status'; readonly status: ArchiveStatus };

@@ -1,11 +1,11 @@
 // The object store interface on which an archive is built, and the archive's errors.
 
 /** A store of named objects of up to a few tens of megabytes, most of which are written once. Methods have no timeout of their own, and throw `ArchiveError` on failure. */
-export interface ArchivePlace {
+export interface ArchiveStorage {
   /** A path or URL for messages, without secrets. */
-  readonly title: string;
+  readonly displayName: string;
   /** How long new WAL is buffered before it is written. This is longer for storage that charges per request. */
-  readonly gatherMs: number;
+  readonly flushIntervalMs: number;
   /** Lists the names that start with `prefix`, in no particular order. The prefix is empty or ends with a slash. */
   list(prefix: string): Promise<readonly string[]>;
   /** Returns null if the object does not exist. */

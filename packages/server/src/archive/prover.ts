@@ -3,20 +3,20 @@
 import { rm, statfs } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
-import { chooseAccount, giveTo } from '../postgres/account.ts';
+import { chooseAccount, chownToAccount } from '../postgres/account.ts';
 import type { Credentials } from '../postgres/credentials.ts';
 import { makePrivateDirectory } from '../postgres/files.ts';
 import { memberPaths } from '../postgres/layout.ts';
-import { embeddedProvider, type Provider, systemProvider } from '../postgres/provider.ts';
-import { removeMember } from '../postgres/remove-member.ts';
+import { embeddedProvider, type PostgresProvider, systemProvider } from '../postgres/provider.ts';
+import { removeMemberDirectory } from '../postgres/remove-member.ts';
 import { DEFAULT_SETTINGS } from '../postgres/settings.ts';
 import type { Archive } from './archive.ts';
-import { tellGap } from './gap.ts';
-import { restoreMoment } from './restore-moment.ts';
-import { bytesOfCopy } from './room.ts';
+import { formatWalGap } from './gap.ts';
+import { restoreToTarget } from './restore-moment.ts';
+import { estimateRestoreBytes } from './room.ts';
 
 /** Options for a test restore. */
-export interface ProverOptions {
+export interface VerifyRestoreOptions {
   /** A local directory that is created for each test restore and removed afterwards. */
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
@@ -25,40 +25,40 @@ export interface ProverOptions {
 }
 
 /** A test restore needs this multiple of its size in free space. It runs unrequested, so it must not fill the disk. */
-const ROOM_LEFT = 1.5;
+const DISK_SPACE_FACTOR = 1.5;
 
 /** Restores the latest state of the archive into a temporary directory and deletes it again. Every file is checked against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws the error that prevented the restore. */
-export async function prove(archive: Archive, credentials: Credentials, options: ProverOptions): Promise<void> {
+export async function verifyRestore(archive: Archive, credentials: Credentials, options: VerifyRestoreOptions): Promise<void> {
   const result = await archive.plan({ kind: 'newest' });
   if (!result.ok) throw new Error('the archive does not have a complete base backup yet');
   const { plan } = result;
-  if (plan.endsAtGap) throw new Error(tellGap(plan));
-  const needed = (await bytesOfCopy(archive, plan)) * ROOM_LEFT;
+  if (plan.endsAtGap) throw new Error(formatWalGap(plan));
+  const requiredBytes = (await estimateRestoreBytes(archive, plan)) * DISK_SPACE_FACTOR;
   const account = await chooseAccount();
   const member = join(options.directory, 'member');
   // Remove what a killed archiver may have left behind.
-  await removeMember(member);
+  await removeMemberDirectory(member);
   await rm(options.directory, { recursive: true, force: true });
   await makePrivateDirectory(account, options.directory);
   try {
     const { bavail, bsize } = await statfs(options.directory);
-    if (bavail * bsize < needed)
-      throw new Error(`${options.directory} does not have enough space for a copy: ${formatBytes(needed)} needed`);
-    const provider = await providerOf(options, account);
+    if (bavail * bsize < requiredBytes)
+      throw new Error(`${options.directory} does not have enough space for a copy: ${formatBytes(requiredBytes)} needed`);
+    const provider = await resolveProvider(options, account);
     await makePrivateDirectory(account, member);
-    await giveTo(account, member);
+    await chownToAccount(account, member);
     const settings = { ...DEFAULT_SETTINGS, port: 1 };
     const spec = { provider, account, paths: memberPaths(member), settings, credentials };
-    await restoreMoment(spec, archive, { plan, moment: { kind: 'newest' }, timeline: null, onProgress: () => undefined });
+    await restoreToTarget(spec, archive, { plan, recoveryTarget: { kind: 'newest' }, timeline: null, onProgress: () => undefined });
   } finally {
     await rm(options.directory, { recursive: true, force: true });
   }
 }
 
-async function providerOf(
-  { provider, binaryCopies }: ProverOptions,
+async function resolveProvider(
+  { provider, binaryCopies }: VerifyRestoreOptions,
   account: Awaited<ReturnType<typeof chooseAccount>>,
-): Promise<Provider> {
+): Promise<PostgresProvider> {
   return provider.kind === 'embedded'
     ? await embeddedProvider({ account, copyDirectory: binaryCopies })
     : await systemProvider(provider.binDirectory, account);

@@ -5,25 +5,25 @@
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
-import { type Moment, momentText, type RecoveryPlan } from '@understudy/core/archive';
-import { giveTo } from '../postgres/account.ts';
+import { type RecoveryTarget, formatRecoveryTargetTime, type RecoveryPlan } from '@understudy/core/archive';
+import { chownToAccount } from '../postgres/account.ts';
 import { PostgresError } from '../postgres/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../postgres/files.ts';
 import { makeDataDirectory, writeIsolatedSettings } from '../postgres/new-data-directory.ts';
 import type { ServerSpec } from '../postgres/replication.ts';
-import { copyStatements } from '../postgres/restore.ts';
+import { newClusterStatements } from '../postgres/restore.ts';
 import { runSingleUser } from '../postgres/single-user.ts';
-import { settingsForRecovery } from '../postgres/standby-needs.ts';
+import { computeRecoverySettings } from '../postgres/standby-needs.ts';
 import { listHistoryFiles, readTimelineHistory, reserveTimeline } from '../postgres/timeline-files.ts';
 import type { Archive } from './archive.ts';
-import { tellGap } from './gap.ts';
+import { formatWalGap } from './gap.ts';
 import { ArchiveError } from './place.ts';
 import { unpackBackup } from './unpack-backup.ts';
 import { WalFeeder } from './wal-feeder.ts';
 
-export interface RestoreOptions {
+export interface PointInTimeRestoreOptions {
   readonly plan: RecoveryPlan;
-  readonly moment: Moment;
+  readonly recoveryTarget: RecoveryTarget;
   /** The lowest timeline on which the restored cluster may continue, or null for any. */
   readonly timeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
@@ -33,7 +33,7 @@ export interface RestoreOptions {
 }
 
 /** Where a recovery ended, as PostgreSQL reported it. */
-export interface Recovered {
+export interface RecoveryOutcome {
   /** The LSN at which the new timeline begins. */
   readonly lsn: Lsn;
   readonly timeline: number;
@@ -48,30 +48,30 @@ export interface Recovered {
  *
  * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
  */
-export async function restoreMoment(spec: ServerSpec, archive: Archive, options: RestoreOptions): Promise<Recovered> {
+export async function restoreToTarget(spec: ServerSpec, archive: Archive, options: PointInTimeRestoreOptions): Promise<RecoveryOutcome> {
   const { account, credentials, paths, provider } = spec;
-  const { plan, moment, statements = copyStatements(credentials), onProgress, signal } = options;
-  const fill = async (side: string): Promise<Recovered> => {
-    await makePrivateDirectory(account, side);
-    await unpackBackup(archive, plan.backup, { side, account, onProgress, signal });
+  const { plan, recoveryTarget, statements = newClusterStatements(credentials), onProgress, signal } = options;
+  const fill = async (tempPath: string): Promise<RecoveryOutcome> => {
+    await makePrivateDirectory(account, tempPath);
+    await unpackBackup(archive, plan.backup, { tempPath, account, onProgress, signal });
     for (const name of plan.histories) {
-      const path = join(side, 'pg_wal', name);
+      const path = join(tempPath, 'pg_wal', name);
       await writeFile(path, await archive.readHistory(name), { mode: 0o600 });
-      await giveTo(account, path);
+      await chownToAccount(account, path);
     }
     if (options.timeline !== null && options.timeline > plan.timeline + 1)
-      await reserveTimeline(account, side, plan.timeline, options.timeline);
+      await reserveTimeline(account, tempPath, plan.timeline, options.timeline);
     // A backup that was taken from a replica contains this file.
-    await rm(join(side, 'standby.signal'), { force: true });
-    await writeIsolatedSettings(spec, side);
-    await writeFileAtomically(account, join(side, 'recovery.signal'), '');
+    await rm(join(tempPath, 'standby.signal'), { force: true });
+    await writeIsolatedSettings(spec, tempPath);
+    await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
     const feeder = new WalFeeder(archive, plan.segments, paths.memberDirectory, account);
-    const needed = await settingsForRecovery(spec, side);
-    const recover = async (target: readonly string[]): Promise<string> => {
-      const { log: said } = await runSingleUser({
+    const requiredSettings = await computeRecoverySettings(spec, tempPath);
+    const recover = async (targetSettings: readonly string[]): Promise<string> => {
+      const { log: output } = await runSingleUser({
         account,
         provider,
-        directory: side,
+        directory: tempPath,
         statements,
         ...(signal && { signal }),
         settings: [
@@ -82,39 +82,39 @@ export async function restoreMoment(spec: ServerSpec, archive: Archive, options:
           'hot_standby=off',
           'archive_mode=off',
           'log_timezone=UTC',
-          ...needed,
-          ...target,
+          ...requiredSettings,
+          ...targetSettings,
         ],
       });
-      return said;
+      return output;
     };
     const recoverAll = async (): Promise<string> => {
-      const said = await recover([]);
-      await feeder.requireAllTaken();
-      return said;
+      const output = await recover([]);
+      await feeder.assertAllReplayed();
+      return output;
     };
-    const log = await feeder.during(async () => {
-      if (moment.kind === 'newest') return await recoverAll();
+    const log = await feeder.feedDuring(async () => {
+      if (recoveryTarget.kind === 'newest') return await recoverAll();
       try {
-        return await recover(targetOf(moment));
+        return await recover(recoveryTargetSettings(recoveryTarget));
       } catch (error) {
         if (!endedBeforeTarget(error)) throw error;
-        if (plan.endsAtGap) throw new ArchiveError('archive-gap', tellGap(plan), { cause: error });
+        if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGap(plan), { cause: error });
         // Nothing was committed between the target and the end of the archived WAL, so replaying everything gives the requested state.
         return await recoverAll();
       }
     });
-    const { newest } = await listHistoryFiles(side);
-    const lsn = (await readTimelineHistory(side, newest)).at(-1)?.endLsn ?? 0n;
-    return { lsn, timeline: newest, ...readRecovered(log) };
+    const { newest } = await listHistoryFiles(tempPath);
+    const lsn = (await readTimelineHistory(tempPath, newest)).at(-1)?.endLsn ?? 0n;
+    return { lsn, timeline: newest, ...parseRecoveryLog(log) };
   };
   return await makeDataDirectory(spec, fill, signal);
 }
 
-function targetOf(moment: Exclude<Moment, { kind: 'newest' }>): readonly string[] {
-  return moment.kind === 'time'
-    ? [`recovery_target_time=${momentText(moment)}`]
-    : [`recovery_target_lsn=${formatLsn(moment.lsn)}`, 'recovery_target_inclusive=off'];
+function recoveryTargetSettings(recoveryTarget: Exclude<RecoveryTarget, { kind: 'newest' }>): readonly string[] {
+  return recoveryTarget.kind === 'time'
+    ? [`recovery_target_time=${formatRecoveryTargetTime(recoveryTarget)}`]
+    : [`recovery_target_lsn=${formatLsn(recoveryTarget.lsn)}`, 'recovery_target_inclusive=off'];
 }
 
 function endedBeforeTarget(error: unknown): boolean {
@@ -122,7 +122,7 @@ function endedBeforeTarget(error: unknown): boolean {
 }
 
 /** Parses the log messages of xlogrecovery.c. The server is started with English messages. */
-export function readRecovered(log: string): Pick<Recovered, 'lastCommit' | 'stoppedBefore'> {
+export function parseRecoveryLog(log: string): Pick<RecoveryOutcome, 'lastCommit' | 'stoppedBefore'> {
   const stop = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
   const last = /last completed transaction was at log time ([^\n]+)/.exec(log);
   return {

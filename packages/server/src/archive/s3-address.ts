@@ -23,16 +23,16 @@ const OPTIONS: ReadonlySet<string> = new Set(['endpoint', 'region', 'path-style'
 
 /** Parses `s3://bucket/prefix?endpoint=…&region=…&path-style=true&sse=AES256`. Throws `archive-unreachable` with the reason if it is invalid. */
 export function parseS3Address(text: string): S3Address {
-  const refuse = (why: string): ArchiveError => new ArchiveError('archive-unreachable', `${text.split('?')[0]} ${why}`);
-  if (!URL.canParse(text)) throw refuse('is not an address such as s3://bucket/prefix');
+  const invalid = (why: string): ArchiveError => new ArchiveError('archive-unreachable', `${text.split('?')[0]} ${why}`);
+  if (!URL.canParse(text)) throw invalid('is not an address such as s3://bucket/prefix');
   const { host, pathname, searchParams } = new URL(text);
   const unknown = [...searchParams.keys()].find(name => !OPTIONS.has(name));
-  if (unknown !== undefined) throw refuse(`has the unknown option ${JSON.stringify(unknown)}; the options are ${[...OPTIONS].join(', ')}`);
-  if (host === '') throw refuse('names no bucket');
+  if (unknown !== undefined) throw invalid(`has the unknown option ${JSON.stringify(unknown)}; the options are ${[...OPTIONS].join(', ')}`);
+  if (host === '') throw invalid('names no bucket');
   const path = decodeURIComponent(pathname).replaceAll(/^\/+|\/+$/g, '');
   const [sse, file] = [searchParams.get('sse'), searchParams.get('key-file')];
-  if (sse !== null && sse !== 'AES256' && sse !== 'aws:kms') throw refuse('has an sse that is neither AES256 nor aws:kms');
-  if (sse !== null && file !== null) throw refuse('has both sse and key-file: use only one of them');
+  if (sse !== null && sse !== 'AES256' && sse !== 'aws:kms') throw invalid('has an sse that is neither AES256 nor aws:kms');
+  if (sse !== null && file !== null) throw invalid('has both sse and key-file: use only one of them');
   return {
     bucket: host,
     prefix: path === '' ? '' : `${path}/`,

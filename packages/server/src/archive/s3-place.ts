@@ -11,7 +11,7 @@ import {
   S3Client,
   S3ServiceException,
 } from '@aws-sdk/client-s3';
-import { ArchiveError, type ArchivePlace } from './place.ts';
+import { ArchiveError, type ArchiveStorage } from './place.ts';
 import { parseS3Address, type S3Address } from './s3-address.ts';
 
 /** After these timeouts the service counts as unavailable, and the request is retried. */
@@ -21,25 +21,25 @@ const ATTEMPTS = 3;
 
 type Encryption = Pick<PutObjectCommandInput, 'ServerSideEncryption' | 'SSEKMSKeyId'>;
 /** A customer-provided key (SSE-C) must be sent with every request. */
-type OwnKey = Pick<PutObjectCommandInput, 'SSECustomerAlgorithm' | 'SSECustomerKey'>;
+type CustomerKey = Pick<PutObjectCommandInput, 'SSECustomerAlgorithm' | 'SSECustomerKey'>;
 
 /** Stores an archive in an S3 bucket. */
-export class S3Place implements ArchivePlace {
-  readonly title: string;
-  readonly gatherMs = 5000;
+export class S3Storage implements ArchiveStorage {
+  readonly displayName: string;
+  readonly flushIntervalMs = 5000;
   readonly #client: S3Client;
   readonly #address: S3Address;
   readonly #encryption: Encryption;
-  readonly #ownKey: OwnKey;
+  readonly #customerKey: CustomerKey;
 
   /** Throws `archive-unreachable` if the address is invalid or the key file cannot be read. */
   constructor(text: string) {
     const address = parseS3Address(text);
     const { bucket, prefix, endpoint, region, pathStyle } = address;
-    this.title = `s3://${bucket}/${prefix}`;
+    this.displayName = `s3://${bucket}/${prefix}`;
     this.#address = address;
-    this.#encryption = encryptionOf(address);
-    this.#ownKey = ownKeyOf(address);
+    this.#encryption = encryptionParameters(address);
+    this.#customerKey = readCustomerKey(address);
     this.#client = new S3Client({
       forcePathStyle: pathStyle,
       maxAttempts: ATTEMPTS,
@@ -53,7 +53,7 @@ export class S3Place implements ArchivePlace {
   }
 
   async list(prefix: string): Promise<readonly string[]> {
-    return await this.#guarded(prefix, async () => {
+    return await this.#withArchiveErrors(prefix, async () => {
       const names: string[] = [];
       for (let token: string | undefined; ; ) {
         const page = await this.#client.send(
@@ -67,31 +67,31 @@ export class S3Place implements ArchivePlace {
   }
 
   async read(name: string): Promise<Buffer | null> {
-    return await this.#guarded(name, () => this.#get(name));
+    return await this.#withArchiveErrors(name, () => this.#get(name));
   }
 
   /** Uses If-None-Match to refuse a second writer. For services that lack it, the name is also checked before the upload and the content is compared afterwards. */
   async create(name: string, content: Buffer): Promise<boolean> {
-    return await this.#guarded(name, async () => {
+    return await this.#withArchiveErrors(name, async () => {
       if (await this.#exists(name)) return false;
       try {
         await this.#put(name, content, { IfNoneMatch: '*' });
       } catch (error) {
-        if (statusOf(error) === 412) return false;
-        if (statusOf(error) !== 501) throw error;
+        if (httpStatus(error) === 412) return false;
+        if (httpStatus(error) !== 501) throw error;
         await this.#put(name, content, {});
       }
-      await this.#requireArrived(name, content);
+      await this.#verifyUpload(name, content);
       return true;
     });
   }
 
   async replace(name: string, content: Buffer): Promise<void> {
-    await this.#guarded(name, () => this.#put(name, content, {}));
+    await this.#withArchiveErrors(name, () => this.#put(name, content, {}));
   }
 
   async remove(name: string): Promise<void> {
-    await this.#guarded(name, () => this.#client.send(new DeleteObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name) })));
+    await this.#withArchiveErrors(name, () => this.#client.send(new DeleteObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name) })));
   }
 
   #key(name: string): string {
@@ -99,14 +99,14 @@ export class S3Place implements ArchivePlace {
   }
 
   async #put(name: string, content: Buffer, condition: Pick<PutObjectCommandInput, 'IfNoneMatch'>): Promise<void> {
-    const where = { Bucket: this.#address.bucket, Key: this.#key(name) };
-    await this.#client.send(new PutObjectCommand({ ...where, Body: content, ...condition, ...this.#encryption, ...this.#ownKey }));
+    const location = { Bucket: this.#address.bucket, Key: this.#key(name) };
+    await this.#client.send(new PutObjectCommand({ ...location, Body: content, ...condition, ...this.#encryption, ...this.#customerKey }));
   }
 
   async #get(name: string): Promise<Buffer | null> {
     try {
-      const answer = await this.#client.send(new GetObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#ownKey }));
-      return Buffer.from((await answer.Body?.transformToByteArray()) ?? []);
+      const response = await this.#client.send(new GetObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#customerKey }));
+      return Buffer.from((await response.Body?.transformToByteArray()) ?? []);
     } catch (error) {
       if (error instanceof S3ServiceException && error.name === 'NoSuchKey') return null;
       throw error;
@@ -115,45 +115,45 @@ export class S3Place implements ArchivePlace {
 
   async #exists(name: string): Promise<boolean> {
     try {
-      await this.#client.send(new HeadObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#ownKey }));
+      await this.#client.send(new HeadObjectCommand({ Bucket: this.#address.bucket, Key: this.#key(name), ...this.#customerKey }));
       return true;
     } catch (error) {
-      if (statusOf(error) === 404) return false;
+      if (httpStatus(error) === 404) return false;
       throw error;
     }
   }
 
-  async #requireArrived(name: string, content: Buffer): Promise<void> {
-    const arrived = await this.#get(name);
-    if (arrived?.equals(content)) return;
+  async #verifyUpload(name: string, content: Buffer): Promise<void> {
+    const stored = await this.#get(name);
+    if (stored?.equals(content)) return;
     throw new ArchiveError(
       'archive-damaged',
-      `${this.title}${name} does not hold what was sent: ${arrived?.length ?? 'no'} bytes of ${content.length}`,
+      `${this.displayName}${name} does not hold what was sent: ${stored?.length ?? 'no'} bytes of ${content.length}`,
     );
   }
 
-  async #guarded<T>(name: string, work: () => Promise<T>): Promise<T> {
+  async #withArchiveErrors<T>(name: string, work: () => Promise<T>): Promise<T> {
     try {
       return await work();
     } catch (error) {
       if (error instanceof ArchiveError) throw error;
-      const isFull = statusOf(error) === 507 || /Quota|StorageFull/.test((error as Error).name);
+      const isFull = httpStatus(error) === 507 || /Quota|StorageFull/.test((error as Error).name);
       const why = `${(error as Error).name}: ${(error as Error).message}`;
-      throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${this.title}${name}: ${why}`, { cause: error });
+      throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${this.displayName}${name}: ${why}`, { cause: error });
     }
   }
 }
 
-function statusOf(error: unknown): number | null {
+function httpStatus(error: unknown): number | null {
   return error instanceof S3ServiceException ? (error.$metadata.httpStatusCode ?? null) : null;
 }
 
-function encryptionOf({ encryption }: S3Address): Encryption {
+function encryptionParameters({ encryption }: S3Address): Encryption {
   if (encryption.kind !== 'store') return {};
   return { ServerSideEncryption: encryption.algorithm, ...(encryption.kmsKey === null ? {} : { SSEKMSKeyId: encryption.kmsKey }) };
 }
 
-function ownKeyOf({ encryption }: S3Address): OwnKey {
+function readCustomerKey({ encryption }: S3Address): CustomerKey {
   if (encryption.kind !== 'own-key') return {};
   try {
     const key = Buffer.from(readFileSync(encryption.file, 'utf8').trim(), 'base64');

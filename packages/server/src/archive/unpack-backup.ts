@@ -5,22 +5,22 @@ import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import type { ArchivedBackup } from '@understudy/core/archive';
 import type { Account } from '../postgres/account.ts';
-import { requireMatch } from '../postgres/backup.ts';
-import { type FileDigest, findMismatches, parseManifest } from '../postgres/backup-manifest.ts';
+import { assertManifestMatches } from '../postgres/backup.ts';
+import { type FileDigest, findManifestMismatches, parseManifest } from '../postgres/backup-manifest.ts';
 import { PostgresError } from '../postgres/errors.ts';
 import { makePrivateDirectory } from '../postgres/files.ts';
 import { combineBackups } from '../postgres/incremental-files.ts';
-import { keepTablespacesInside } from '../postgres/restore.ts';
-import { disposable } from '../postgres/spent-memory.ts';
-import { unpackStream, unpackTablespaceInside } from '../postgres/unpack.ts';
+import { patchTablespaceWal } from '../postgres/restore.ts';
+import { markDisposable } from '../postgres/spent-memory.ts';
+import { unpackStream, unpackInPlaceTablespace } from '../postgres/unpack.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
 /** Number of chunks that are fetched ahead of the one being unpacked. */
-const PIECES_AHEAD = 4;
+const PREFETCH_CHUNKS = 4;
 
 interface UnpackOptions {
   /** An empty directory to unpack into. */
-  readonly side: string;
+  readonly tempPath: string;
   readonly account: Account | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
   readonly signal: AbortSignal | undefined;
@@ -34,30 +34,30 @@ interface UnpackOptions {
 export async function unpackBackup(
   archive: Archive,
   backup: ArchivedBackup,
-  { side, account, onProgress, signal }: UnpackOptions,
+  { tempPath, account, onProgress, signal }: UnpackOptions,
 ): Promise<void> {
   const records = await archive.backups();
-  const record = recordOf(records, backup.id);
-  const full = backup.basedOn === undefined ? null : recordOf(records, backup.basedOn);
+  const record = requireRecord(records, backup.id);
+  const full = backup.basedOn === undefined ? null : requireRecord(records, backup.basedOn);
   let bytesDone = 0;
   const onBytes = (bytes: number): void => {
     signal?.throwIfAborted();
     bytesDone += bytes;
     onProgress(bytesDone, record.bytes + (full?.bytes ?? 0));
   };
-  const paths = await unpackOne(archive, record, side, account, onBytes);
+  const paths = await unpackOne(archive, record, tempPath, account, onBytes);
   if (full !== null) {
     // Use a subdirectory, so that it is removed together with a failed restore.
-    const earlier = join(side, 'understudy_full_backup');
-    await makePrivateDirectory(account, earlier);
-    await unpackOne(archive, full, earlier, account, onBytes);
-    await combineBackups(side, paths, earlier, signal);
-    await rm(earlier, { recursive: true });
+    const fullBackupDirectory = join(tempPath, 'understudy_full_backup');
+    await makePrivateDirectory(account, fullBackupDirectory);
+    await unpackOne(archive, full, fullBackupDirectory, account, onBytes);
+    await combineBackups(tempPath, paths, fullBackupDirectory, signal);
+    await rm(fullBackupDirectory, { recursive: true });
   }
-  await keepTablespacesInside(side);
+  await patchTablespaceWal(tempPath);
 }
 
-function recordOf(records: readonly BackupRecord[], id: string): BackupRecord {
+function requireRecord(records: readonly BackupRecord[], id: string): BackupRecord {
   const record = records.find(each => each.id === id);
   if (!record) throw new PostgresError('clone-unverified', `the base backup ${id} is no longer in the archive`);
   return record;
@@ -67,63 +67,63 @@ function recordOf(records: readonly BackupRecord[], id: string): BackupRecord {
 async function unpackOne(
   archive: Archive,
   record: BackupRecord,
-  side: string,
+  tempPath: string,
   account: Account | null,
   onBytes: (bytes: number) => void,
 ): Promise<Iterable<string>> {
   const { tablespaces = [] } = record;
-  const content = new Content(pieces(archive, record, onBytes));
+  const content = new ByteStreamReader(fetchChunks(archive, record, onBytes));
   const digests = new Map<string, FileDigest>();
-  const note = (found: ReadonlyMap<string, FileDigest>): void => found.forEach((digest, name) => digests.set(name, digest));
+  const addDigests = (found: ReadonlyMap<string, FileDigest>): void => found.forEach((digest, name) => digests.set(name, digest));
   let startBytes = 0;
   for (const { oid, endBytes } of tablespaces) {
-    note(await unpackTablespaceInside(Readable.from(content.take(endBytes - startBytes)), side, oid, account));
+    addDigests(await unpackInPlaceTablespace(Readable.from(content.take(endBytes - startBytes)), tempPath, oid, account));
     startBytes = endBytes;
   }
   const inside = new Map(tablespaces.map(({ oid }) => [oid, null]));
-  note(await unpackStream(Readable.from(content.take(Number.POSITIVE_INFINITY)), side, account, inside));
-  requireMatch(findMismatches(parseManifest(await archive.readManifest(record.id)), digests));
+  addDigests(await unpackStream(Readable.from(content.take(Number.POSITIVE_INFINITY)), tempPath, account, inside));
+  assertManifestMatches(findManifestMismatches(parseManifest(await archive.readManifest(record.id)), digests));
   return digests.keys();
 }
 
 /** Splits a stream of buffers into consecutive sections of given lengths. */
-class Content {
+class ByteStreamReader {
   readonly #source: AsyncGenerator<Buffer>;
-  #rest: Buffer = Buffer.alloc(0);
+  #remainder: Buffer = Buffer.alloc(0);
 
   constructor(source: AsyncGenerator<Buffer>) {
     this.#source = source;
   }
 
   async *take(bytes: number): AsyncGenerator<Buffer> {
-    for (let left = bytes; left > 0; ) {
-      if (this.#rest.length === 0) {
+    for (let remaining = bytes; remaining > 0; ) {
+      if (this.#remainder.length === 0) {
         const next = await this.#source.next();
         if (next.done) return;
-        this.#rest = next.value;
+        this.#remainder = next.value;
       }
-      const part = this.#rest.subarray(0, left);
-      this.#rest = this.#rest.subarray(part.length);
-      left -= part.length;
+      const part = this.#remainder.subarray(0, remaining);
+      this.#remainder = this.#remainder.subarray(part.length);
+      remaining -= part.length;
       yield part;
     }
   }
 }
 
 /** Yields the backup's chunks in order, prefetching the next few. */
-async function* pieces(archive: Archive, record: BackupRecord, onBytes: (bytes: number) => void): AsyncGenerator<Buffer> {
+async function* fetchChunks(archive: Archive, record: BackupRecord, onBytes: (bytes: number) => void): AsyncGenerator<Buffer> {
   const fetch = (name: string): Promise<Buffer> => {
-    const piece = archive.readPiece(name);
+    const chunk = archive.readChunk(name);
     // Avoid an unhandled rejection. The error surfaces when the chunk is awaited.
-    piece.catch(() => undefined);
-    return piece;
+    chunk.catch(() => undefined);
+    return chunk;
   };
-  const coming = record.pieces.slice(0, PIECES_AHEAD).map(fetch);
-  for (let next = PIECES_AHEAD; coming.length > 0; next += 1) {
-    const piece = await coming.shift()!;
+  const prefetched = record.pieces.slice(0, PREFETCH_CHUNKS).map(fetch);
+  for (let next = PREFETCH_CHUNKS; prefetched.length > 0; next += 1) {
+    const chunk = await prefetched.shift()!;
     const name = record.pieces[next];
-    if (name !== undefined) coming.push(fetch(name));
-    onBytes(piece.length);
-    yield disposable(piece);
+    if (name !== undefined) prefetched.push(fetch(name));
+    onBytes(chunk.length);
+    yield markDisposable(chunk);
   }
 }

@@ -4,25 +4,25 @@ import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { SegmentSource } from '@understudy/core/archive';
-import { type Account, giveTo } from '../postgres/account.ts';
+import { type Account, chownToAccount } from '../postgres/account.ts';
 import { exists, makePrivateDirectory } from '../postgres/files.ts';
-import { withTablespacesInside } from '../postgres/tablespace-records.ts';
+import { withInPlaceTablespaces } from '../postgres/tablespace-records.ts';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './place.ts';
-import { rest } from './wal-session.ts';
+import { abortableSleep } from './wal-session.ts';
 
 /** Number of segments that are fetched before PostgreSQL requests them. */
-const AHEAD = 16;
-const FETCHES_AT_ONCE = 4;
+const PREFETCH_SEGMENTS = 16;
+const CONCURRENT_FETCHES = 4;
 const POLL_MS = 10;
-const DIRECTORY = 'wal-to-replay-';
+const DIRECTORY_PREFIX = 'wal-to-replay-';
 
 /**
  * The `restore_command` script. It waits for a segment that is in the plan. For one that was already delivered it exits with 1, and PostgreSQL finds it in pg_wal.
  *
  * PostgreSQL takes exit code 1 for the end of the WAL, whereas a code above 128 aborts the recovery. The script therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing arrives for five minutes.
  */
-const FETCH = `#!/bin/sh
+const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
 grep -qxF "$1" "$dir/names" || exit 1
 [ -e "$dir/taken/$1" ] && exit 1
@@ -50,7 +50,7 @@ export class WalFeeder {
     this.#archive = archive;
     this.#segments = segments;
     this.#parent = parent;
-    this.#directory = join(parent, `${DIRECTORY}${randomBytes(4).toString('hex')}`);
+    this.#directory = join(parent, `${DIRECTORY_PREFIX}${randomBytes(4).toString('hex')}`);
     this.#account = account;
   }
 
@@ -61,7 +61,7 @@ export class WalFeeder {
   }
 
   /** Feeds segments while `recover` runs. If the recovery fails because a fetch failed, throws the fetch's error instead of the recovery's. */
-  async during<T>(recover: () => Promise<T>): Promise<T> {
+  async feedDuring<T>(recover: () => Promise<T>): Promise<T> {
     const done = new AbortController();
     await this.#prepare();
     let failure: unknown = null;
@@ -82,7 +82,7 @@ export class WalFeeder {
   }
 
   /** Call this after a recovery to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that point, so this throws `archive-damaged` unless every segment was requested. */
-  async requireAllTaken(): Promise<void> {
+  async assertAllReplayed(): Promise<void> {
     const taken = new Set(await readdir(join(this.#directory, 'taken')));
     const next = this.#segments.findIndex(({ name }) => !taken.has(name));
     if (next === -1) return;
@@ -94,15 +94,15 @@ export class WalFeeder {
   }
 
   async #prepare(): Promise<void> {
-    const left = (await readdir(this.#parent)).filter(name => name.startsWith(DIRECTORY));
-    for (const name of left) await rm(join(this.#parent, name), { recursive: true, force: true });
+    const leftovers = (await readdir(this.#parent)).filter(name => name.startsWith(DIRECTORY_PREFIX));
+    for (const name of leftovers) await rm(join(this.#parent, name), { recursive: true, force: true });
     await makePrivateDirectory(this.#account, this.#directory);
     for (const name of ['ready', 'taken']) {
       await mkdir(join(this.#directory, name), { mode: 0o700 });
-      await giveTo(this.#account, join(this.#directory, name));
+      await chownToAccount(this.#account, join(this.#directory, name));
     }
     await this.#write('names', this.#segments.map(({ name }) => `${name}\n`).join(''));
-    await this.#write('fetch', FETCH);
+    await this.#write('fetch', RESTORE_SCRIPT);
   }
 
   async #feed(signal: AbortSignal): Promise<void> {
@@ -110,20 +110,20 @@ export class WalFeeder {
     const worker = async (): Promise<void> => {
       for (let i = next++; i < this.#segments.length; i = next++) {
         // The window moves in segment order, so later segments never crowd out the one that PostgreSQL is waiting for.
-        while (i >= AHEAD && !(await exists(join(this.#directory, 'taken', this.#segments[i - AHEAD]!.name)))) await rest(POLL_MS, signal);
+        while (i >= PREFETCH_SEGMENTS && !(await exists(join(this.#directory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))) await abortableSleep(POLL_MS, signal);
         signal.throwIfAborted();
         const segment = this.#segments[i]!;
         const content = await this.#archive.readSegment(segment);
-        const inside = await withTablespacesInside(
+        const rewritten = await withInPlaceTablespaces(
           content,
           () => this.#read(i - 1),
           () => this.#read(i + 1),
         );
-        await this.#write(`${segment.name}.coming`, inside);
+        await this.#write(`${segment.name}.coming`, rewritten);
         await rename(join(this.#directory, `${segment.name}.coming`), join(this.#directory, 'ready', segment.name));
       }
     };
-    await Promise.all(Array.from({ length: FETCHES_AT_ONCE }, worker));
+    await Promise.all(Array.from({ length: CONCURRENT_FETCHES }, worker));
   }
 
   async #read(i: number): Promise<Buffer | null> {
@@ -134,6 +134,6 @@ export class WalFeeder {
   async #write(name: string, content: string | Buffer): Promise<void> {
     const path = join(this.#directory, name);
     await writeFile(path, content, { mode: 0o600 });
-    await giveTo(this.#account, path);
+    await chownToAccount(this.#account, path);
   }
 }

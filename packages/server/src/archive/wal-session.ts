@@ -5,22 +5,22 @@
 // After a failover, the session resumes where the histories of the archive and the new primary diverge, and follows the timeline switches from there.
 
 import { type Lsn, parseLsn, type WalPosition } from '@understudy/core/cluster';
-import { type ArchivedPosition, chain, gaplessSince, resumeAt, segmentStart } from '@understudy/core/archive';
+import { type ArchivedPosition, findContiguousParts, computeGaplessStartLsn, findArchiveResumePoint, walSegmentStart } from '@understudy/core/archive';
 import pg from 'pg';
 import { type Connection, type Endpoint, withConnection } from '../postgres/connection.ts';
-import { KeptConnections } from '../postgres/kept-connections.ts';
+import { ConnectionCache } from '../postgres/kept-connections.ts';
 import { parseTimelineHistory } from '../postgres/timeline-files.ts';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './place.ts';
 import { streamWal } from './wal-stream.ts';
 import { WalWriter } from './wal-writer.ts';
 
-const ASK_DEADLINE_MS = 5000;
+const QUERY_TIMEOUT_MS = 5000;
 /** Maximum number of samples that wait for the archive to reach their LSN. */
-const MOMENTS_MAX = 1000;
+const MAX_PENDING_SAMPLES = 1000;
 
 /** A server's identity and current WAL position. */
-export interface SourceWal extends WalPosition {
+export interface ServerWalInfo extends WalPosition {
   readonly systemId: string;
   readonly segmentBytes: number;
   /** Content of the timeline history file, or null on timeline 1, which has none. */
@@ -28,7 +28,7 @@ export interface SourceWal extends WalPosition {
 }
 
 /** Queries a server's system identifier, segment size, timeline and WAL position. Throws the errors of `withConnection`. */
-export async function lookAtWal(connection: Connection): Promise<SourceWal> {
+export async function queryWalInfo(connection: Connection): Promise<ServerWalInfo> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [size] = await connection.query("SELECT setting FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'");
   const { timeline: number, systemid, xlogpos } = system?.[0] ?? {};
@@ -48,9 +48,9 @@ export async function lookAtWal(connection: Connection): Promise<SourceWal> {
 export interface WalSessionOptions {
   readonly archive: Archive;
   readonly endpoint: Endpoint;
-  readonly wal: SourceWal;
+  readonly wal: ServerWalInfo;
   /** The position up to which the archive is complete, or null for a new archive. */
-  readonly known: ArchivedPosition | null;
+  readonly archived: ArchivedPosition | null;
   readonly signal: AbortSignal;
   /** Called after each flush with the archive's position and the server's LSN. An error from it ends the session. */
   readonly onPosition: (position: ArchivedPosition, serverLsn: Lsn) => Promise<void>;
@@ -62,16 +62,16 @@ export interface WalSessionOptions {
  * @throws `archive-gap` if the server no longer has the next WAL, any other `ArchiveError`, and the errors of `withConnection`.
  */
 export async function archiveWal(options: WalSessionOptions): Promise<void> {
-  const { archive, wal, known } = options;
+  const { archive, wal, archived } = options;
   const { segmentBytes } = wal;
-  let from = known ? resumeAt(known, wal, segmentBytes) : { timeline: wal.timeline, lsn: segmentStart(wal.lsn, segmentBytes) };
-  const sinceLsn = gaplessSince(known, from.lsn);
+  let from = archived ? findArchiveResumePoint(archived, wal, segmentBytes) : { timeline: wal.timeline, lsn: walSegmentStart(wal.lsn, segmentBytes) };
+  const sinceLsn = computeGaplessStartLsn(archived, from.lsn);
   for (;;) {
     const { timeline, lsn } = from;
-    const inSegment = (await archive.listWal(timeline)).filter(({ startLsn }) => segmentStart(startLsn, segmentBytes) === lsn);
-    const writer = new WalWriter(archive, { timeline, lsn, parts: chain(inSegment, lsn) });
+    const inSegment = (await archive.listWal(timeline)).filter(({ startLsn }) => walSegmentStart(startLsn, segmentBytes) === lsn);
+    const writer = new WalWriter(archive, { timeline, lsn, parts: findContiguousParts(inSegment, lsn) });
     const next = await archiveTimeline(options, writer, sinceLsn);
-    from = { timeline: next.timeline, lsn: segmentStart(next.lsn, segmentBytes) };
+    from = { timeline: next.timeline, lsn: walSegmentStart(next.lsn, segmentBytes) };
   }
 }
 
@@ -79,42 +79,42 @@ export async function archiveWal(options: WalSessionOptions): Promise<void> {
 async function archiveTimeline(options: WalSessionOptions, writer: WalWriter, sinceLsn: Lsn): Promise<{ timeline: number; lsn: Lsn }> {
   const { wal, onPosition } = options;
   const history = wal.history.filter(({ timeline }) => timeline < writer.timeline);
-  const moments = new Moments();
-  const bringIn = async (): Promise<void> => {
+  const samples = new PositionSamples();
+  const flushAndReport = async (): Promise<void> => {
     writer.flush();
-    await writer.settled();
-    const atMs = moments.reached(writer.archivedLsn);
-    if (atMs !== null) await onPosition({ timeline: writer.timeline, lsn: writer.archivedLsn, history, atMs, sinceLsn }, moments.newestLsn);
+    await writer.waitForUploads();
+    const atMs = samples.latestArchivedTimeMs(writer.archivedLsn);
+    if (atMs !== null) await onPosition({ timeline: writer.timeline, lsn: writer.archivedLsn, history, atMs, sinceLsn }, samples.newestLsn);
   };
   const done = new AbortController();
   const signal = AbortSignal.any([options.signal, done.signal]);
-  const watching = watch(options, moments, bringIn, signal);
+  const sampling = sampleAndFlush(options, samples, flushAndReport, signal);
   try {
-    return await Promise.race([receive(options, writer, signal), watching]);
+    return await Promise.race([receive(options, writer, signal), sampling]);
   } finally {
     done.abort();
-    await watching.catch(() => undefined);
+    await sampling.catch(() => undefined);
     // Save the last WAL from a server that has gone down. If that fails, the WAL is read again from the next primary.
-    await bringIn().catch(() => undefined);
+    await flushAndReport().catch(() => undefined);
   }
 }
 
 /** Samples of the server's clock and flush LSN, used to convert an archived LSN into a time. */
-class Moments {
-  readonly #open: { readonly atMs: number; readonly lsn: Lsn }[] = [];
+class PositionSamples {
+  readonly #pending: { readonly atMs: number; readonly lsn: Lsn }[] = [];
   #reachedAtMs: number | null = null;
   newestLsn: Lsn = 0n;
 
-  note(moment: { readonly atMs: number; readonly lsn: Lsn }): void {
-    this.newestLsn = moment.lsn;
-    this.#open.push(moment);
-    if (this.#open.length > MOMENTS_MAX) this.#open.shift();
+  add(sample: { readonly atMs: number; readonly lsn: Lsn }): void {
+    this.newestLsn = sample.lsn;
+    this.#pending.push(sample);
+    if (this.#pending.length > MAX_PENDING_SAMPLES) this.#pending.shift();
   }
 
   /** Returns the latest time up to which all acknowledged commits are archived, or null if there is none yet. */
-  reached(archivedLsn: Lsn): number | null {
-    const last = this.#open.findLastIndex(({ lsn }) => lsn <= archivedLsn);
-    if (last >= 0) this.#reachedAtMs = this.#open.splice(0, last + 1).at(-1)!.atMs;
+  latestArchivedTimeMs(archivedLsn: Lsn): number | null {
+    const last = this.#pending.findLastIndex(({ lsn }) => lsn <= archivedLsn);
+    if (last >= 0) this.#reachedAtMs = this.#pending.splice(0, last + 1).at(-1)!.atMs;
     return this.#reachedAtMs;
   }
 }
@@ -122,46 +122,46 @@ class Moments {
 async function receive({ endpoint }: WalSessionOptions, writer: WalWriter, signal: AbortSignal): Promise<{ timeline: number; lsn: Lsn }> {
   const { timeline } = writer;
   for (;;) {
-    const end = await withConnection(endpoint, { deadlineMs: null, applicationName: 'understudy_archive', signal }, connection =>
+    const end = await withConnection(endpoint, { timeoutMs: null, applicationName: 'understudy_archive', signal }, connection =>
       streamWal(connection, { timeline, lsn: writer.receivedLsn }, writer),
     ).catch((error: Error) => {
-      throw isGone(error) ? new ArchiveError('archive-gap', error.message, { cause: error }) : error;
+      throw isWalRemovedError(error) ? new ArchiveError('archive-gap', error.message, { cause: error }) : error;
     });
     if (end.kind === 'timeline-ended') {
       writer.flush();
-      await writer.settled();
+      await writer.waitForUploads();
       return end;
     }
-    await writer.settled();
+    await writer.waitForUploads();
   }
 }
 
 /** SQLSTATE 58P01 (undefined_file): "requested WAL segment … has already been removed". */
-function isGone({ cause }: Error): boolean {
+function isWalRemovedError({ cause }: Error): boolean {
   return cause instanceof pg.DatabaseError && cause.code === '58P01';
 }
 
 /** Periodically samples the server's position and flushes the received WAL to the archive. */
-async function watch(
+async function sampleAndFlush(
   { archive, endpoint }: WalSessionOptions,
-  moments: Moments,
-  bringIn: () => Promise<void>,
+  samples: PositionSamples,
+  flushAndReport: () => Promise<void>,
   signal: AbortSignal,
 ): Promise<never> {
-  const connection = new KeptConnections();
+  const connection = new ConnectionCache();
   try {
     for (;;) {
-      moments.note(await connection.use(endpoint, 'kept', ASK_DEADLINE_MS, each => askPosition(each)));
-      await rest(archive.place.gatherMs, signal);
-      await bringIn();
+      samples.add(await connection.use(endpoint, 'kept', QUERY_TIMEOUT_MS, each => queryTimeAndLsn(each)));
+      await abortableSleep(archive.storage.flushIntervalMs, signal);
+      await flushAndReport();
     }
   } finally {
-    connection.drop();
+    connection.closeAll();
   }
 }
 
 /** Reads the clock before the LSN, so that every commit acknowledged by that time lies before the LSN. */
-async function askPosition(connection: Connection): Promise<{ atMs: number; lsn: Lsn }> {
+async function queryTimeAndLsn(connection: Connection): Promise<{ atMs: number; lsn: Lsn }> {
   const [clock, position] = await connection.query(
     `SELECT floor(extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now;
      SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_flush_lsn() END AS lsn`,
@@ -170,7 +170,7 @@ async function askPosition(connection: Connection): Promise<{ atMs: number; lsn:
 }
 
 /** Waits for `ms` milliseconds. Throws the signal's reason if it aborts first. */
-export async function rest(ms: number, signal: AbortSignal): Promise<void> {
+export async function abortableSleep(ms: number, signal: AbortSignal): Promise<void> {
   signal.throwIfAborted();
   await new Promise<void>((resolve, reject) => {
     const stop = (): void => {

@@ -7,19 +7,19 @@ import type { Connection } from '../postgres/connection.ts';
 /** Receives streamed WAL. It must copy `data` in order to keep it. */
 export interface WalSink {
   write(startLsn: Lsn, data: Buffer): void;
-  readonly hasRoom: boolean;
+  readonly hasCapacity: boolean;
 }
 
-export type StreamEnd =
+export type WalStreamEnd =
   /** The sink cannot take more data (backpressure). */
   | { readonly kind: 'full' }
   /** The timeline has ended. The fields give the start of the next one. */
   | { readonly kind: 'timeline-ended'; readonly timeline: number; readonly lsn: Lsn };
 
 /** Interval of standby status updates. One is also sent whenever the server requests it. */
-const STATUS_MS = 1000;
+const STATUS_INTERVAL_MS = 1000;
 /** PostgreSQL's epoch, 1 January 2000, in Unix milliseconds. */
-const EPOCH_MS = 946_684_800_000;
+const POSTGRES_EPOCH_MS = 946_684_800_000;
 
 /**
  * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's documentation). The connection cannot be reused afterwards.
@@ -32,22 +32,22 @@ export async function streamWal(
   connection: Connection,
   from: { readonly timeline: number; readonly lsn: Lsn },
   sink: WalSink,
-): Promise<StreamEnd> {
+): Promise<WalStreamEnd> {
   const protocol = connection.client.connection as pg.Connection & { sendCopyFromChunk(chunk: Buffer): void; endCopyFrom(): void };
   await connection.query("SET wal_sender_timeout = '30s'");
   let received = from.lsn;
-  const tell = (): void => protocol.sendCopyFromChunk(statusMessage(received));
+  const sendStatus = (): void => protocol.sendCopyFromChunk(statusMessage(received));
   let timer: NodeJS.Timeout | null = null;
   try {
-    return await new Promise<StreamEnd>((resolve, reject) => {
-      let next: StreamEnd | null = null;
+    return await new Promise<WalStreamEnd>((resolve, reject) => {
+      let next: WalStreamEnd | null = null;
       let isFull = false;
       protocol.on('replicationStart', () => {
-        timer = setInterval(tell, STATUS_MS);
+        timer = setInterval(sendStatus, STATUS_INTERVAL_MS);
       });
       protocol.on('copyData', ({ chunk }: { readonly chunk: Buffer }) => {
         if (chunk[0] === KEEPALIVE) {
-          if (chunk[17] === 1) tell();
+          if (chunk[17] === 1) sendStatus();
           return;
         }
         // Data that arrives after the sink became full is dropped. The next stream requests it again.
@@ -61,7 +61,7 @@ export async function streamWal(
           isFull = true;
           reject(error);
         }
-        if (sink.hasRoom) return;
+        if (sink.hasCapacity) return;
         isFull = true;
         resolve({ kind: 'full' });
       });
@@ -88,6 +88,6 @@ function statusMessage(received: Lsn): Buffer {
   message.write('r', 0, 'latin1');
   message.writeBigUInt64BE(received, 1);
   message.writeBigUInt64BE(received, 9);
-  message.writeBigInt64BE(BigInt(Date.now() - EPOCH_MS) * 1000n, 25);
+  message.writeBigInt64BE(BigInt(Date.now() - POSTGRES_EPOCH_MS) * 1000n, 25);
   return message;
 }

@@ -1,13 +1,13 @@
 // Buffers streamed WAL into segments and uploads them to the archive.
 
 import type { Lsn } from '@understudy/core/cluster';
-import { nextPart, type WalObject } from '@understudy/core/archive';
+import { planPartialSegment, type WalObject } from '@understudy/core/archive';
 import type { Archive } from './archive.ts';
 
 /** Backpressure starts when this many segments wait for their upload, because each is held in memory. */
-const SEGMENTS_WAITING = 4;
+const MAX_PENDING_SEGMENTS = 4;
 
-export interface WalStart {
+export interface WalWriterStart {
   readonly timeline: number;
   /** The start of a segment. */
   readonly lsn: Lsn;
@@ -32,12 +32,12 @@ export class WalWriter {
   #segment: Segment;
   #archivedLsn: Lsn;
   /** The end of the chain of uploads. Uploads run concurrently, but their results are applied in order. */
-  #last: Promise<void> = Promise.resolve();
-  #waiting = 0;
-  #partUnderWay = false;
+  #lastUpload: Promise<void> = Promise.resolve();
+  #pendingSegments = 0;
+  #isUploadingPart = false;
   #failure: unknown = null;
 
-  constructor(archive: Archive, { timeline, lsn, parts }: WalStart) {
+  constructor(archive: Archive, { timeline, lsn, parts }: WalWriterStart) {
     this.timeline = timeline;
     this.#archive = archive;
     this.#segmentBytes = archive.owner.segmentBytes;
@@ -56,19 +56,19 @@ export class WalWriter {
   }
 
   /** False while too many segments wait for their upload, and after an upload has failed. */
-  get hasRoom(): boolean {
-    return this.#failure === null && this.#waiting < SEGMENTS_WAITING;
+  get hasCapacity(): boolean {
+    return this.#failure === null && this.#pendingSegments < MAX_PENDING_SEGMENTS;
   }
 
   /** Appends WAL, which must start at `receivedLsn`. The caller should check `hasCapacity` afterwards. */
   write(startLsn: Lsn, data: Buffer): void {
     if (startLsn !== this.receivedLsn) throw new RangeError(`WAL of ${startLsn} came where ${this.receivedLsn} was due`);
-    for (let taken = 0; taken < data.length; ) {
+    for (let offset = 0; offset < data.length; ) {
       const segment = this.#segment;
-      const copied = data.copy(segment.content, segment.filled, taken);
-      taken += copied;
+      const copied = data.copy(segment.content, segment.filled, offset);
+      offset += copied;
       segment.filled += copied;
-      if (segment.filled === this.#segmentBytes) this.#finish(segment);
+      if (segment.filled === this.#segmentBytes) this.#finishSegment(segment);
     }
   }
 
@@ -76,45 +76,45 @@ export class WalWriter {
   flush(): void {
     const segment = this.#segment;
     const endLsn = this.receivedLsn;
-    if (this.#partUnderWay || this.#failure !== null || endLsn <= (segment.parts.at(-1)?.endLsn ?? segment.startLsn)) return;
-    const { startLsn, replaces } = nextPart(segment.parts, segment.startLsn, endLsn);
+    if (this.#isUploadingPart || this.#failure !== null || endLsn <= (segment.parts.at(-1)?.endLsn ?? segment.startLsn)) return;
+    const { startLsn, replaces } = planPartialSegment(segment.parts, segment.startLsn, endLsn);
     // No copy is needed, because later writes only append after these bytes.
     const content = segment.content.subarray(Number(startLsn - segment.startLsn), segment.filled);
-    this.#partUnderWay = true;
-    this.#put({ timeline: this.timeline, startLsn, endLsn }, content, part => {
-      this.#partUnderWay = false;
+    this.#isUploadingPart = true;
+    this.#upload({ timeline: this.timeline, startLsn, endLsn }, content, part => {
+      this.#isUploadingPart = false;
       segment.parts = [...segment.parts.filter(each => !replaces.includes(each)), part];
       return replaces;
     });
   }
 
   /** Resolves when all uploads started so far have completed. Throws `ArchiveError`. */
-  async settled(): Promise<void> {
-    await this.#last;
+  async waitForUploads(): Promise<void> {
+    await this.#lastUpload;
     if (this.#failure !== null) throw this.#failure;
   }
 
-  #finish(segment: Segment): void {
+  #finishSegment(segment: Segment): void {
     const endLsn = segment.startLsn + BigInt(this.#segmentBytes);
     this.#segment = { startLsn: endLsn, content: Buffer.allocUnsafe(this.#segmentBytes), filled: 0, parts: [] };
-    this.#waiting += 1;
-    this.#put({ timeline: this.timeline, startLsn: segment.startLsn, endLsn }, segment.content, () => {
-      this.#waiting -= 1;
+    this.#pendingSegments += 1;
+    this.#upload({ timeline: this.timeline, startLsn: segment.startLsn, endLsn }, segment.content, () => {
+      this.#pendingSegments -= 1;
       return segment.parts;
     });
   }
 
   /** `onUploaded` runs once this upload and all earlier ones have completed, and returns the parts that are now obsolete. */
-  #put(stretch: Omit<WalObject, 'name'>, content: Buffer, settle: (object: WalObject) => readonly WalObject[]): void {
-    const arriving = this.#archive.putWal(stretch, content);
-    const before = this.#last;
-    this.#last = Promise.all([arriving, before]).then(
+  #upload(range: Omit<WalObject, 'name'>, content: Buffer, onUploaded: (object: WalObject) => readonly WalObject[]): void {
+    const upload = this.#archive.putWal(range, content);
+    const previousUpload = this.#lastUpload;
+    this.#lastUpload = Promise.all([upload, previousUpload]).then(
       async ([object]) => {
         if (this.#failure !== null) return;
-        const replaced = settle(object);
-        if (stretch.endLsn > this.#archivedLsn) this.#archivedLsn = stretch.endLsn;
+        const replaced = onUploaded(object);
+        if (range.endLsn > this.#archivedLsn) this.#archivedLsn = range.endLsn;
         // A part that cannot be removed now is left to a later cleanup.
-        await Promise.all(replaced.map(({ name }) => this.#archive.place.remove(name).catch(() => undefined)));
+        await Promise.all(replaced.map(({ name }) => this.#archive.storage.remove(name).catch(() => undefined)));
       },
       (error: unknown) => {
         this.#failure ??= error;

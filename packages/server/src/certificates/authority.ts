@@ -26,18 +26,18 @@ const ROUTER_DAYS = AUTHORITY_DAYS;
 const MACHINE_DAYS = 397;
 
 /** A certificate with its private key, in PEM format. */
-export interface CertifiedKey {
+export interface CertificateWithKey {
   readonly cert: string;
   readonly key: string;
 }
 
 /** Creates a self-signed CA for one cluster. A certificate issued by it proves membership in that cluster. */
-export async function createAuthority(cluster: string, nowMs: number): Promise<CertifiedKey> {
-  const keys = await newKeys();
+export async function createAuthority(cluster: string, nowMs: number): Promise<CertificateWithKey> {
+  const keys = await generateKeyPair();
   const certificate = await X509CertificateGenerator.createSelfSigned({
     serialNumber: serialNumber(),
     name: `O=Understudy, CN=cluster ${cluster}`,
-    ...life(nowMs, AUTHORITY_DAYS),
+    ...validityPeriod(nowMs, AUTHORITY_DAYS),
     signingAlgorithm: ALGORITHM,
     keys,
     extensions: [
@@ -46,40 +46,40 @@ export async function createAuthority(cluster: string, nowMs: number): Promise<C
       await SubjectKeyIdentifierExtension.create(keys.publicKey),
     ],
   });
-  return inPem(certificate, keys.privateKey);
+  return toPem(certificate, keys.privateKey);
 }
 
 /** Issues a router certificate for the given host names and addresses. The first name becomes the common name. */
-export async function issueCertificate(authority: CertifiedKey, names: readonly string[], nowMs: number): Promise<CertifiedKey> {
+export async function issueCertificate(authority: CertificateWithKey, names: readonly string[], nowMs: number): Promise<CertificateWithKey> {
   return issue(authority, { subject: `CN=${names[0] ?? 'localhost'}`, names, days: ROUTER_DAYS }, nowMs);
 }
 
 /** Issues a server and client certificate for one machine, valid for its address and for localhost. It has no common name, because etcd's JSON gateway rejects client certificates that have one. */
-export async function issueMachineCertificate(authority: CertifiedKey, address: string, nowMs: number): Promise<CertifiedKey> {
+export async function issueMachineCertificate(authority: CertificateWithKey, address: string, nowMs: number): Promise<CertificateWithKey> {
   const names = [...new Set([address, 'localhost', '127.0.0.1', '::1'])];
   return issue(authority, { subject: `O=Understudy, OU=${address}`, names, days: MACHINE_DAYS }, nowMs);
 }
 
 /** Returns the host names and addresses for which a certificate is valid. */
-export function namesOf(cert: string): ReadonlySet<string> {
+export function getSubjectAltNames(cert: string): ReadonlySet<string> {
   const extension = new X509Certificate(cert).getExtension(SubjectAlternativeNameExtension);
   return new Set(extension?.names.items.map(item => item.value) ?? []);
 }
 
-interface Wish {
+interface CertificateRequest {
   readonly subject: string;
   readonly names: readonly string[];
   readonly days: number;
 }
 
-async function issue(authority: CertifiedKey, { subject, names, days }: Wish, nowMs: number): Promise<CertifiedKey> {
+async function issue(authority: CertificateWithKey, { subject, names, days }: CertificateRequest, nowMs: number): Promise<CertificateWithKey> {
   const ca = new X509Certificate(authority.cert);
-  const keys = await newKeys();
+  const keys = await generateKeyPair();
   const certificate = await X509CertificateGenerator.create({
     serialNumber: serialNumber(),
     subject,
     issuer: ca.subject,
-    ...life(nowMs, days),
+    ...validityPeriod(nowMs, days),
     signingAlgorithm: ALGORITHM,
     publicKey: keys.publicKey,
     signingKey: await webcrypto.subtle.importKey('pkcs8', PemConverter.decodeFirst(authority.key), ALGORITHM, false, ['sign']),
@@ -91,15 +91,15 @@ async function issue(authority: CertifiedKey, { subject, names, days }: Wish, no
       await AuthorityKeyIdentifierExtension.create(ca.publicKey),
     ],
   });
-  return inPem(certificate, keys.privateKey);
+  return toPem(certificate, keys.privateKey);
 }
 
-async function newKeys(): Promise<webcrypto.CryptoKeyPair> {
+async function generateKeyPair(): Promise<webcrypto.CryptoKeyPair> {
   return (await webcrypto.subtle.generateKey(ALGORITHM, true, ['sign', 'verify'])) as webcrypto.CryptoKeyPair;
 }
 
 /** The validity starts a day in the past to allow for clock skew. */
-function life(nowMs: number, days: number): { readonly notBefore: Date; readonly notAfter: Date } {
+function validityPeriod(nowMs: number, days: number): { readonly notBefore: Date; readonly notAfter: Date } {
   return { notBefore: new Date(nowMs - DAY_MS), notAfter: new Date(nowMs + days * DAY_MS) };
 }
 
@@ -108,7 +108,7 @@ function serialNumber(): string {
   return randomBytes(16).toString('hex').replace(/^./, '5');
 }
 
-async function inPem(certificate: X509Certificate, key: webcrypto.CryptoKey): Promise<CertifiedKey> {
+async function toPem(certificate: X509Certificate, key: webcrypto.CryptoKey): Promise<CertificateWithKey> {
   const pkcs8 = await webcrypto.subtle.exportKey('pkcs8', key);
   return { cert: `${certificate.toString('pem')}\n`, key: `${PemConverter.encode(pkcs8, 'PRIVATE KEY')}\n` };
 }

@@ -1,24 +1,24 @@
 // The CLI's client for a cluster's HTTP API. Translates transport failures and error responses into UnderstudyError.
 
-import { ERRORS, type ClusterEvent, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
+import { ERROR_CATALOG, type ClusterEvent, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import type { OperationResult } from '../api/facade.ts';
 import type {
-  ErrorAnswer,
-  EventsAnswer,
-  LoadAnswer,
-  PlanAnswer,
+  ErrorResponse,
+  EventsResponse,
+  LoadResponse,
+  PlanResponse,
   StatusDocument,
   TourChapter,
   TourDocument,
-  UrlAnswer,
+  UrlResponse,
 } from '../api/types.ts';
-import { messageOf } from './failure.ts';
-import { type Fetch, type FetchInit, fetchTrusting } from './https-fetch.ts';
+import { errorMessage } from './failure.ts';
+import { type Fetch, type FetchInit, createFetch } from './https-fetch.ts';
 
 export type UrlRole = 'router' | 'primary' | 'replica';
 
 /** The API serves queries from memory, so a query that takes longer than this has hung. */
-const QUESTION_TIMEOUT_MS = 5000;
+const QUERY_TIMEOUT_MS = 5000;
 /** GET /load queries the PostgreSQL servers. The timeout is short so that a hung server does not delay `status`. */
 const LOAD_TIMEOUT_MS = 1000;
 /** How long after an operation's own timeout the client still waits for the response. */
@@ -35,43 +35,43 @@ export class ApiClient {
   constructor(url: string, token: string | null, ca: string | null = null) {
     this.url = url.replace(/\/+$/, '');
     this.#token = token;
-    this.#fetch = fetchTrusting(ca);
+    this.#fetch = createFetch(ca);
   }
 
   async status(): Promise<StatusDocument> {
-    return (await this.#question('/status')) as StatusDocument;
+    return (await this.#getJson('/status')) as StatusDocument;
   }
 
   async connectionUrl(role: UrlRole | 'agent'): Promise<string> {
-    return ((await this.#question(`/url?role=${role}`)) as UrlAnswer).url;
+    return ((await this.#getJson(`/url?role=${role}`)) as UrlResponse).url;
   }
 
   async events(afterId: number, limit: number): Promise<readonly ClusterEvent[]> {
-    return ((await this.#question(`/events?after=${afterId}&limit=${limit}`)) as EventsAnswer).events;
+    return ((await this.#getJson(`/events?after=${afterId}&limit=${limit}`)) as EventsResponse).events;
   }
 
   /** Returns null if the API does not respond in time (a server hangs) or runs a release without this endpoint. */
-  async load(): Promise<LoadAnswer | null> {
-    const answer = await this.#ask('/load', { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) }).catch(() => null);
-    return answer === null ? null : ((await answer.json()) as LoadAnswer);
+  async load(): Promise<LoadResponse | null> {
+    const response = await this.#request('/load', { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) }).catch(() => null);
+    return response === null ? null : ((await response.json()) as LoadResponse);
   }
 
   /** Fetches the dry-run plan of an operation. Undefined parameters are omitted. */
-  async plan(query: Readonly<Record<string, string | undefined>>): Promise<PlanAnswer> {
-    const said = new URLSearchParams();
-    for (const [name, value] of Object.entries(query)) if (value !== undefined) said.set(name, value);
-    return (await this.#question(`/plan?${said}`)) as PlanAnswer;
+  async plan(query: Readonly<Record<string, string | undefined>>): Promise<PlanResponse> {
+    const params = new URLSearchParams();
+    for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, value);
+    return (await this.#getJson(`/plan?${params}`)) as PlanResponse;
   }
 
   async tour(): Promise<TourDocument> {
-    return (await this.#question('/tour')) as TourDocument;
+    return (await this.#getJson('/tour')) as TourDocument;
   }
 
   /** Runs a chapter of the tour and waits until it has finished. */
   async playChapter(id: string, timeoutMs: number): Promise<TourChapter> {
     const path = `/tour/chapters/${encodeURIComponent(id)}`;
-    const answer = await this.#ask(path, { method: 'POST', signal: AbortSignal.timeout(timeoutMs) });
-    return (await answer.json()) as TourChapter;
+    const response = await this.#request(path, { method: 'POST', signal: AbortSignal.timeout(timeoutMs) });
+    return (await response.json()) as TourChapter;
   }
 
   /** Performs an operation and waits for its outcome. */
@@ -81,57 +81,57 @@ export class ApiClient {
     body: Readonly<Record<string, unknown>>,
     timeoutMs: number,
   ): Promise<OperationResult> {
-    return (await this.#ask(path, {
+    return (await this.#request(path, {
       method,
       body: JSON.stringify({ ...body, timeoutMs }),
       headers: { 'content-type': 'application/json' },
       signal: AbortSignal.timeout(timeoutMs + OPERATION_GRACE_MS),
-    }).then(answer => answer.json())) as OperationResult;
+    }).then(response => response.json())) as OperationResult;
   }
 
   /** Opens the stream of events after `afterId`. The stream ends when the connection closes. */
   async eventStream(afterId: number, signal: AbortSignal): Promise<ReadableStream<Uint8Array>> {
-    const answer = await this.#ask(`/events?after=${afterId}`, { headers: { accept: 'text/event-stream' }, signal });
-    return answer.body!;
+    const response = await this.#request(`/events?after=${afterId}`, { headers: { accept: 'text/event-stream' }, signal });
+    return response.body!;
   }
 
-  async #question(path: string): Promise<unknown> {
-    const answer = await this.#ask(path, { signal: AbortSignal.timeout(QUESTION_TIMEOUT_MS) });
-    return await answer.json();
+  async #getJson(path: string): Promise<unknown> {
+    const response = await this.#request(path, { signal: AbortSignal.timeout(QUERY_TIMEOUT_MS) });
+    return await response.json();
   }
 
-  async #ask(path: string, init: Omit<FetchInit, 'headers'> & Partial<FetchInit>): Promise<Response> {
+  async #request(path: string, init: Omit<FetchInit, 'headers'> & Partial<FetchInit>): Promise<Response> {
     const authorization: Record<string, string> = this.#token === null ? {} : { authorization: `Bearer ${this.#token}` };
-    let answer: Response;
+    let response: Response;
     try {
-      answer = await this.#fetch(`${this.url}${path}`, { ...init, headers: { ...init.headers, ...authorization } });
+      response = await this.#fetch(`${this.url}${path}`, { ...init, headers: { ...init.headers, ...authorization } });
     } catch (error) {
-      if (isDistrust(error)) throw new UnderstudyError('api-untrusted', { url: this.url, why: reasonOf(error) }, { cause: error });
-      throw new UnderstudyError('api-unreachable', { url: this.url, why: reasonOf(error) }, { cause: error });
+      if (isCertificateError(error)) throw new UnderstudyError('api-untrusted', { url: this.url, why: describeFetchError(error) }, { cause: error });
+      throw new UnderstudyError('api-unreachable', { url: this.url, why: describeFetchError(error) }, { cause: error });
     }
-    if (answer.ok) return answer;
-    throw await refusalOf(answer);
+    if (response.ok) return response;
+    throw await parseErrorResponse(response);
   }
 }
 
 /** Node.js error codes for OpenSSL's certificate verification failures. */
-const DISTRUST = /^(DEPTH_ZERO_SELF_SIGNED_CERT|SELF_SIGNED_CERT_IN_CHAIN|UNABLE_TO_.*|CERT_.*|ERR_TLS_CERT_ALTNAME_INVALID)$/;
+const CERTIFICATE_ERROR = /^(DEPTH_ZERO_SELF_SIGNED_CERT|SELF_SIGNED_CERT_IN_CHAIN|UNABLE_TO_.*|CERT_.*|ERR_TLS_CERT_ALTNAME_INVALID)$/;
 
-function isDistrust(error: unknown): boolean {
+function isCertificateError(error: unknown): boolean {
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;
-  return DISTRUST.test((cause as NodeJS.ErrnoException).code ?? '');
+  return CERTIFICATE_ERROR.test((cause as NodeJS.ErrnoException).code ?? '');
 }
 
 /** fetch only reports "fetch failed"; the real reason is in the error's `cause`. */
-function reasonOf(error: unknown): string {
+function describeFetchError(error: unknown): string {
   if (error instanceof Error && error.name === 'TimeoutError') return 'no answer in time';
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;
-  return messageOf(cause) || (cause as NodeJS.ErrnoException).code || 'no connection';
+  return errorMessage(cause) || (cause as NodeJS.ErrnoException).code || 'no connection';
 }
 
-async function refusalOf(answer: Response): Promise<UnderstudyError> {
-  const body = (await answer.json().catch(() => null)) as Partial<ErrorAnswer> | null;
+async function parseErrorResponse(response: Response): Promise<UnderstudyError> {
+  const body = (await response.json().catch(() => null)) as Partial<ErrorResponse> | null;
   const error = body?.error;
-  if (error && Object.hasOwn(ERRORS, error.code)) return new UnderstudyError(error.code as ErrorCode, error.details);
-  return new UnderstudyError('api-refused', { why: `HTTP status ${answer.status}` });
+  if (error && Object.hasOwn(ERROR_CATALOG, error.code)) return new UnderstudyError(error.code as ErrorCode, error.details);
+  return new UnderstudyError('api-refused', { why: `HTTP status ${response.status}` });
 }

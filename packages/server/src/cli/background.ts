@@ -1,7 +1,7 @@
 // IPC messages from a detached supervisor to the `up --detach` command that started it.
 
-import { ERRORS, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
-import { asUnderstudyError, errorAnswer } from '../api/errors.ts';
+import { ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
+import { asUnderstudyError, toErrorResponse } from '../api/errors.ts';
 import type { ErrorBody, StatusDocument } from '../api/types.ts';
 import type { ProgressEvent } from '../supervisor/progress.ts';
 
@@ -11,18 +11,18 @@ export type BackgroundMessage =
   | { readonly kind: 'healthy'; readonly status: StatusDocument }
   | { readonly kind: 'failed'; readonly error: ErrorBody };
 
-type Told = Exclude<BackgroundMessage, { kind: 'failed' }> | { readonly kind: 'failed'; readonly error: unknown };
+type OutgoingMessage = Exclude<BackgroundMessage, { kind: 'failed' }> | { readonly kind: 'failed'; readonly error: unknown };
 
 /** Resolves once the message has been sent. Does nothing if the parent command has disconnected. */
-export async function tellParent(message: Told): Promise<void> {
+export async function sendToParent(message: OutgoingMessage): Promise<void> {
   if (!process.connected) return;
-  const plain = message.kind === 'failed' ? { kind: 'failed', error: errorAnswer(asUnderstudyError(message.error)).error } : message;
-  await new Promise<void>(resolve => process.send?.(plain, undefined, undefined, () => resolve()));
+  const serialized = message.kind === 'failed' ? { kind: 'failed', error: toErrorResponse(asUnderstudyError(message.error)).error } : message;
+  await new Promise<void>(resolve => process.send?.(serialized, undefined, undefined, () => resolve()));
 }
 
 /** Rebuilds an error that the child process sent, so that it can be thrown in this process. */
-export function errorOf({ code, details }: ErrorBody): UnderstudyError {
-  return Object.hasOwn(ERRORS, code)
+export function deserializeError({ code, details }: ErrorBody): UnderstudyError {
+  return Object.hasOwn(ERROR_CATALOG, code)
     ? new UnderstudyError(code as ErrorCode, details)
     : new UnderstudyError('internal-error', { why: code });
 }

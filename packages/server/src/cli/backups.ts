@@ -2,8 +2,8 @@
 
 import type { TargetOptions } from './context.ts';
 
-export const BACKUPS_DIRECTORY = './understudy-backups';
+export const DEFAULT_BACKUP_DIRECTORY = './understudy-backups';
 
-export interface BackupsOptions extends TargetOptions {
+export interface BackupCommandOptions extends TargetOptions {
   readonly into?: string;
 }

@@ -8,13 +8,13 @@ import { chooseClusterDirectory, type ClusterDirectory } from '../postgres/layou
 import type { LoadedSettings } from '../settings/load.ts';
 
 /** Returns the directory of an existing cluster. An explicitly configured directory is used without an access check. */
-export async function existingClusterDirectory(loaded: LoadedSettings, cwd: string): Promise<string> {
+export async function findClusterDirectory(loaded: LoadedSettings, cwd: string): Promise<string> {
   if (loaded.sources.has('data')) return resolve(cwd, loaded.settings.data);
-  return (await clusterDirectory(loaded, cwd)).path;
+  return (await resolveClusterDirectory(loaded, cwd)).path;
 }
 
 /** Chooses the directory in which `up` creates the cluster. If PostgreSQL's account cannot reach the default, /var/lib/understudy is used instead. Throws `data-unreachable` if it cannot reach an explicitly configured directory. */
-export async function clusterDirectory({ settings, sources }: LoadedSettings, cwd: string): Promise<ClusterDirectory> {
+export async function resolveClusterDirectory({ settings, sources }: LoadedSettings, cwd: string): Promise<ClusterDirectory> {
   const path = resolve(cwd, settings.data);
   const account = await chooseAccount().catch((error: unknown) => {
     throw new UnderstudyError('no-account', {}, { cause: error });

@@ -3,7 +3,7 @@
 import { type ClusterEvent, EVENT_KINDS, type EventDraft, type EventKind } from '@understudy/core/cluster';
 import type { Colors } from './terminal.ts';
 
-const LOUD: ReadonlySet<EventKind> = new Set([
+const PROBLEM_KINDS: ReadonlySet<EventKind> = new Set([
   'protection-lost',
   'data-lost',
   'alarm',
@@ -14,7 +14,7 @@ const LOUD: ReadonlySet<EventKind> = new Set([
   'intent-refused',
   'router-warning',
 ]);
-const GOOD: ReadonlySet<EventKind> = new Set([
+const SUCCESS_KINDS: ReadonlySet<EventKind> = new Set([
   'primary-elected',
   'primary-promoted',
   'primary-established',
@@ -26,14 +26,14 @@ const GOOD: ReadonlySet<EventKind> = new Set([
 const KIND_WIDTH = Math.max(...Object.keys(EVENT_KINDS).map(kind => kind.length));
 
 /** Formats an event as one line, without a line break, in local time. `zoneOffsetMinutes` is the value of Date.getTimezoneOffset(). */
-export function eventLine(event: EventDraft, colors: Colors, zoneOffsetMinutes: number): string {
+export function formatEventLine(event: EventDraft, colors: Colors, zoneOffsetMinutes: number): string {
   const time = new Date(event.atMs - zoneOffsetMinutes * 60_000).toISOString().slice(11, 23);
-  const paint = LOUD.has(event.kind) ? colors.red : GOOD.has(event.kind) ? colors.green : (text: string) => text;
-  const place = `${(event.member ?? '-').padEnd(3)} ${event.term === null ? ' -' : `t${event.term}`}`.padEnd(7);
-  return `${colors.dim(time)}  ${place} ${paint(event.kind.padEnd(KIND_WIDTH))}  ${event.message}`;
+  const paint = PROBLEM_KINDS.has(event.kind) ? colors.red : SUCCESS_KINDS.has(event.kind) ? colors.green : (text: string) => text;
+  const origin = `${(event.member ?? '-').padEnd(3)} ${event.term === null ? ' -' : `t${event.term}`}`.padEnd(7);
+  return `${colors.dim(time)}  ${origin} ${paint(event.kind.padEnd(KIND_WIDTH))}  ${event.message}`;
 }
 
 /** Formats an event as one line of JSON. */
-export function eventJson(event: ClusterEvent): string {
+export function formatEventJson(event: ClusterEvent): string {
   return JSON.stringify(event);
 }

@@ -1,14 +1,14 @@
 // Prints the error that ended a command.
 
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { errorAnswer } from '../api/errors.ts';
+import { toErrorResponse } from '../api/errors.ts';
 import type { Terminal } from './terminal.ts';
 
 /** Prints an error to stderr, as one JSON line or as a message with a suggested action. Returns the exit code. */
 export function reportFailure(error: unknown, terminal: Terminal, json: boolean): ExitCode {
   const known =
-    error instanceof UnderstudyError ? error : new UnderstudyError('internal-error', { why: messageOf(error) }, { cause: error });
-  if (json) terminal.err(`${JSON.stringify(errorAnswer(known))}\n`);
+    error instanceof UnderstudyError ? error : new UnderstudyError('internal-error', { why: errorMessage(error) }, { cause: error });
+  if (json) terminal.err(`${JSON.stringify(toErrorResponse(known))}\n`);
   else {
     const { red, dim } = terminal.errColors;
     terminal.err(`${red('error:')} ${known.message}\n${dim('what to do:')} ${known.action}\n`);
@@ -17,6 +17,6 @@ export function reportFailure(error: unknown, terminal: Terminal, json: boolean)
   return known.exit;
 }
 
-export function messageOf(error: unknown): string {
+export function errorMessage(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }

@@ -3,7 +3,7 @@
 import { sep } from 'node:path';
 
 /** How the user invoked this program. */
-export interface Caller {
+export interface Invocation {
   /** `understudy`, or the npx command that runs it. */
   readonly program: string;
   /** The value of --data, or null if it was not given. */
@@ -11,33 +11,33 @@ export interface Caller {
 }
 
 /** Derives the program name from the script path and the working directory. A package that npx fetched for a single command is not on PATH, and `npx understudy` would fetch an unrelated package, so that case yields `npx pg-understudy`. */
-export function programOf(path: string, cwd: string): string {
+export function detectProgramName(path: string, cwd: string): string {
   if (/[/\\]_npx[/\\]/.test(path)) return 'npx pg-understudy';
   const [project] = path.split(/[/\\](?:node_modules|packages[/\\]server)[/\\]/);
-  const isOfProject = project !== path && (cwd === project || cwd.startsWith(`${project}${sep}`));
-  return isOfProject ? 'npx understudy' : 'understudy';
+  const isProjectLocal = project !== path && (cwd === project || cwd.startsWith(`${project}${sep}`));
+  return isProjectLocal ? 'npx understudy' : 'understudy';
 }
 
 /** Returns the value of --data in a command line, or null. */
-export function dataIn(argv: readonly string[]): string | null {
+export function findDataFlag(argv: readonly string[]): string | null {
   const end = argv.indexOf('--');
-  const own = end === -1 ? argv : argv.slice(0, end);
-  const at = own.indexOf('--data');
-  return own.find(each => each.startsWith('--data='))?.slice('--data='.length) ?? (at === -1 ? null : (own[at + 1] ?? null));
+  const ownArgs = end === -1 ? argv : argv.slice(0, end);
+  const at = ownArgs.indexOf('--data');
+  return ownArgs.find(each => each.startsWith('--data='))?.slice('--data='.length) ?? (at === -1 ? null : (ownArgs[at + 1] ?? null));
 }
 
 /** Commands that do not operate on a cluster directory. */
-const WITHOUT_DATA = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
+const COMMANDS_WITHOUT_DATA = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
 
 /** Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`. */
-export function commandText({ program, data }: Caller, command: string): string {
-  if (data === null || WITHOUT_DATA.test(command) || /--(data|url|help)\b/.test(command)) return `${program} ${command}`;
+export function formatCommand({ program, data }: Invocation, command: string): string {
+  if (data === null || COMMANDS_WITHOUT_DATA.test(command) || /--(data|url|help)\b/.test(command)) return `${program} ${command}`;
   const [, name = '', rest = ''] = /^((?:[a-z]+(?: |$))+)(.*)$/s.exec(command) ?? [];
   const quoted = /^[\w./~:@%+-]+$/.test(data) ? data : `'${data.replaceAll("'", `'\\''`)}'`;
   return `${program} ${[name.trim(), `--data ${quoted}`, rest].filter(part => part !== '').join(' ')}`;
 }
 
 /** Applies `formatCommand` to every `understudy …` command that appears in backticks in the text. */
-export function withCommands(caller: Caller, text: string): string {
-  return text.replace(/`understudy ([a-z][^`]*)`/g, (_, command: string) => `\`${commandText(caller, command)}\``);
+export function rewriteCommandHints(caller: Invocation, text: string): string {
+  return text.replace(/`understudy ([a-z][^`]*)`/g, (_, command: string) => `\`${formatCommand(caller, command)}\``);
 }

@@ -15,23 +15,23 @@ export interface FetchInit {
 }
 
 /** Statuses for which a Response must not have a body, not even an empty one. */
-const NO_BODY: ReadonlySet<number> = new Set([204, 205, 304]);
+const NO_BODY_STATUSES: ReadonlySet<number> = new Set([204, 205, 304]);
 
 /** Returns a `fetch` that trusts only the given authority (PEM), or the system's authorities if `ca` is null. The built-in fetch accepts no authority, and compiling its HTTP parser takes longer than most commands do. */
-export function fetchTrusting(ca: string | null): Fetch {
+export function createFetch(ca: string | null): Fetch {
   return (url, { method = 'GET', headers, body, signal }) => {
     const request = url.startsWith('https:') ? secureRequest : plainRequest;
     return new Promise((resolve, reject) => {
       // Without Content-Length, servers ignore the body of methods that rarely have one, such as DELETE.
       const length = body === undefined ? {} : { 'content-length': String(Buffer.byteLength(body)) };
-      const asking = request(url, { method, headers: { ...headers, ...length }, ...(ca !== null && { ca }), signal }, answer => {
-        const status = answer.statusCode ?? 0;
+      const outgoing = request(url, { method, headers: { ...headers, ...length }, ...(ca !== null && { ca }), signal }, response => {
+        const status = response.statusCode ?? 0;
         // Node's and the DOM's ReadableStream types differ, but both are byte streams.
-        const stream = NO_BODY.has(status) ? null : (Readable.toWeb(answer) as unknown as ReadableStream<Uint8Array>);
-        resolve(new Response(stream, { status, headers: { 'content-type': answer.headers['content-type'] ?? '' } }));
+        const stream = NO_BODY_STATUSES.has(status) ? null : (Readable.toWeb(response) as unknown as ReadableStream<Uint8Array>);
+        resolve(new Response(stream, { status, headers: { 'content-type': response.headers['content-type'] ?? '' } }));
       });
-      asking.once('error', error => reject(signal.aborted ? signal.reason : error));
-      asking.end(body);
+      outgoing.once('error', error => reject(signal.aborted ? signal.reason : error));
+      outgoing.end(body);
     });
   };
 }

@@ -1,48 +1,48 @@
 // Entry point of the `understudy` command: parses the command line, runs the command and maps errors to exit codes.
 
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, CommanderError } from 'commander';
 import type { CommandContext } from './context.ts';
 import { reportFailure } from './failure.ts';
-import { dataIn, programOf } from './hints.ts';
+import { findDataFlag, detectProgramName } from './hints.ts';
 import { packageVersion } from './package-version.ts';
 import { createProgram } from './program.ts';
-import { tellingCommands } from './telling-commands.ts';
+import { withCommandHints } from './telling-commands.ts';
 import { processTerminal } from './terminal.ts';
 
 /** Runs one command line (without the node and script paths) and returns the exit code. Never throws. */
 export async function runCommandLine(
   argv: readonly string[],
-  given: Omit<CommandContext, 'caller'>,
+  baseContext: Omit<CommandContext, 'caller'>,
   name: string = 'understudy',
 ): Promise<ExitCode> {
-  const caller = { program: name, data: dataIn(argv) };
-  const terminal = wantsJson(argv) ? given.terminal : tellingCommands(given.terminal, caller);
-  const context: CommandContext = { ...given, caller, terminal };
-  let code: ExitCode = EXIT.ok;
+  const caller = { program: name, data: findDataFlag(argv) };
+  const terminal = wantsJson(argv) ? baseContext.terminal : withCommandHints(baseContext.terminal, caller);
+  const context: CommandContext = { ...baseContext, caller, terminal };
+  let code: ExitCode = EXIT_CODES.ok;
   const program = createProgram(context, exit => (code = exit), packageVersion());
-  quieten(program, context);
+  redirectOutput(program, context);
   try {
     await program.parseAsync([...argv], { from: 'user' });
     return code;
   } catch (error) {
-    if (error instanceof CommanderError && error.exitCode === 0) return EXIT.ok;
+    if (error instanceof CommanderError && error.exitCode === 0) return EXIT_CODES.ok;
     // No command was given, and commander has already printed the help.
-    if (error instanceof CommanderError && error.code === 'commander.help') return EXIT.usage;
+    if (error instanceof CommanderError && error.code === 'commander.help') return EXIT_CODES.usage;
     const failure = error instanceof CommanderError ? usageError(error, argv, program) : error;
     return reportFailure(failure, context.terminal, wantsJson(argv));
   }
 }
 
 /** Makes commander throw instead of exit, write to the context's terminal, and leave error messages to `reportFailure`. */
-function quieten(command: Command, context: CommandContext): void {
+function redirectOutput(command: Command, context: CommandContext): void {
   command.exitOverride().configureOutput({
     writeOut: text => context.terminal.out(text),
     writeErr: text => context.terminal.err(text),
     outputError: () => {},
     getOutHelpWidth: () => context.terminal.columns(),
   });
-  for (const child of command.commands) quieten(child, context);
+  for (const child of command.commands) redirectOutput(child, context);
 }
 
 function usageError(error: CommanderError, argv: readonly string[], program: Command): UnderstudyError {
@@ -63,15 +63,15 @@ function wantsJson(argv: readonly string[]): boolean {
 /** Runs this process's command line and exits. */
 export async function main(): Promise<never> {
   // `understudy events | head` is not an error.
-  process.stdout.on('error', error => process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT.ok : EXIT.error));
+  process.stdout.on('error', error => process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT_CODES.ok : EXIT_CODES.error));
   const context = {
     terminal: processTerminal(),
     env: process.env,
     cwd: process.cwd(),
     ...(process.stdin.isTTY && process.stderr.isTTY ? { confirm, ask } : { confirm: null, ask: null }),
-    takeInterrupts,
+    trapInterrupts,
   };
-  const code = await runCommandLine(process.argv.slice(2), context, programOf(process.argv[1] ?? '', process.cwd()));
+  const code = await runCommandLine(process.argv.slice(2), context, detectProgramName(process.argv[1] ?? '', process.cwd()));
   await Promise.all([process.stdout, process.stderr].map(stream => new Promise(resolve => stream.write('', resolve))));
   process.exit(code);
 }
@@ -83,21 +83,21 @@ async function confirm(question: string): Promise<boolean> {
 
 async function ask(question: string): Promise<string | null> {
   const { createInterface } = await import('node:readline/promises');
-  const asking = createInterface({ input: process.stdin, output: process.stderr });
+  const readline = createInterface({ input: process.stdin, output: process.stderr });
   const ended = new AbortController();
   // Without this, the prompt would keep waiting after the end of the input.
-  asking.once('close', () => ended.abort());
+  readline.once('close', () => ended.abort());
   try {
-    return (await asking.question(question, { signal: ended.signal })).trim();
+    return (await readline.question(question, { signal: ended.signal })).trim();
   } catch (error) {
     if ((error as Error).name === 'AbortError') return null;
     throw error;
   } finally {
-    asking.close();
+    readline.close();
   }
 }
 
-function takeInterrupts(): AbortSignal {
+function trapInterrupts(): AbortSignal {
   const stop = new AbortController();
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => stop.abort());
   return stop.signal;

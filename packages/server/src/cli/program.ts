@@ -3,12 +3,12 @@
 import type { ExitCode } from '@understudy/core/cluster';
 import { Command } from 'commander';
 import type { CommandContext, TargetOptions } from './context.ts';
-import { addBackups } from './program/backups.ts';
-import type { Load } from './program/define.ts';
-import { addHelpers, addLooking } from './program/looking.ts';
-import { addMachines } from './program/machines.ts';
-import { addOperations } from './program/operations.ts';
-import { addLifecycle, addMoments } from './program/this-machine.ts';
+import { addBackupCommands } from './program/backups.ts';
+import type { CommandLoader } from './program/define.ts';
+import { addHelperCommands, addInspectionCommands } from './program/looking.ts';
+import { addMultiMachineCommands } from './program/machines.ts';
+import { addOperationCommands } from './program/operations.ts';
+import { addLifecycleCommands, addRestoreCommands } from './program/this-machine.ts';
 
 /** Receives the exit code of the command that ran. */
 export type OnExit = (code: ExitCode) => void;
@@ -20,18 +20,18 @@ export function createProgram(context: CommandContext, onExit: OnExit, version: 
     .version(version)
     .enablePositionalOptions(false)
     .helpCommand(true);
-  const define = <O extends TargetOptions>(parent: Command, name: string, description: string, load: Load<O>): Command =>
-    withTarget(parent.command(name).description(description)).action(async (...args: unknown[]) => {
+  const define = <O extends TargetOptions>(parent: Command, name: string, description: string, load: CommandLoader<O>): Command =>
+    addTargetOptions(parent.command(name).description(description)).action(async (...args: unknown[]) => {
       const command = args.at(-1) as Command;
       onExit(await (await load()).run(context, { ...command.opts(), ...operands(command) } as unknown as O));
     });
-  addLifecycle(program, define);
-  addMoments(program, define);
-  addLooking(program, define);
-  addOperations(program, define);
-  addMachines(program, define);
-  addBackups(program, define);
-  addHelpers(program, define);
+  addLifecycleCommands(program, define);
+  addRestoreCommands(program, define);
+  addInspectionCommands(program, define);
+  addOperationCommands(program, define);
+  addMultiMachineCommands(program, define);
+  addBackupCommands(program, define);
+  addHelperCommands(program, define);
   return program;
 }
 
@@ -40,7 +40,7 @@ function operands(command: Command): Record<string, unknown> {
   return Object.fromEntries(command.registeredArguments.map((argument, i) => [argument.name(), command.processedArgs[i]]));
 }
 
-function withTarget(command: Command): Command {
+function addTargetOptions(command: Command): Command {
   return command
     .option('--data <dir>', 'directory of the cluster (default: ./understudy-data)')
     .option(

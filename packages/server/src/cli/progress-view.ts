@@ -8,7 +8,7 @@ const FRAMES = ['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '
 const FRAME_MS = 80;
 const BAR_WIDTH = 20;
 /** Minimum interval between progress lines without a terminal, to keep logs short. */
-const PLAIN_EVERY_MS = 10_000;
+const PLAIN_INTERVAL_MS = 10_000;
 
 /** Shows progress with spinners and bars on a terminal, and as plain lines otherwise. */
 export interface ProgressView {
@@ -17,7 +17,7 @@ export interface ProgressView {
   end(): void;
 }
 
-export function progressView(terminal: Terminal): ProgressView {
+export function createProgressView(terminal: Terminal): ProgressView {
   const view = terminal.errIsTty ? new LiveProgress(terminal) : new PlainProgress(terminal);
   return {
     // `up` prints its own message when the cluster is ready.
@@ -29,7 +29,7 @@ export function progressView(terminal: Terminal): ProgressView {
 /** Prints a line when a step begins and when it ends, and an occasional progress line in between. */
 class PlainProgress implements ProgressView {
   readonly #terminal: Terminal;
-  #toldAtMs = performance.now();
+  #printedAtMs = performance.now();
 
   constructor(terminal: Terminal) {
     this.#terminal = terminal;
@@ -37,13 +37,13 @@ class PlainProgress implements ProgressView {
 
   show(event: ProgressEvent): void {
     const nowMs = performance.now();
-    if (event.state === 'progress' && nowMs - this.#toldAtMs < PLAIN_EVERY_MS) return;
-    this.#toldAtMs = nowMs;
-    const mark = { begin: '..', progress: '..', done: 'ok', failed: 'FAILED' }[event.state];
+    if (event.state === 'progress' && nowMs - this.#printedAtMs < PLAIN_INTERVAL_MS) return;
+    this.#printedAtMs = nowMs;
+    const label = { begin: '..', progress: '..', done: 'ok', failed: 'FAILED' }[event.state];
     const text = event.bytesTotal
       ? `${event.message}, ${formatBytes(event.bytesDone ?? 0)} of ${formatBytes(event.bytesTotal)}`
       : event.message;
-    this.#terminal.err(`${mark} ${text}\n`);
+    this.#terminal.err(`${label} ${text}\n`);
   }
 
   end(): void {}
@@ -55,7 +55,7 @@ class LiveProgress implements ProgressView {
   readonly #running = new Map<string, ProgressEvent>();
   #timer: NodeJS.Timeout | null = null;
   #frame = 0;
-  #drawn = 0;
+  #drawnLines = 0;
 
   constructor(terminal: Terminal) {
     this.#terminal = terminal;
@@ -86,8 +86,8 @@ class LiveProgress implements ProgressView {
   }
 
   #erase(): void {
-    if (this.#drawn > 0) this.#terminal.err(`\u001b[${this.#drawn}A\u001b[J`);
-    this.#drawn = 0;
+    if (this.#drawnLines > 0) this.#terminal.err(`\u001b[${this.#drawnLines}A\u001b[J`);
+    this.#drawnLines = 0;
   }
 
   #draw(): void {
@@ -97,9 +97,9 @@ class LiveProgress implements ProgressView {
     const { cyan } = this.#terminal.errColors;
     for (const event of this.#running.values()) {
       // Truncate, because a wrapped line would not be erased completely.
-      const text = stepText(event).slice(0, width - 2);
+      const text = formatStep(event).slice(0, width - 2);
       this.#terminal.err(`${cyan(FRAMES[this.#frame]!)} ${text}\n`);
-      this.#drawn += 1;
+      this.#drawnLines += 1;
     }
   }
 }
@@ -109,7 +109,7 @@ function finishedLine(event: ProgressEvent, { errColors }: Terminal): string {
 }
 
 /** Formats a running step, with a progress bar if its total size is known. */
-export function stepText({ message, bytesDone, bytesTotal }: ProgressEvent): string {
+export function formatStep({ message, bytesDone, bytesTotal }: ProgressEvent): string {
   if (bytesDone === undefined) return message;
   if (!bytesTotal) return `${message}  ${formatBytes(bytesDone)}`;
   const share = Math.min(1, bytesDone / bytesTotal);

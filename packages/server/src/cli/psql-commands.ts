@@ -1,18 +1,18 @@
 // A fallback for `understudy psql -c …` on machines that have no psql: runs the statements through the `pg` driver.
 
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { QueryArrayResult } from 'pg';
-import { messageOf } from './failure.ts';
+import { errorMessage } from './failure.ts';
 import type { Terminal } from './terminal.ts';
 
 /** The subset of psql's flags that the fallback supports: statements (-c) and tuples-only output (-t). */
-export interface PlainCommands {
+export interface PsqlArguments {
   readonly statements: readonly string[];
   readonly tuplesOnly: boolean;
 }
 
 /** Parses psql's arguments. Returns null if they need the real psql. */
-export function parsePsqlArguments(args: readonly string[]): PlainCommands | null {
+export function parsePsqlArguments(args: readonly string[]): PsqlArguments | null {
   const statements: string[] = [];
   let tuplesOnly = false;
   for (let i = 0; i < args.length; i++) {
@@ -44,19 +44,19 @@ export async function runWithoutPsql(url: string, args: readonly string[], termi
   try {
     for (const statement of commands.statements) {
       const results = await client.query<unknown[]>({ text: statement, rowMode: 'array', types: { getTypeParser: () => String } });
-      for (const result of [results].flat()) terminal.out(resultText(result, commands.tuplesOnly));
+      for (const result of [results].flat()) terminal.out(formatResult(result, commands.tuplesOnly));
     }
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   } catch (error) {
-    terminal.err(`ERROR:  ${messageOf(error)}\n`);
-    return EXIT.error;
+    terminal.err(`ERROR:  ${errorMessage(error)}\n`);
+    return EXIT_CODES.error;
   } finally {
     await client.end();
   }
 }
 
 /** Formats rows with | between columns, like `psql -A`. */
-function resultText(result: QueryArrayResult<unknown[]>, tuplesOnly: boolean): string {
+function formatResult(result: QueryArrayResult<unknown[]>, tuplesOnly: boolean): string {
   if (result.fields.length === 0) return tuplesOnly ? '' : `${[result.command, result.rowCount].filter(part => part !== null).join(' ')}\n`;
   const rows = result.rows.map(row => row.map(value => (value === null ? '' : String(value))).join('|'));
   const titles = tuplesOnly ? [] : [result.fields.map(field => field.name).join('|')];

@@ -12,7 +12,7 @@ export function isServerUrl(text: string): boolean {
 }
 
 /** Parses a single-host URL such as `postgres://user@host:port/database?sslmode=require`. `password` is used if the URL has none. Certificate paths are resolved against `cwd`. Throws `bad-option`. */
-export function endpointOf(url: string, password: string = '', cwd: string = process.cwd()): Endpoint {
+export function parseServerUrl(url: string, password: string = '', cwd: string = process.cwd()): Endpoint {
   const refuse = (why: string): UnderstudyError => new UnderstudyError('bad-option', { option: '--from', why, command: 'up' });
   const parsed = URL.canParse(url) ? new URL(url) : null;
   if (parsed === null || /^$|,/.test(parsed.hostname))

@@ -2,10 +2,10 @@
 
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { PATRONI_PORT, readAddresses } from '@understudy/core/routing';
+import { PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
 import { ROUTER_ROLE } from '../postgres/credentials.ts';
 import type { ServerSource } from '@understudy/router/topology/asked-topology';
-import { readUsersFile, type ServersProxyConfig } from '../service/index.ts';
+import { readUsersFile, type ExternalProxyConfig } from '../service/index.ts';
 import { type LoadedSettings, loadSettings } from '../settings/load.ts';
 import type { CommandContext } from './context.ts';
 import type { ServiceOptions } from './service-options.ts';
@@ -28,31 +28,31 @@ export interface ProxyCommandOptions extends ServiceOptions {
 }
 
 /** Returns the external servers named by the flags or the environment, or null if there are none. Throws `bad-option` or `bad-usage`. */
-export function serverSource({ env }: CommandContext, options: ProxyCommandOptions): ServerSource | null {
+export function parseServerSource({ env }: CommandContext, options: ProxyCommandOptions): ServerSource | null {
   const { servers, patroni, config } = options;
   if (servers !== undefined && patroni !== undefined)
     throw new UnderstudyError('bad-usage', { why: '--servers and --patroni cannot be used together', help: 'understudy proxy --help' });
   if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
   if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
   // With --config the proxy may belong to an Understudy cluster, so the variable is ignored.
-  const named = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
-  return named ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', named) } : null;
+  const fromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
+  return fromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', fromEnv) } : null;
 }
 
-function addresses(option: string, text: string, defaultPort?: number): ReturnType<typeof readAddresses> {
+function addresses(option: string, text: string, defaultPort?: number): ReturnType<typeof parseAddresses> {
   try {
-    return readAddresses(text, defaultPort);
+    return parseAddresses(text, defaultPort);
   } catch (error) {
     throw new UnderstudyError('bad-option', { option, why: (error as Error).message, command: 'proxy' }, { cause: error });
   }
 }
 
 /** Loads the configuration of a proxy for external servers. Throws `bad-option`, `bad-config`, `unknown-key` or `bad-usage`. */
-export function serversProxySettings(
+export function loadExternalProxyConfig(
   context: CommandContext,
   options: ProxyCommandOptions,
   source: ServerSource,
-): { readonly config: ServersProxyConfig; readonly loaded: LoadedSettings } {
+): { readonly config: ExternalProxyConfig; readonly loaded: LoadedSettings } {
   const { port, host, consistency, tlsMode, tlsCert, tlsKey, tlsClientCa } = options;
   const loaded = loadSettings({
     flags: { port, host, consistency, 'tls.mode': tlsMode, 'tls.cert': tlsCert, 'tls.key': tlsKey, 'tls.clientCa': tlsClientCa },

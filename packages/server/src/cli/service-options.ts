@@ -3,7 +3,7 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { loadServiceSettings, type ServiceContext, type ServiceSettings } from '../service/index.ts';
 import type { CommandContext, TargetOptions } from './context.ts';
-import { terminalLog } from './terminal-log.ts';
+import { createTerminalLog } from './terminal-log.ts';
 import { packageVersion } from './package-version.ts';
 
 export interface ServiceOptions extends TargetOptions {
@@ -11,18 +11,18 @@ export interface ServiceOptions extends TargetOptions {
 }
 
 /** Loads the file named by --config or UNDERSTUDY_CONFIG. Throws `bad-usage`, `bad-config` or `unknown-key`. */
-export function serviceSettings(context: CommandContext, options: ServiceOptions, command: 'member' | 'proxy' | 'adopt'): ServiceSettings {
+export function loadServiceConfig(context: CommandContext, options: ServiceOptions, command: 'member' | 'proxy' | 'adopt'): ServiceSettings {
   const file = options.config ?? context.env['UNDERSTUDY_CONFIG'];
   if (!file) throw new UnderstudyError('bad-usage', { why: 'A configuration file is missing', help: `understudy ${command} --help` });
   return loadServiceSettings(context.cwd, file, context.env);
 }
 
 /** Creates the context of a service, which logs to stderr and stops on SIGINT or SIGTERM. */
-export function serviceContext(
+export function createServiceContext(
   context: CommandContext,
   { settings, name }: Pick<ServiceSettings, 'settings' | 'name'>,
   role: 'member' | 'proxy',
 ): ServiceContext {
-  const log = terminalLog(context.terminal, { level: settings.logLevel, format: settings.logFormat, name: `${role} ${name}` });
-  return { version: packageVersion(), stop: context.takeInterrupts(), log, say: message => log.info(message) };
+  const log = createTerminalLog(context.terminal, { level: settings.logLevel, format: settings.logFormat, name: `${role} ${name}` });
+  return { version: packageVersion(), stop: context.trapInterrupts(), log, info: message => log.info(message) };
 }

@@ -10,7 +10,7 @@ export interface SseMessage {
 const MESSAGE_LIMIT_CHARACTERS = 1024 * 1024;
 
 /** Yields messages until the stream ends. Comments and `retry` fields are skipped. */
-export async function* readMessages(stream: ReadableStream<Uint8Array>): AsyncGenerator<SseMessage, void, undefined> {
+export async function* readSseMessages(stream: ReadableStream<Uint8Array>): AsyncGenerator<SseMessage, void, undefined> {
   const decoder = new TextDecoder();
   let rest = '';
   for await (const chunk of stream) {

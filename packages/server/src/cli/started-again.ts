@@ -1,17 +1,17 @@
 // Waits for a cluster to restart after `understudy restore` has swapped its data.
 
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { isAlive } from '../supervisor/lock.ts';
-import { notHealthyYet, Patience, STALL_LIMIT_MS } from '../supervisor/patience.ts';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { isProcessAlive } from '../supervisor/lock.ts';
+import { createNotHealthyError, StallTimeout, STALL_TIMEOUT_MS } from '../supervisor/patience.ts';
 import type { CommandContext } from './context.ts';
-import { clientOf, type LocalCluster, localCluster } from './target.ts';
-import { printReached, reachedBy } from './up-result.ts';
-import { pause } from '../waiting.ts';
+import { createLocalClient, type LocalCluster, inspectLocalCluster } from './target.ts';
+import { printConnectionInfo, fetchConnectionInfo } from './up-result.ts';
+import { sleep } from '../waiting.ts';
 
-const CHECK_EVERY_MS = 100;
+const POLL_INTERVAL_MS = 100;
 
 /** Waits until the restarting cluster is healthy, then prints how to connect. A cluster that was not running stays stopped, because only its operator knows how it should be started. An interrupt ends the wait. Throws `not-healthy-yet`, or `not-running` if the supervisor has exited. */
-export async function whenStartedAgain(
+export async function waitForRestart(
   { paths, supervisorPid }: LocalCluster,
   context: CommandContext,
   json: boolean,
@@ -19,20 +19,20 @@ export async function whenStartedAgain(
 ): Promise<ExitCode> {
   if (supervisorPid === null) {
     if (!json) context.terminal.err('The cluster was not running, and was not started. Start it with `understudy up`.\n');
-    return EXIT.ok;
+    return EXIT_CODES.ok;
   }
-  const patience = new Patience(performance.now());
+  const stallTimeout = new StallTimeout(performance.now());
   for (;;) {
-    if (signal.aborted) return EXIT.ok;
-    const cluster = localCluster(paths.root);
-    const client = cluster.runtime === null ? null : clientOf(cluster);
+    if (signal.aborted) return EXIT_CODES.ok;
+    const cluster = inspectLocalCluster(paths.root);
+    const client = cluster.runtime === null ? null : createLocalClient(cluster);
     const status = (await client?.status().catch(() => null)) ?? null;
     if (client !== null && status?.verdict === 'healthy') {
-      printReached(await reachedBy(client, cluster.runtime?.token ?? '', 'detached'), context, json);
-      return EXIT.ok;
+      printConnectionInfo(await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'), context, json);
+      return EXIT_CODES.ok;
     }
-    if (!isAlive(supervisorPid)) throw new UnderstudyError('not-running', { path: paths.root });
-    if (patience.isOver(status ?? { members: [] }, performance.now())) throw notHealthyYet(status, STALL_LIMIT_MS);
-    await pause(CHECK_EVERY_MS);
+    if (!isProcessAlive(supervisorPid)) throw new UnderstudyError('not-running', { path: paths.root });
+    if (stallTimeout.hasStalled(status ?? { members: [] }, performance.now())) throw createNotHealthyError(status, STALL_TIMEOUT_MS);
+    await sleep(POLL_INTERVAL_MS);
   }
 }

@@ -1,59 +1,59 @@
 // Renders the status document as text for `understudy status`.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import { EXIT, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
-import type { MemberStatus, StatusDocument, Warning } from '../api/types.ts';
-import { type Column, tableLines, wrap } from './table.ts';
+import { EXIT_CODES, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
+import type { MemberStatus, StatusDocument, ResourceWarning } from '../api/types.ts';
+import { type TableColumn, formatTable, wrapText } from './table.ts';
 import type { Colors } from './terminal.ts';
 
-export interface ViewOptions {
+export interface StatusViewOptions {
   readonly columns: number;
   readonly colors: Colors;
   /** Conditions that need an operator's attention. */
-  readonly warnings?: readonly Warning[];
+  readonly warnings?: readonly ResourceWarning[];
 }
 
 /** Returns the exit code of `status` for a verdict. */
-export function exitOfVerdict(verdict: StatusDocument['verdict']): ExitCode {
+export function verdictExitCode(verdict: StatusDocument['verdict']): ExitCode {
   switch (verdict) {
     case 'healthy':
-      return EXIT.ok;
+      return EXIT_CODES.ok;
     case 'degraded':
-      return EXIT.degraded;
+      return EXIT_CODES.degraded;
     case 'no-primary':
-      return EXIT.noPrimary;
+      return EXIT_CODES.noPrimary;
     default:
       return verdict satisfies never;
   }
 }
 
 /** Renders the verdict, the replication tree and the connection details. The text ends with a line break. */
-export function renderStatus(status: StatusDocument, { columns, colors, warnings = [] }: ViewOptions): string {
-  const members = tableLines(treeOf(status), memberColumns(status, colors), columns);
+export function renderStatus(status: StatusDocument, { columns, colors, warnings = [] }: StatusViewOptions): string {
+  const members = formatTable(buildTree(status), memberColumns(status, colors), columns);
   const [titles = '', ...rows] = members;
-  const marked = (mark: string, { member, message }: { readonly member: string | null; readonly message: string }): readonly string[] =>
-    wrap(member === null ? message : `${member}: ${message}`, columns - mark.length).map(
-      (line, i) => `${i === 0 ? mark : ' '.repeat(mark.length)}${line}`,
+  const withLabel = (label: string, { member, message }: { readonly member: string | null; readonly message: string }): readonly string[] =>
+    wrapText(member === null ? message : `${member}: ${message}`, columns - label.length).map(
+      (line, i) => `${i === 0 ? label : ' '.repeat(label.length)}${line}`,
     );
   const lines = [
     ...verdictLines(status, { columns, colors }),
     ...restartLines(status, columns).map(line => colors.yellow(line)),
-    ...status.alarms.flatMap(alarm => marked('  alarm ', alarm)).map(line => colors.red(line)),
-    ...warnings.flatMap(warning => marked('  warning ', warning)).map(line => colors.yellow(line)),
+    ...status.alarms.flatMap(alarm => withLabel('  alarm ', alarm)).map(line => colors.red(line)),
+    ...warnings.flatMap(warning => withLabel('  warning ', warning)).map(line => colors.yellow(line)),
     '',
     colors.dim(titles),
     ...rows,
     '',
     ...factLines(status, columns),
-    ...places(status).map(([name, place]) => `${colors.dim(name.padEnd(10))}${place}`),
+    ...locationRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
   ];
   return `${lines.join('\n')}\n`;
 }
 
-function verdictLines(status: StatusDocument, { columns, colors }: ViewOptions): readonly string[] {
+function verdictLines(status: StatusDocument, { columns, colors }: StatusViewOptions): readonly string[] {
   const word = status.verdict === 'no-primary' ? 'NO PRIMARY' : status.verdict.toUpperCase();
   const paint = { healthy: colors.green, degraded: colors.yellow, 'no-primary': colors.red }[status.verdict];
-  const [first = '', ...more] = wrap(`${status.cluster} ${word} ${status.summary}`, columns);
+  const [first = '', ...more] = wrapText(`${status.cluster} ${word} ${status.summary}`, columns);
   return [first.replace(word, colors.bold(paint(word))), ...more];
 }
 
@@ -64,9 +64,9 @@ function restartLines({ members }: StatusDocument, columns: number): readonly st
     installedVersion ? [`${id}: ${version} is running, ${installedVersion} is installed`] : [],
   );
   return [
-    ...(pending.length > 0 ? wrap(`Some settings need \`understudy restart\` (${pending.join('; ')}).`, columns) : []),
+    ...(pending.length > 0 ? wrapText(`Some settings need \`understudy restart\` (${pending.join('; ')}).`, columns) : []),
     ...(outdated.length > 0
-      ? wrap(`A new version is installed. To use it, run \`understudy upgrade\` (${outdated.join('; ')}).`, columns)
+      ? wrapText(`A new version is installed. To use it, run \`understudy upgrade\` (${outdated.join('; ')}).`, columns)
       : []),
   ];
 }
@@ -77,7 +77,7 @@ interface TreeRow {
 }
 
 /** Orders the members as a replication tree with the primary at the root. Without a primary the list is flat. */
-function treeOf(status: StatusDocument): readonly TreeRow[] {
+function buildTree(status: StatusDocument): readonly TreeRow[] {
   const primary = status.members.find(member => member.id === status.primary || member.standbyLeader);
   const others = status.members.filter(member => member !== primary);
   if (!primary) return others.map(member => ({ member, branch: '' }));
@@ -86,7 +86,7 @@ function treeOf(status: StatusDocument): readonly TreeRow[] {
 
 /** Returns the rows of the members that stream from `parent`, each followed by its own downstream replicas. */
 function rowsBelow(parent: string, members: readonly MemberStatus[], indent: string): readonly TreeRow[] {
-  const children = members.filter(member => parentOf(member, members) === parent || (indent === '' && parentOf(member, members) === null));
+  const children = members.filter(member => findUpstreamReplica(member, members) === parent || (indent === '' && findUpstreamReplica(member, members) === null));
   return children.flatMap((member, i) => {
     const [branch, more] = i === children.length - 1 ? ['└─ ', '   '] : ['├─ ', '│  '];
     return [{ member, branch: indent + branch }, ...rowsBelow(member.id, members, indent + more)];
@@ -94,21 +94,21 @@ function rowsBelow(parent: string, members: readonly MemberStatus[], indent: str
 }
 
 /** Returns the replica that the member streams from. Returns null if it streams from the primary or not at all, or if reports of different ages form a cycle. */
-function parentOf(member: MemberStatus, members: readonly MemberStatus[]): string | null {
-  const fromOf = (id: string | null | undefined): string | null => members.find(each => each.id === id)?.cascade?.from ?? null;
-  const passed = new Set<string>();
-  for (let from = fromOf(member.id); from !== null; from = fromOf(from)) {
-    if (from === member.id || passed.has(from)) return null;
-    passed.add(from);
+function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatus[]): string | null {
+  const upstreamId = (id: string | null | undefined): string | null => members.find(each => each.id === id)?.cascade?.from ?? null;
+  const visited = new Set<string>();
+  for (let from = upstreamId(member.id); from !== null; from = upstreamId(from)) {
+    if (from === member.id || visited.has(from)) return null;
+    visited.add(from);
   }
-  const from = fromOf(member.id);
+  const from = upstreamId(member.id);
   return members.some(({ id }) => id === from) ? from : null;
 }
 
-function memberColumns(status: StatusDocument, colors: Colors): readonly Column<TreeRow>[] {
+function memberColumns(status: StatusDocument, colors: Colors): readonly TableColumn<TreeRow>[] {
   const allReads = Object.values(status.router.reads).reduce((sum, count) => sum + count, 0);
   const share = (id: string): string => (allReads === 0 ? '-' : `${Math.round(((status.router.reads[id] ?? 0) / allReads) * 100)} %`);
-  const column = (title: string, align: 'left' | 'right', rank: number, cell: (member: MemberStatus) => string): Column<TreeRow> => ({
+  const column = (title: string, align: 'left' | 'right', rank: number, cell: (member: MemberStatus) => string): TableColumn<TreeRow> => ({
     title,
     align,
     rank,
@@ -140,9 +140,9 @@ function lagText(status: StatusDocument, member: MemberStatus, value: number | n
 
 function stateText({ state, detail, applyDelayMs, cascade }: MemberStatus): string {
   const delay = applyDelayMs === undefined ? '' : `, ${formatDuration(applyDelayMs)} delayed`;
-  const elsewhere =
+  const upstreamNote =
     cascade?.from != null && cascade.from !== cascade.upstream ? `, from ${cascade.from} instead of ${cascade.upstream}` : '';
-  return `${plainState(state, detail)}${delay}${elsewhere}`;
+  return `${plainState(state, detail)}${delay}${upstreamNote}`;
 }
 
 function plainState(state: string, detail: string | null): string {
@@ -171,7 +171,7 @@ function factLines({ router, durability, paused, term, standby }: StatusDocument
   const reads = Object.values(router.reads).reduce((sum, count) => sum + count, 0);
   const parts = [
     `term ${term}`,
-    ...(standby ? standbyFacts(standby) : [acknowledgement(durability), durability.protected ? 'protected' : 'NOT PROTECTED']),
+    ...(standby ? standbyFacts(standby) : [formatDurability(durability), durability.protected ? 'protected' : 'NOT PROTECTED']),
     ...(paused ? ['PAUSED'] : []),
     `${router.clients} clients`,
     `${reads} reads`,
@@ -179,7 +179,7 @@ function factLines({ router, durability, paused, term, standby }: StatusDocument
     `${router.held} held`,
   ];
   const unbroken = parts.map(part => part.replaceAll(' ', '\u00a0')).join(' · ');
-  return wrap(unbroken, columns).map(line => line.replaceAll('\u00a0', ' '));
+  return wrapText(unbroken, columns).map(line => line.replaceAll('\u00a0', ' '));
 }
 
 function standbyFacts({ source, sourceSeenMs, lastCommitAtMs }: NonNullable<StatusDocument['standby']>): readonly string[] {
@@ -190,12 +190,12 @@ function standbyFacts({ source, sourceSeenMs, lastCommitAtMs }: NonNullable<Stat
   ];
 }
 
-function acknowledgement({ mode, acks, cohort }: StatusDocument['durability']): string {
+function formatDurability({ mode, acks, cohort }: StatusDocument['durability']): string {
   if (mode === 'async') return 'async';
   return acks === 0 ? 'no replica must acknowledge' : `${acks} of ${cohort.join(', ')} must acknowledge`;
 }
 
-function places({ endpoints, dataDirectory, archive }: StatusDocument): readonly (readonly [string, string])[] {
+function locationRows({ endpoints, dataDirectory, archive }: StatusDocument): readonly (readonly [string, string])[] {
   return [
     ['connect', endpoints.router],
     ['dashboard', endpoints.http],
@@ -206,9 +206,9 @@ function places({ endpoints, dataDirectory, archive }: StatusDocument): readonly
 
 function archiveText({ to, state, why, oldestAtMs, newestAtMs }: ArchiveStatus): string {
   const time = (ms: number): string => `${new Date(ms).toISOString().replace('T', ' ').slice(0, 19)} UTC`;
-  const moments =
+  const range =
     oldestAtMs === null || newestAtMs === null || newestAtMs < oldestAtMs
       ? 'you cannot go back to any moment yet'
       : `you can go back to any moment from ${time(oldestAtMs)} to ${time(newestAtMs)}`;
-  return `${to}: ${moments}${state === 'failing' ? `; FAILING: ${why}` : ''}`;
+  return `${to}: ${range}${state === 'failing' ? `; FAILING: ${why}` : ''}`;
 }

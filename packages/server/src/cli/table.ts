@@ -1,6 +1,6 @@
 // Lays out text tables and wraps text to the width of the terminal.
 
-export interface Column<Row> {
+export interface TableColumn<Row> {
   readonly title: string;
   readonly align: 'left' | 'right';
   /** Columns are dropped, highest rank first, until the table fits. Rank 0 is never dropped. */
@@ -13,7 +13,7 @@ export interface Column<Row> {
 const GAP = '  ';
 
 /** Returns the lines of a table, starting with the header. Drops columns as needed and allowed to fit `width`. */
-export function tableLines<Row>(rows: readonly Row[], columns: readonly Column<Row>[], width: number): readonly string[] {
+export function formatTable<Row>(rows: readonly Row[], columns: readonly TableColumn<Row>[], width: number): readonly string[] {
   let shown = columns.map(column => ({ column, width: Math.max(column.title.length, ...rows.map(row => column.cell(row).length)) }));
   while (lineWidth(shown) > width) {
     const highest = Math.max(...shown.map(({ column }) => column.rank));
@@ -39,7 +39,7 @@ function lineWidth(shown: readonly { readonly width: number }[]): number {
 }
 
 /** Wraps text at spaces into lines of at most `width` characters. A longer word gets a line of its own. */
-export function wrap(text: string, width: number): readonly string[] {
+export function wrapText(text: string, width: number): readonly string[] {
   const lines: string[] = [];
   let line = '';
   for (const word of text.split(' ')) {

@@ -5,12 +5,12 @@ import { resolve } from 'node:path';
 import { type SourceTls, UnderstudyError } from '@understudy/core/cluster';
 import type { LoadedSettings } from '../settings/load.ts';
 import { loadSettings } from '../settings/load.ts';
-import { lockHolder } from '../supervisor/lock.ts';
+import { findLockHolder } from '../supervisor/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../supervisor/paths.ts';
-import { type RuntimeInfo, readRuntime } from '../supervisor/runtime-file.ts';
+import { type RuntimeInfo, readRuntimeFile } from '../supervisor/runtime-file.ts';
 import { ApiClient } from './api-client.ts';
 import type { CommandContext, TargetOptions } from './context.ts';
-import { existingClusterDirectory } from './data-dir.ts';
+import { findClusterDirectory } from './data-dir.ts';
 
 /** A cluster in a directory of this machine. */
 export interface LocalCluster {
@@ -21,16 +21,16 @@ export interface LocalCluster {
   readonly supervisorPid: number | null;
 }
 
-export function localCluster(directory: string): LocalCluster {
+export function inspectLocalCluster(directory: string): LocalCluster {
   const paths = clusterPaths(directory);
-  const supervisorPid = lockHolder(paths.lock);
-  const runtime = supervisorPid === null ? null : readRuntime(paths.runtime);
+  const supervisorPid = findLockHolder(paths.lock);
+  const runtime = supervisorPid === null ? null : readRuntimeFile(paths.runtime);
   return { paths, supervisorPid, runtime: runtime?.pid === supervisorPid ? runtime : null };
 }
 
 /** Inspects the directory named by --data, the environment or the configuration file, or else the default directory. */
 export async function findLocalCluster(context: CommandContext, options: TargetOptions, command: string): Promise<LocalCluster> {
-  return localCluster(await existingClusterDirectory(targetSettings(context, options, command), context.cwd));
+  return inspectLocalCluster(await findClusterDirectory(targetSettings(context, options, command), context.cwd));
 }
 
 function targetSettings(context: CommandContext, options: TargetOptions, command: string): LoadedSettings {
@@ -38,32 +38,32 @@ function targetSettings(context: CommandContext, options: TargetOptions, command
 }
 
 /** Returns the TLS options for connecting directly to the cluster's servers, or null if they do not use TLS. Servers with machine certificates refuse unencrypted remote connections, and their certificates have the same authority as the API's. */
-export async function tlsToServers(context: CommandContext, options: TargetOptions, command: string): Promise<SourceTls | null> {
-  const isElsewhere = options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL']);
-  const named = options.ca ?? context.env['UNDERSTUDY_CA'];
-  const local = isElsewhere ? null : (await findLocalCluster(context, options, command)).runtime;
-  const rootCert = isElsewhere ? (named ? resolve(context.cwd, named) : null) : (local?.http.ca ?? null);
+export async function resolveServerTls(context: CommandContext, options: TargetOptions, command: string): Promise<SourceTls | null> {
+  const isRemote = options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL']);
+  const caPath = options.ca ?? context.env['UNDERSTUDY_CA'];
+  const local = isRemote ? null : (await findLocalCluster(context, options, command)).runtime;
+  const rootCert = isRemote ? (caPath ? resolve(context.cwd, caPath) : null) : (local?.http.ca ?? null);
   return rootCert === null ? null : { mode: 'verify-ca', rootCert, cert: null, key: null };
 }
 
 /** Returns a client for the API of the target cluster. Throws `no-cluster` or `not-running` if a local cluster has no API to connect to. */
-export async function connect(context: CommandContext, options: TargetOptions, command: string): Promise<ApiClient> {
+export async function connectToApi(context: CommandContext, options: TargetOptions, command: string): Promise<ApiClient> {
   const url = options.url ?? (options.data === undefined ? context.env['UNDERSTUDY_URL'] : undefined);
   if (url) {
     const ca = options.ca ?? context.env['UNDERSTUDY_CA'];
-    const authority = ca ? readAuthority(resolve(context.cwd, ca), command) : null;
-    return new ApiClient(checkedUrl(url, command), context.env['UNDERSTUDY_TOKEN'] ?? null, authority);
+    const authority = ca ? readCaCertificate(resolve(context.cwd, ca), command) : null;
+    return new ApiClient(validateUrl(url, command), context.env['UNDERSTUDY_TOKEN'] ?? null, authority);
   }
   const cluster = await findLocalCluster(context, options, command);
-  return clientOf(cluster);
+  return createLocalClient(cluster);
 }
 
 /** Returns a client for a local cluster's API. Throws `no-cluster` or `not-running`. */
-export function clientOf(cluster: LocalCluster): ApiClient {
+export function createLocalClient(cluster: LocalCluster): ApiClient {
   const { paths, runtime } = cluster;
   if (runtime) {
     const { ca } = runtime.http;
-    return new ApiClient(apiUrl(runtime), runtime.token, ca === undefined ? null : readAuthority(ca, 'status'));
+    return new ApiClient(apiUrl(runtime), runtime.token, ca === undefined ? null : readCaCertificate(ca, 'status'));
   }
   throw new UnderstudyError(existsSync(paths.marker) ? 'not-running' : 'no-cluster', { path: paths.root });
 }
@@ -75,7 +75,7 @@ export function apiUrl({ http }: RuntimeInfo): string {
 }
 
 /** Reads the certificate of the authority that must have signed the API's certificate. */
-function readAuthority(path: string, command: string): string {
+function readCaCertificate(path: string, command: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {
@@ -83,7 +83,7 @@ function readAuthority(path: string, command: string): string {
   }
 }
 
-function checkedUrl(text: string, command: string): string {
+function validateUrl(text: string, command: string): string {
   const url = URL.canParse(text) ? new URL(text) : null;
   if (url?.protocol === 'http:' || url?.protocol === 'https:') return text;
   throw new UnderstudyError('bad-option', { option: '--url', why: `${text} is not a URL such as http://127.0.0.1:8008`, command });

@@ -1,15 +1,15 @@
 // Wraps a terminal so that the commands suggested in messages match how the user invoked the program.
 
 import type { CommandContext } from './context.ts';
-import { type Caller, withCommands } from './hints.ts';
+import { type Invocation, rewriteCommandHints } from './hints.ts';
 import type { Terminal } from './terminal.ts';
 
 /** Returns a terminal that rewrites the commands in messages on `err`. `out` may carry data, so it is not changed. */
-export function tellingCommands(terminal: Terminal, caller: Caller): Terminal {
+export function withCommandHints(terminal: Terminal, caller: Invocation): Terminal {
   const { outIsTty, errIsTty, outColors, errColors } = terminal;
   return {
     out: text => terminal.out(text),
-    err: text => terminal.err(withCommands(caller, text)),
+    err: text => terminal.err(rewriteCommandHints(caller, text)),
     columns: () => terminal.columns(),
     outIsTty,
     errIsTty,
@@ -19,7 +19,7 @@ export function tellingCommands(terminal: Terminal, caller: Caller): Terminal {
 }
 
 /** Returns a context whose hints refer to the cluster in `directory`, so that the user does not apply them to the cluster that the command was invoked for. */
-export function aboutCluster(context: CommandContext, directory: string): CommandContext {
+export function contextForCluster(context: CommandContext, directory: string): CommandContext {
   const caller = { ...context.caller, data: directory };
-  return { ...context, caller, terminal: tellingCommands(context.terminal, caller) };
+  return { ...context, caller, terminal: withCommandHints(context.terminal, caller) };
 }

@@ -1,15 +1,15 @@
 // Connects the structured log to the command's terminal.
 
-import { Log, type LogOptions } from '../log/log.ts';
-import { eventLine } from './event-view.ts';
+import { Logger, type LogOptions } from '../log/log.ts';
+import { formatEventLine } from './event-view.ts';
 import type { Terminal } from './terminal.ts';
 
 /** Creates a log that writes to stderr. Human-readable output uses local time. */
-export function terminalLog(terminal: Terminal, options: LogOptions): Log {
+export function createTerminalLog(terminal: Terminal, options: LogOptions): Logger {
   const zoneOffset = new Date().getTimezoneOffset();
-  return new Log(options, {
+  return new Logger(options, {
     isTty: terminal.errIsTty,
     write: text => terminal.err(text),
-    eventLine: event => eventLine(event, terminal.errColors, zoneOffset),
+    formatEvent: event => formatEventLine(event, terminal.errColors, zoneOffset),
   });
 }

@@ -3,17 +3,17 @@
 import { type ChildProcess, fork, spawn } from 'node:child_process';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { EXIT, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
-import { inspectDirectory, makeFolder } from '../supervisor/directory.ts';
+import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
+import { inspectDirectory, ensureDirectory } from '../supervisor/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../supervisor/paths.ts';
-import { type BackgroundMessage, errorOf } from './background.ts';
+import { type BackgroundMessage, deserializeError } from './background.ts';
 import type { CommandContext } from './context.ts';
-import { type ProgressView, progressView } from './progress-view.ts';
-import { clientOf, localCluster } from './target.ts';
-import { printReached, reachedBy } from './up-result.ts';
+import { type ProgressView, createProgressView } from './progress-view.ts';
+import { createLocalClient, inspectLocalCluster } from './target.ts';
+import { printConnectionInfo, fetchConnectionInfo } from './up-result.ts';
 
 /** Applies only to a supervisor that sends no message at all. A live supervisor reports its progress and applies its own timeout. */
-const SILENCE_LIMIT_MS = 180_000;
+const INACTIVITY_TIMEOUT_MS = 180_000;
 /** Number of log lines shown when the supervisor dies. */
 const LOG_TAIL_LINES = 15;
 
@@ -26,24 +26,24 @@ export async function startDetached(
 ): Promise<ExitCode> {
   const paths = clusterPaths(directory);
   inspectDirectory(paths);
-  makeFolder(paths.log);
+  ensureDirectory(paths.log);
   const logFile = join(paths.log, 'supervisor.log');
-  const view = progressView(context.terminal);
+  const view = createProgressView(context.terminal);
   const child = spawnSupervisor(args, logFile);
   try {
-    await untilHealthy(child, view, logFile);
+    await waitUntilHealthy(child, view, logFile);
   } catch (error) {
-    if (error instanceof UnderstudyError && error.code !== 'supervisor-failed') forgetLog(paths);
+    if (error instanceof UnderstudyError && error.code !== 'supervisor-failed') removeUnusedLog(paths);
     throw error;
   } finally {
     view.end();
     if (child.connected) child.disconnect();
     child.unref();
   }
-  const cluster = localCluster(directory);
-  const client = clientOf(cluster);
-  printReached(await reachedBy(client, cluster.runtime?.token ?? '', 'detached'), context, json);
-  return EXIT.ok;
+  const cluster = inspectLocalCluster(directory);
+  const client = createLocalClient(cluster);
+  printConnectionInfo(await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'), context, json);
+  return EXIT_CODES.ok;
 }
 
 /**
@@ -51,7 +51,7 @@ export async function startDetached(
  *
  * A shell is used because it needs almost no memory and is unlikely to die. Restarted supervisors have no IPC channel to the original command.
  */
-const GUARD = `"$@"; code=$?; tries=0
+const RESTART_SCRIPT = `"$@"; code=$?; tries=0
 while :; do
   case "$code" in 0|130|143) break;; esac
   wait=2; if [ "$code" -gt 128 ]; then tries=5; wait=0.2; fi
@@ -63,48 +63,48 @@ done
 exit "$code"`;
 
 /** Spawns the same command line without --detach, in a new session, so that closing the terminal does not terminate it. */
-function spawnSupervisor(given: readonly string[], logFile: string): ChildProcess {
-  const args = given.filter(argument => argument !== '--detach' && argument !== '--json');
+function spawnSupervisor(commandLine: readonly string[], logFile: string): ChildProcess {
+  const args = commandLine.filter(argument => argument !== '--detach' && argument !== '--json');
   const program = [process.argv[1]!, ...args, '--background'];
   const log = openSync(logFile, 'a', 0o600);
   try {
     if (process.platform === 'win32') return fork(program[0]!, program.slice(1), { detached: true, stdio: ['ignore', log, log, 'ipc'] });
-    const command = ['-c', GUARD, 'understudy', process.execPath, ...process.execArgv, ...program];
+    const command = ['-c', RESTART_SCRIPT, 'understudy', process.execPath, ...process.execArgv, ...program];
     return spawn('/bin/sh', command, { detached: true, stdio: ['ignore', log, log, 'ipc'] });
   } finally {
     closeSync(log);
   }
 }
 
-function untilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<void> {
+function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<void> {
   return new Promise((resolve, reject) => {
-    const deadline = setTimeout(
+    const timer = setTimeout(
       () =>
         reject(
-          new UnderstudyError('supervisor-failed', { why: `it has said nothing for ${formatDuration(SILENCE_LIMIT_MS)}`, log: logFile }),
+          new UnderstudyError('supervisor-failed', { why: `it has said nothing for ${formatDuration(INACTIVITY_TIMEOUT_MS)}`, log: logFile }),
         ),
-      SILENCE_LIMIT_MS,
+      INACTIVITY_TIMEOUT_MS,
     );
     const settle = (settled: () => void): void => {
-      clearTimeout(deadline);
+      clearTimeout(timer);
       child.removeAllListeners();
       settled();
     };
     child.on('message', (message: BackgroundMessage) => {
       switch (message.kind) {
         case 'progress':
-          deadline.refresh();
+          timer.refresh();
           return view.show(message.event);
         case 'healthy':
           return settle(resolve);
         case 'failed':
-          return settle(() => reject(errorOf(message.error)));
+          return settle(() => reject(deserializeError(message.error)));
         default:
           return message satisfies never;
       }
     });
     child.once('exit', (code, signal) => {
-      const died = (): void => settle(() => reject(diedError(code, signal, logFile)));
+      const died = (): void => settle(() => reject(createExitError(code, signal, logFile)));
       // The child's last message may still be in the IPC channel.
       if (child.connected) child.once('disconnect', died);
       else died();
@@ -113,20 +113,20 @@ function untilHealthy(child: ChildProcess, view: ProgressView, logFile: string):
   });
 }
 
-function diedError(code: number | null, signal: string | null, logFile: string): UnderstudyError {
+function createExitError(code: number | null, signal: string | null, logFile: string): UnderstudyError {
   const how = signal === null ? `it exited with code ${code}` : `it was killed by ${signal}`;
-  const tail = tailOf(logFile);
+  const tail = readLogTail(logFile);
   return new UnderstudyError('supervisor-failed', { why: tail === '' ? how : `${how}; its last messages were:\n${tail}\n`, log: logFile });
 }
 
 /** Removes the log directory that this command created if no cluster was created. The error has already been reported. */
-function forgetLog(paths: ClusterPaths): void {
+function removeUnusedLog(paths: ClusterPaths): void {
   if (existsSync(paths.marker)) return;
   rmSync(paths.log, { recursive: true, force: true });
   if (readdirSync(paths.root).length === 0) rmdirSync(paths.root);
 }
 
-function tailOf(file: string): string {
+function readLogTail(file: string): string {
   try {
     return readFileSync(file, 'utf8')
       .trimEnd()

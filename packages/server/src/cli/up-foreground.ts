@@ -2,25 +2,25 @@
 
 import type { Settings } from '@understudy/core/cluster';
 import type { LoadedSettings } from '../settings/load.ts';
-import { onReload } from '../settings/reloads.ts';
-import { type Origin, type ProgressListener, startSupervisor, type Supervisor } from '../supervisor/index.ts';
+import { watchForReload } from '../settings/reloads.ts';
+import { type DataOrigin, type ProgressListener, startSupervisor, type Supervisor } from '../supervisor/index.ts';
 import { clusterPaths } from '../supervisor/paths.ts';
-import { isToStartAgain } from '../supervisor/start-again.ts';
-import { traceSettings } from '../telemetry/settings.ts';
-import { tellParent } from './background.ts';
+import { waitForRequestedRestart } from '../supervisor/start-again.ts';
+import { readTraceSettings } from '../telemetry/settings.ts';
+import { sendToParent } from './background.ts';
 import type { CommandContext } from './context.ts';
 import { packageVersion } from './package-version.ts';
-import { progressView } from './progress-view.ts';
-import { printReached } from './up-result.ts';
-import { terminalLog } from './terminal-log.ts';
-import { withoutPassword } from '../api/redact.ts';
+import { createProgressView } from './progress-view.ts';
+import { printConnectionInfo } from './up-result.ts';
+import { createTerminalLog } from './terminal-log.ts';
+import { removeUrlPassword } from '../api/redact.ts';
 
 export interface ForegroundOptions {
   readonly json: boolean;
   /** True if started by `up --detach`. Progress and the result are then sent over IPC, and other output goes to the log. */
   readonly background: boolean;
   /** The source of a new cluster's initial data; null for an empty cluster. */
-  readonly origin: Origin | null;
+  readonly origin: DataOrigin | null;
   /** Reads the settings again. */
   readonly reload: () => LoadedSettings;
 }
@@ -32,14 +32,14 @@ export async function runForeground(
   context: CommandContext,
   options: ForegroundOptions,
 ): Promise<void> {
-  const stop = context.takeInterrupts();
+  const stop = context.trapInterrupts();
   await runOnce({ loaded, directory, context, options, stop });
-  while (await isToStartAgain(clusterPaths(directory), stop))
-    await runOnce({ loaded: reloaded(loaded, options), directory, context, options: { ...options, origin: null }, stop });
+  while (await waitForRequestedRestart(clusterPaths(directory), stop))
+    await runOnce({ loaded: reloadOrKeep(loaded, options), directory, context, options: { ...options, origin: null }, stop });
 }
 
 /** Reloads the settings. If the file has become unreadable, the previous settings are used so that the cluster still restarts. */
-function reloaded(before: LoadedSettings, { reload }: ForegroundOptions): LoadedSettings {
+function reloadOrKeep(before: LoadedSettings, { reload }: ForegroundOptions): LoadedSettings {
   try {
     return reload();
   } catch {
@@ -47,7 +47,7 @@ function reloaded(before: LoadedSettings, { reload }: ForegroundOptions): Loaded
   }
 }
 
-interface Run {
+interface RunContext {
   readonly loaded: LoadedSettings;
   readonly directory: string;
   readonly context: CommandContext;
@@ -55,14 +55,14 @@ interface Run {
   readonly stop: AbortSignal;
 }
 
-async function runOnce({ loaded, directory, context, options, stop }: Run): Promise<void> {
+async function runOnce({ loaded, directory, context, options, stop }: RunContext): Promise<void> {
   const { terminal } = context;
-  const view = progressView(terminal);
-  const progress: ProgressListener = event => (options.background ? void tellParent({ kind: 'progress', event }) : view.show(event));
+  const view = createProgressView(terminal);
+  const progress: ProgressListener = event => (options.background ? void sendToParent({ kind: 'progress', event }) : view.show(event));
   const ended = new AbortController();
   try {
-    const beginning = { progress, origin: options.origin, signal: stop };
-    const supervisor = await startSupervisor(loaded, directory, packageVersion(), beginning).catch((error: unknown) => {
+    const startOptions = { progress, origin: options.origin, signal: stop };
+    const supervisor = await startSupervisor(loaded, directory, packageVersion(), startOptions).catch((error: unknown) => {
       if (stop.aborted) return null;
       throw error;
     });
@@ -73,13 +73,13 @@ async function runOnce({ loaded, directory, context, options, stop }: Run): Prom
     };
     if (stop.aborted) stopping();
     else stop.addEventListener('abort', stopping, { once: true, signal: ended.signal });
-    const endTraces = await traced(supervisor, loaded.settings, context);
-    onReload(loaded.configPath, ended.signal, cause => void supervisor.reload(() => options.reload().settings, cause));
-    await Promise.race([announce(supervisor, loaded.settings, context, options, () => view.end()), supervisor.whenStopped]);
+    const endTraces = await startTracing(supervisor, loaded.settings, context);
+    watchForReload(loaded.configPath, ended.signal, cause => void supervisor.reload(() => options.reload().settings, cause));
+    await Promise.race([announceWhenHealthy(supervisor, loaded.settings, context, options, () => view.end()), supervisor.whenStopped]);
     await supervisor.whenStopped;
     await endTraces();
   } catch (error) {
-    if (options.background) await tellParent({ kind: 'failed', error });
+    if (options.background) await sendToParent({ kind: 'failed', error });
     throw error;
   } finally {
     ended.abort();
@@ -88,20 +88,20 @@ async function runOnce({ loaded, directory, context, options, stop }: Run): Prom
 }
 
 /** Starts tracing if the OpenTelemetry environment variables enable it; otherwise the library is not loaded. Returns a function that stops tracing. */
-async function traced(
+async function startTracing(
   { facade }: Supervisor,
   { logLevel, logFormat }: Settings,
   { env, terminal }: CommandContext,
 ): Promise<() => Promise<void>> {
-  const settings = traceSettings(env);
+  const settings = readTraceSettings(env);
   if (settings === null) return async () => undefined;
-  const log = terminalLog(terminal, { level: logLevel, format: logFormat, name: 'supervisor' });
-  const { startTraces } = await import('../telemetry/traces.ts');
+  const log = createTerminalLog(terminal, { level: logLevel, format: logFormat, name: 'supervisor' });
+  const { startTracing: startTraces } = await import('../telemetry/traces.ts');
   return startTraces(facade, { settings, version: packageVersion(), member: null, warn: message => log.warn(message) });
 }
 
 /** Waits until the cluster is healthy, reports that, and then logs the cluster's events. */
-async function announce(
+async function announceWhenHealthy(
   supervisor: Supervisor,
   settings: Settings,
   context: CommandContext,
@@ -114,19 +114,19 @@ async function announce(
   try {
     await supervisor.whenHealthy();
   } catch (error) {
-    if (options.background) await tellParent({ kind: 'failed', error });
+    if (options.background) await sendToParent({ kind: 'failed', error });
     healthy = false;
   }
   endProgress();
   const document = facade.status();
-  const status = { ...document, endpoints: { ...document.endpoints, router: withoutPassword(document.endpoints.router) } };
+  const status = { ...document, endpoints: { ...document.endpoints, router: removeUrlPassword(document.endpoints.router) } };
   if (options.background) {
-    if (healthy) await tellParent({ kind: 'healthy', status });
-  } else printReached({ status, url: facade.url('router'), token: facade.token, mode: 'foreground' }, context, options.json);
+    if (healthy) await sendToParent({ kind: 'healthy', status });
+  } else printConnectionInfo({ status, url: facade.url('router'), token: facade.token, mode: 'foreground' }, context, options.json);
   if (options.json) return;
   // In the foreground a person reads the log, even through a pipe.
   const { logLevel: level, logFormat } = settings;
-  const log = terminalLog(terminal, {
+  const log = createTerminalLog(terminal, {
     level,
     format: logFormat === 'auto' && !options.background ? 'pretty' : logFormat,
     name: 'supervisor',

@@ -1,12 +1,12 @@
 // Prints how to connect to a cluster once it is ready, at the end of `up`, `switch` and `restore`.
 
 import type { StatusDocument } from '../api/types.ts';
-import { withoutPassword } from '../api/redact.ts';
+import { removeUrlPassword } from '../api/redact.ts';
 import type { ApiClient } from './api-client.ts';
 import type { CommandContext } from './context.ts';
-import { commandText } from './hints.ts';
+import { formatCommand } from './hints.ts';
 
-export interface Reached {
+export interface ConnectionInfo {
   readonly status: StatusDocument;
   /** The router's connection string, including the password. */
   readonly url: string;
@@ -16,16 +16,16 @@ export interface Reached {
 }
 
 /** Prints usage hints to stdout, or the status document if `json` is set. */
-export function printReached(reached: Reached, context: CommandContext, json: boolean): void {
+export function printConnectionInfo(info: ConnectionInfo, context: CommandContext, json: boolean): void {
   const { terminal } = context;
-  terminal.out(json ? `${JSON.stringify(reached.status, null, 2)}\n` : welcome(reached, context));
+  terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatWelcome(info, context));
 }
 
 /** Includes secrets only on a terminal, because any other output may end up in a log. */
-function welcome({ status, url, token, mode }: Reached, { terminal, caller }: CommandContext): string {
-  const command = (text: string): string => commandText(caller, text);
+function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal, caller }: CommandContext): string {
+  const command = (text: string): string => formatCommand(caller, text);
   const { bold, dim, green } = terminal.outColors;
-  const shown = terminal.outIsTty ? url : withoutPassword(url);
+  const shown = terminal.outIsTty ? url : removeUrlPassword(url);
   const dashboard = terminal.outIsTty ? `${status.endpoints.http}/#token=${token}` : status.endpoints.http;
   const stop = mode === 'foreground' ? 'Ctrl-C' : command('down');
   return `${[
@@ -40,7 +40,7 @@ function welcome({ status, url, token, mode }: Reached, { terminal, caller }: Co
 }
 
 /** Fetches the status and the connection string from a running cluster. */
-export async function reachedBy(client: ApiClient, token: string, mode: Reached['mode']): Promise<Reached> {
+export async function fetchConnectionInfo(client: ApiClient, token: string, mode: ConnectionInfo['mode']): Promise<ConnectionInfo> {
   const [status, url] = await Promise.all([client.status(), client.connectionUrl('router')]);
   return { status, url, token, mode };
 }

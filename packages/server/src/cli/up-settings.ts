@@ -35,7 +35,7 @@ export interface UpOptions extends TargetOptions {
 }
 
 /** Loads the settings of `up`. --bin-dir without --provider implies the `system` provider. */
-export function upSettings(context: CommandContext, options: UpOptions): LoadedSettings {
+export function loadUpSettings(context: CommandContext, options: UpOptions): LoadedSettings {
   const { data, port, httpPort, host, httpHost, replicas, durability, consistency, binDir } = options;
   const provider = options.provider ?? (binDir === undefined ? undefined : 'system');
   return loadSettings({

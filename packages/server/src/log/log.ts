@@ -1,7 +1,7 @@
 // The logger of Understudy's processes. It writes plain lines or JSON, and redacts secrets.
 
-import { type EventDraft, levelOf, LOG_LEVELS, type LogLevel } from '@understudy/core/cluster';
-import { redacted } from './redact.ts';
+import { type EventDraft, getEventLogLevel, LOG_LEVELS, type LogLevel } from '@understudy/core/cluster';
+import { redactSecrets } from './redact.ts';
 
 /** `pretty` is human-readable, `json` is one object per line, and `auto` is `pretty` on a terminal and `json` otherwise. */
 export type LogFormat = 'auto' | 'pretty' | 'json';
@@ -18,11 +18,11 @@ export interface LogSink {
   readonly isTty: boolean;
   readonly write: (text: string) => void;
   /** Formats an event for the `pretty` format, in the same way as `understudy events`. */
-  readonly eventLine: (event: EventDraft) => string;
+  readonly formatEvent: (event: EventDraft) => string;
 }
 
 /** Logs a process's messages and the cluster's events. It loads no library, so it adds nothing to the startup time, and it has no queue: each line is passed to the sink before the call returns. */
-export class Log {
+export class Logger {
   readonly #options: LogOptions;
   readonly #sink: LogSink;
   readonly #json: boolean;
@@ -34,35 +34,35 @@ export class Log {
   }
 
   info(message: string): void {
-    this.#say('info', message);
+    this.#log('info', message);
   }
 
   warn(message: string): void {
-    this.#say('warn', message);
+    this.#log('warn', message);
   }
 
   event(event: EventDraft): void {
-    const level = levelOf(event.kind);
-    if (!this.#isHeard(level)) return;
-    if (!this.#json) return this.#sink.write(`${redacted(this.#sink.eventLine(event))}\n`);
+    const level = getEventLogLevel(event.kind);
+    if (!this.#isEnabled(level)) return;
+    if (!this.#json) return this.#sink.write(`${redactSecrets(this.#sink.formatEvent(event))}\n`);
     const { atMs, kind, member, term, message, inputs } = event;
-    this.#line(atMs, level, { kind, member, term, message, inputs });
+    this.#writeJson(atMs, level, { kind, member, term, message, inputs });
   }
 
-  #say(level: LogLevel, message: string): void {
-    if (!this.#isHeard(level)) return;
-    if (this.#json) this.#line(Date.now(), level, { message });
-    else this.#sink.write(`${redacted(message)}\n`);
+  #log(level: LogLevel, message: string): void {
+    if (!this.#isEnabled(level)) return;
+    if (this.#json) this.#writeJson(Date.now(), level, { message });
+    else this.#sink.write(`${redactSecrets(message)}\n`);
   }
 
-  #isHeard(level: LogLevel): boolean {
+  #isEnabled(level: LogLevel): boolean {
     return LOG_LEVELS.indexOf(level) >= LOG_LEVELS.indexOf(this.#options.level);
   }
 
   /** Redacts each string separately, so that the line stays valid JSON. */
-  #line(atMs: number, level: LogLevel, fields: Readonly<Record<string, unknown>>): void {
+  #writeJson(atMs: number, level: LogLevel, fields: Readonly<Record<string, unknown>>): void {
     const record = { time: new Date(atMs).toISOString(), level, name: this.#options.name, ...fields };
-    const clean = (_key: string, value: unknown): unknown => (typeof value === 'string' ? redacted(value) : value);
-    this.#sink.write(`${JSON.stringify(record, clean)}\n`);
+    const redactValue = (_key: string, value: unknown): unknown => (typeof value === 'string' ? redactSecrets(value) : value);
+    this.#sink.write(`${JSON.stringify(record, redactValue)}\n`);
   }
 }

@@ -1,6 +1,6 @@
 // Removes secrets from text before it is logged.
 
-const SECRETS: readonly (readonly [RegExp, string])[] = [
+const SECRET_PATTERNS: readonly (readonly [RegExp, string])[] = [
   // postgres://user:password@host
   [/(:\/\/[^\s:/@]*:)[^\s@/]+@/g, '$1***@'],
   [/\b(Bearer\s+)[\w.~+/-]+=*/gi, '$1***'],
@@ -9,6 +9,6 @@ const SECRETS: readonly (readonly [RegExp, string])[] = [
 ];
 
 /** Replaces passwords, tokens and SCRAM verifiers in the text with `***`. */
-export function redacted(text: string): string {
-  return SECRETS.reduce((clean, [pattern, instead]) => clean.replaceAll(pattern, instead), text);
+export function redactSecrets(text: string): string {
+  return SECRET_PATTERNS.reduce((clean, [pattern, replacement]) => clean.replaceAll(pattern, replacement), text);
 }

@@ -4,64 +4,64 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
 import { EtcdError, type EtcdTls } from '../store/etcd/gateway.ts';
-import { askEtcd, type EtcdMember, membersOf } from '../store/etcd/nodes.ts';
-import { type EtcdStep, etcdStep, initialCluster } from './etcd-step.ts';
+import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.ts';
+import { type EtcdJoinPlan, planEtcdJoin, formatInitialCluster } from './etcd-step.ts';
 import type { EtcdNode, Machine } from './files.ts';
 
 /** A node that was just removed may have been the leader. The others refuse changes until they have elected a new one and have been connected for a while (etcd's strict-reconfig-check). */
-const CHANGE_LIMIT_MS = 30_000;
+const CHANGE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 
 /** Queries the other nodes and decides what this machine's node must do to join them. */
-export async function planNode({ node, endpoints, tls }: Machine, mayReplace: boolean): Promise<EtcdStep> {
+export async function planEtcdNode({ node, endpoints, tls }: Machine, mayReplace: boolean): Promise<EtcdJoinPlan> {
   if (node === null) return { kind: 'stay' };
   const others = endpoints.filter(endpoint => endpoint !== node.clientUrl);
-  return etcdStep(node, node.hasData ? null : await membersOf(others, tls), mayReplace);
+  return planEtcdJoin(node, node.hasData ? null : await listEtcdMembers(others, tls), mayReplace);
 }
 
 /** Registers the node with the other nodes, and writes the current membership into its configuration file so that it starts as part of the existing cluster. Throws `store-unreachable`. */
-export async function enterEtcd(
+export async function joinEtcd(
   { endpoints, tls }: Machine,
   node: EtcdNode,
-  { remove, add }: Extract<EtcdStep, { kind: 'enter' }>,
+  { remove, add }: Extract<EtcdJoinPlan, { kind: 'enter' }>,
 ): Promise<void> {
   const others = endpoints.filter(endpoint => endpoint !== node.clientUrl);
-  if (remove) await removeNode(others, tls, remove.ID);
-  const isThere = (members: readonly EtcdMember[]): boolean => members.some(({ peerURLs }) => peerURLs.includes(node.peerUrl));
-  if (add) await change(others, tls, { path: 'cluster/member/add', body: { peerURLs: [node.peerUrl] }, isDone: isThere });
-  const members = await membersOf(others, tls);
+  if (remove) await removeEtcdNode(others, tls, remove.ID);
+  const isListed = (members: readonly EtcdMember[]): boolean => members.some(({ peerURLs }) => peerURLs.includes(node.peerUrl));
+  if (add) await applyChange(others, tls, { path: 'cluster/member/add', body: { peerURLs: [node.peerUrl] }, isDone: isListed });
+  const members = await listEtcdMembers(others, tls);
   if (members === null) throw new UnderstudyError('store-unreachable', { why: `none of ${others.join(', ')} answers` });
   const document = parseDocument(readFileSync(node.file, 'utf8'));
-  document.set('initial-cluster', initialCluster(node, members));
+  document.set('initial-cluster', formatInitialCluster(node, members));
   document.set('initial-cluster-state', 'existing');
   writeFileSync(node.file, document.toString());
 }
 
 /** Removes the node with this etcd member ID. Throws `store-unreachable`. */
-export async function removeNode(endpoints: readonly string[], tls: EtcdTls, id: string): Promise<void> {
-  await change(endpoints, tls, {
+export async function removeEtcdNode(endpoints: readonly string[], tls: EtcdTls, id: string): Promise<void> {
+  await applyChange(endpoints, tls, {
     path: 'cluster/member/remove',
     body: { ID: id },
     isDone: members => !members.some(({ ID }) => ID === id),
   });
 }
 
-interface Change {
+interface MembershipChange {
   readonly path: string;
   readonly body: object;
   readonly isDone: (members: readonly EtcdMember[]) => boolean;
 }
 
 /** Retries a membership change until it is applied or times out. An attempt whose response was lost may have succeeded and make the next one fail with any error, so the membership is checked after each failure. Throws `store-unreachable`. */
-async function change(endpoints: readonly string[], tls: EtcdTls, { path, body, isDone }: Change): Promise<void> {
-  const end = performance.now() + CHANGE_LIMIT_MS;
+async function applyChange(endpoints: readonly string[], tls: EtcdTls, { path, body, isDone }: MembershipChange): Promise<void> {
+  const end = performance.now() + CHANGE_TIMEOUT_MS;
   for (;;) {
     try {
-      await askEtcd(endpoints, tls, path, body);
+      await callEtcd(endpoints, tls, path, body);
       return;
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;
-      const members = await membersOf(endpoints, tls);
+      const members = await listEtcdMembers(endpoints, tls);
       if (members !== null && isDone(members)) return;
       if (performance.now() > end) throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
       await new Promise(resolve => setTimeout(resolve, RETRY_MS));

@@ -3,7 +3,7 @@
 import type { EtcdMember } from '../store/etcd/nodes.ts';
 
 /** This machine's etcd node, as described by its configuration file. */
-export interface OwnNode {
+export interface LocalEtcdNode {
   readonly name: string;
   readonly peerUrl: string;
   readonly hasData: boolean;
@@ -15,29 +15,29 @@ export interface OwnNode {
  * - `stay`: nothing. The node is already a member, or all nodes bootstrap together from their files.
  * - `enter`: the other nodes are updated first. `remove` is the node being replaced: this node's previous incarnation, whose data is lost, or a node with the same name on another machine.
  */
-export type EtcdStep =
+export type EtcdJoinPlan =
   | { readonly kind: 'stay' }
   | { readonly kind: 'enter'; readonly remove: EtcdMember | null; readonly add: boolean }
   /** A node with the same name exists on another machine and may come back. */
   | { readonly kind: 'taken'; readonly by: EtcdMember };
 
 /** Plans the join. `members` is the membership that the other nodes report, or null if none responds. `mayReplace` is true if the machine with the same node name is permanently lost. */
-export function etcdStep(own: OwnNode, members: readonly EtcdMember[] | null, mayReplace: boolean): EtcdStep {
-  if (own.hasData || members === null) return { kind: 'stay' };
-  const same = members.find(({ peerURLs }) => peerURLs.includes(own.peerUrl));
+export function planEtcdJoin(local: LocalEtcdNode, members: readonly EtcdMember[] | null, mayReplace: boolean): EtcdJoinPlan {
+  if (local.hasData || members === null) return { kind: 'stay' };
+  const same = members.find(({ peerURLs }) => peerURLs.includes(local.peerUrl));
   if (same) {
     const hasRun = (same.clientURLs ?? []).length > 0;
     return { kind: 'enter', remove: hasRun ? same : null, add: hasRun };
   }
-  const namesake = members.find(({ name }) => name === own.name);
-  if (namesake && !mayReplace) return { kind: 'taken', by: namesake };
-  return { kind: 'enter', remove: namesake ?? null, add: true };
+  const sameName = members.find(({ name }) => name === local.name);
+  if (sameName && !mayReplace) return { kind: 'taken', by: sameName };
+  return { kind: 'enter', remove: sameName ?? null, add: true };
 }
 
 /** Returns etcd's `initial-cluster` value for a joining node: all current nodes, with this node under its own name. */
-export function initialCluster(own: OwnNode, members: readonly EtcdMember[]): string {
+export function formatInitialCluster(local: LocalEtcdNode, members: readonly EtcdMember[]): string {
   return members
-    .flatMap(({ name, peerURLs }) => peerURLs.map(url => `${url === own.peerUrl || !name ? own.name : name}=${url}`))
+    .flatMap(({ name, peerURLs }) => peerURLs.map(url => `${url === local.peerUrl || !name ? local.name : name}=${url}`))
     .toSorted()
     .join(',');
 }

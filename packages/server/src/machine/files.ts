@@ -5,17 +5,17 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
 import type { EtcdTls } from '../store/etcd/gateway.ts';
-import type { OwnNode } from './etcd-step.ts';
-import { readNamedFile } from '../settings/file.ts';
+import type { LocalEtcdNode } from './etcd-step.ts';
+import { readReferencedFile } from '../settings/file.ts';
 
 /** The components that can run on a machine. Each has a configuration file, written by `understudy init`, and a systemd unit. */
-export const PARTS = ['etcd', 'member', 'proxy'] as const;
-export type Part = (typeof PARTS)[number];
+export const MACHINE_COMPONENTS = ['etcd', 'member', 'proxy'] as const;
+export type MachineComponent = (typeof MACHINE_COMPONENTS)[number];
 
 /** A machine, as described by the files in its configuration directory. */
 export interface Machine {
   readonly directory: string;
-  readonly parts: readonly Part[];
+  readonly components: readonly MachineComponent[];
   readonly tls: EtcdTls;
   /** Null if etcd does not run on this machine. */
   readonly node: EtcdNode | null;
@@ -23,7 +23,7 @@ export interface Machine {
   readonly endpoints: readonly string[];
 }
 
-export interface EtcdNode extends OwnNode {
+export interface EtcdNode extends LocalEtcdNode {
   readonly file: string;
   readonly dataDirectory: string;
   readonly clientUrl: string;
@@ -43,17 +43,17 @@ interface ServiceFile {
 
 /** Reads the machine's configuration directory. Throws `no-machine-files` or `bad-config`. */
 export function readMachine(directory: string): Machine {
-  const parts = PARTS.filter(part => existsSync(join(directory, `${part}.yaml`)));
-  if (parts.length === 0) throw new UnderstudyError('no-machine-files', { path: directory });
-  const node = parts.includes('etcd') ? nodeOf(join(directory, 'etcd.yaml')) : null;
-  const service = parts.find(part => part !== 'etcd');
-  const endpoints = service ? parsed<ServiceFile>(join(directory, `${service}.yaml`)).etcd.endpoints : clientUrlsOf(node!);
-  const text = (name: string): string => readNamedFile(join(directory, name));
-  return { directory, parts, node, endpoints, tls: { ca: text('ca.crt'), cert: text('machine.crt'), key: text('machine.key') } };
+  const components = MACHINE_COMPONENTS.filter(component => existsSync(join(directory, `${component}.yaml`)));
+  if (components.length === 0) throw new UnderstudyError('no-machine-files', { path: directory });
+  const node = components.includes('etcd') ? readEtcdNode(join(directory, 'etcd.yaml')) : null;
+  const service = components.find(component => component !== 'etcd');
+  const endpoints = service ? readYaml<ServiceFile>(join(directory, `${service}.yaml`)).etcd.endpoints : deriveClientUrls(node!);
+  const text = (name: string): string => readReferencedFile(join(directory, name));
+  return { directory, components, node, endpoints, tls: { ca: text('ca.crt'), cert: text('machine.crt'), key: text('machine.key') } };
 }
 
-function nodeOf(file: string): EtcdNode {
-  const content = parsed<EtcdFile>(file);
+function readEtcdNode(file: string): EtcdNode {
+  const content = readYaml<EtcdFile>(file);
   const dataDirectory = content['data-dir'];
   return {
     file,
@@ -66,17 +66,17 @@ function nodeOf(file: string): EtcdNode {
 }
 
 /** A machine that runs only etcd knows just the peer URLs of the other nodes. Their client port is assumed to equal its own. */
-function clientUrlsOf({ file, clientUrl }: EtcdNode): readonly string[] {
+function deriveClientUrls({ file, clientUrl }: EtcdNode): readonly string[] {
   const { port } = new URL(clientUrl);
-  const { 'initial-cluster': nodes } = parsed<EtcdFile>(file);
+  const { 'initial-cluster': nodes } = readYaml<EtcdFile>(file);
   return nodes
     .split(',')
     .map(each => new URL(each.slice(each.indexOf('=') + 1)))
     .map(url => `${url.protocol}//${url.hostname}:${port}`);
 }
 
-function parsed<Content>(file: string): Content {
-  const document = parseDocument(readNamedFile(file));
+function readYaml<Content>(file: string): Content {
+  const document = parseDocument(readReferencedFile(file));
   const [error] = document.errors;
   if (error) throw new UnderstudyError('bad-config', { path: file, why: error.message });
   return document.toJS() as Content;

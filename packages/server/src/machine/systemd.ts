@@ -5,21 +5,21 @@ import { copyFileSync, existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { UnderstudyError } from '@understudy/core/cluster';
-import type { Part } from './files.ts';
+import type { MachineComponent } from './files.ts';
 
 const SYSTEM_UNITS = '/etc/systemd/system';
 
 /** The unit files of each component. The first one is the unit to start. */
-const UNITS: Readonly<Record<Part, readonly string[]>> = {
+const UNITS: Readonly<Record<MachineComponent, readonly string[]>> = {
   etcd: ['understudy-etcd.service'],
   member: ['understudy-member.service'],
   proxy: ['understudy-proxy.service', 'understudy-proxy.socket'],
 };
 
 /** Returns the directory of this release's unit files, in a checkout or in the published package. */
-function shippedUnits(): string {
-  const ofCheckout = fileURLToPath(new URL('../../../../packaging/systemd', import.meta.url));
-  return existsSync(ofCheckout) ? ofCheckout : fileURLToPath(new URL('../systemd', import.meta.url));
+function shippedUnitsDirectory(): string {
+  const inCheckout = fileURLToPath(new URL('../../../../packaging/systemd', import.meta.url));
+  return existsSync(inCheckout) ? inCheckout : fileURLToPath(new URL('../systemd', import.meta.url));
 }
 
 /** Detects systemd in the same way as sd_booted(3). */
@@ -27,8 +27,8 @@ export function hasSystemd(): boolean {
   return existsSync('/run/systemd/system');
 }
 
-export function servicesOf(parts: readonly Part[]): readonly string[] {
-  return parts.map(part => UNITS[part][0]!);
+export function serviceNames(components: readonly MachineComponent[]): readonly string[] {
+  return components.map(component => UNITS[component][0]!);
 }
 
 export interface UnitFiles {
@@ -37,33 +37,33 @@ export interface UnitFiles {
   readonly different: readonly string[];
 }
 
-export function unitFiles(parts: readonly Part[]): UnitFiles {
-  const names = parts.flatMap(part => UNITS[part]);
+export function checkUnitFiles(components: readonly MachineComponent[]): UnitFiles {
+  const names = components.flatMap(component => UNITS[component]);
   const present = names.filter(name => existsSync(join(SYSTEM_UNITS, name)));
   const read = (directory: string, name: string): string => readFileSync(join(directory, name), 'utf8');
   return {
     missing: names.filter(name => !present.includes(name)),
-    different: present.filter(name => read(SYSTEM_UNITS, name) !== read(shippedUnits(), name)),
+    different: present.filter(name => read(SYSTEM_UNITS, name) !== read(shippedUnitsDirectory(), name)),
   };
 }
 
 /** Copies the unit files into place and reloads systemd. File system errors propagate. */
 export function installUnits(names: readonly string[]): void {
-  for (const name of names) copyFileSync(join(shippedUnits(), name), join(SYSTEM_UNITS, name));
+  for (const name of names) copyFileSync(join(shippedUnitsDirectory(), name), join(SYSTEM_UNITS, name));
   systemctl('daemon-reload');
 }
 
-const says = (question: 'is-active' | 'is-enabled', unit: string): boolean =>
-  spawnSync('systemctl', ['--quiet', question, unit]).status === 0;
+const unitIs = (query: 'is-active' | 'is-enabled', unit: string): boolean =>
+  spawnSync('systemctl', ['--quiet', query, unit]).status === 0;
 
 /** Returns the services that are not both running and enabled. */
-export function idleServices(services: readonly string[]): readonly string[] {
-  return services.filter(service => !says('is-active', service) || !says('is-enabled', service));
+export function findInactiveServices(services: readonly string[]): readonly string[] {
+  return services.filter(service => !unitIs('is-active', service) || !unitIs('is-enabled', service));
 }
 
 /** Returns the units that are running or enabled. */
-export function busyServices(parts: readonly Part[]): readonly string[] {
-  return parts.flatMap(part => UNITS[part]).filter(unit => says('is-active', unit) || says('is-enabled', unit));
+export function findActiveUnits(components: readonly MachineComponent[]): readonly string[] {
+  return components.flatMap(component => UNITS[component]).filter(unit => unitIs('is-active', unit) || unitIs('is-enabled', unit));
 }
 
 export function startServices(services: readonly string[]): void {
@@ -71,8 +71,8 @@ export function startServices(services: readonly string[]): void {
 }
 
 /** Stops and disables the components' units, including the proxy's socket unit, which would otherwise restart the proxy. */
-export function stopServices(parts: readonly Part[]): void {
-  const names = parts.flatMap(part => UNITS[part]).filter(name => existsSync(join(SYSTEM_UNITS, name)));
+export function stopServices(components: readonly MachineComponent[]): void {
+  const names = components.flatMap(component => UNITS[component]).filter(name => existsSync(join(SYSTEM_UNITS, name)));
   if (names.length > 0) systemctl('disable', '--now', ...names);
 }
 

@@ -37,12 +37,12 @@ export async function chooseAccount(): Promise<Account | null> {
   );
 }
 
-export type Access = 'enter' | 'read' | 'write';
+export type AccessMode = 'enter' | 'read' | 'write';
 
-const ACCESS_BITS: Record<Access, number> = { enter: 1, read: 5, write: 7 };
+const ACCESS_BITS: Record<AccessMode, number> = { enter: 1, read: 5, write: 7 };
 
 /** Checks the permission bits to see whether the account may use the directory `path`: it needs x on every parent, and `access` on the path itself. Directories that do not exist yet are skipped, because Understudy creates them. Access control lists are not read; real access is tested when the binaries first run. */
-export async function canReach(account: Account | null, path: string, access: Access): Promise<boolean> {
+export async function canAccess(account: Account | null, path: string, access: AccessMode): Promise<boolean> {
   const target = resolve(path);
   const directories = [target];
   for (let at = target; dirname(at) !== at; at = dirname(at)) directories.push(dirname(at));
@@ -54,24 +54,24 @@ export async function canReach(account: Account | null, path: string, access: Ac
       if (errnoOf(error) === 'ENOENT') continue;
       return false;
     }
-    const wanted = directory === target ? ACCESS_BITS[access] : ACCESS_BITS.enter;
-    if (!allows(info, account ?? ourselves(), wanted)) return false;
+    const requiredBits = directory === target ? ACCESS_BITS[access] : ACCESS_BITS.enter;
+    if (!hasPermission(info, account ?? currentAccount(), requiredBits)) return false;
   }
   return true;
 }
 
-function ourselves(): Account {
+function currentAccount(): Account {
   return { name: 'self', uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
 }
 
-function allows(info: { uid: number; gid: number; mode: number }, account: Account, bits: number): boolean {
+function hasPermission(info: { uid: number; gid: number; mode: number }, account: Account, bits: number): boolean {
   if (account.uid === 0) return true;
   const shift = info.uid === account.uid ? 6 : info.gid === account.gid ? 3 : 0;
   return ((info.mode >> shift) & bits) === bits;
 }
 
 /** Makes the account the owner of a file or directory. Does nothing if the account is null. Never follows a symbolic link. */
-export async function giveTo(account: Account | null, path: string): Promise<void> {
+export async function chownToAccount(account: Account | null, path: string): Promise<void> {
   if (!account) return;
   const info = await lstat(path);
   if (info.isSymbolicLink() || (info.uid === account.uid && info.gid === account.gid)) return;

@@ -3,7 +3,7 @@
 import { createHash } from 'node:crypto';
 import { type Extract, extract } from 'tar-stream';
 import type { FileDigest } from './backup-manifest.ts';
-import { SpentMemory } from './spent-memory.ts';
+import { BufferReleaser } from './spent-memory.ts';
 import type { Tablespace } from './tablespaces.ts';
 
 /** Consumes the archives of a base backup in order, and computes the digest of each file under the path that the manifest uses. */
@@ -31,7 +31,7 @@ export class ArchiveDigests {
       this.#isFull = false;
       this.#onDrain();
     });
-    const digests = digestArchive(reader, tablespace === null ? '' : `${directoryOf(tablespace.oid)}/`);
+    const digests = computeArchiveDigests(reader, tablespace === null ? '' : `${tablespacePath(tablespace.oid)}/`);
     // end() reports the error. Until then it must not count as an unhandled rejection.
     digests.catch(() => undefined);
     this.#reader = reader;
@@ -54,20 +54,20 @@ export class ArchiveDigests {
 }
 
 /** Returns a tablespace's path relative to the data directory. It is a symbolic link or, for an in-place tablespace, a directory. */
-export function directoryOf(oid: string): string {
+export function tablespacePath(oid: string): string {
   return `pg_tblspc/${oid}`;
 }
 
 /** Returns the digest of each file in a tar stream, keyed by `prefix` plus the file's path. */
-export async function digestArchive(archive: Extract, prefix: string = ''): Promise<ReadonlyMap<string, FileDigest>> {
+export async function computeArchiveDigests(archive: Extract, prefix: string = ''): Promise<ReadonlyMap<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
-  const spent = new SpentMemory();
+  const spent = new BufferReleaser();
   for await (const entry of archive) {
     const hash = createHash('sha256');
     let size = 0;
     for await (const chunk of entry as AsyncIterable<Buffer>) {
-      spent.reach(chunk);
-      spent.giveBack();
+      spent.advanceTo(chunk);
+      spent.releaseConsumed();
       hash.update(chunk);
       size += chunk.length;
     }

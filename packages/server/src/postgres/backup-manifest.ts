@@ -28,7 +28,7 @@ export function parseManifest(bytes: Buffer): ReadonlyMap<string, FileDigest> {
   return files;
 }
 
-interface ManifestText {
+interface ManifestJson {
   readonly 'Manifest-Checksum'?: string;
   readonly Files?: readonly {
     readonly Path?: string;
@@ -39,16 +39,16 @@ interface ManifestText {
   }[];
 }
 
-function parseJson(bytes: Buffer): ManifestText {
+function parseJson(bytes: Buffer): ManifestJson {
   try {
-    return JSON.parse(bytes.toString('utf8')) as ManifestText;
+    return JSON.parse(bytes.toString('utf8')) as ManifestJson;
   } catch (error) {
     throw new RangeError('the manifest is not complete', { cause: error });
   }
 }
 
 /** Compares the received files with the manifest. Returns up to ten differences as messages, or an empty list if they match. */
-export function findMismatches(expected: ReadonlyMap<string, FileDigest>, received: ReadonlyMap<string, FileDigest>): readonly string[] {
+export function findManifestMismatches(expected: ReadonlyMap<string, FileDigest>, received: ReadonlyMap<string, FileDigest>): readonly string[] {
   const mismatches: string[] = [];
   for (const [path, digest] of expected) {
     const found = received.get(path);

@@ -3,7 +3,7 @@
 import type { Tablespace } from './tablespaces.ts';
 
 /** One decoded message of a base backup. */
-export type BackupPiece =
+export type BackupStreamEvent =
   /** The next bytes of the current tar archive. */
   | { readonly kind: 'archive'; readonly data: Buffer }
   /** The next bytes of the backup manifest. */
@@ -13,7 +13,7 @@ export type BackupPiece =
   /** A message without content, such as a progress report or the start of the manifest. */
   | { readonly kind: 'none' };
 
-const NONE: BackupPiece = { kind: 'none' };
+const NONE: BackupStreamEvent = { kind: 'none' };
 
 /** Decodes the response to BASE_BACKUP (protocol-replication in PostgreSQL's documentation). PostgreSQL 15 and later send one COPY whose messages start with a type byte: n(ew archive), d(ata), m(anifest) or p(rogress). PostgreSQL 14 sends one COPY per archive and a final one for the manifest, without type bytes. */
 export class BackupStreamReader {
@@ -31,7 +31,7 @@ export class BackupStreamReader {
   }
 
   /** Handles a CopyOutResponse. */
-  beginCopy(): BackupPiece {
+  beginCopy(): BackupStreamEvent {
     if (this.#major >= 15) return NONE;
     const tablespace = this.#announced.shift();
     this.#inManifest = tablespace === undefined;
@@ -39,12 +39,12 @@ export class BackupStreamReader {
   }
 
   /** Handles a CopyData message. Throws RangeError on an unknown type byte. */
-  read(message: Buffer): BackupPiece {
-    if (this.#major < 15) return this.#data(message);
-    const letter = String.fromCharCode(message[0] ?? 0);
-    switch (letter) {
+  read(message: Buffer): BackupStreamEvent {
+    if (this.#major < 15) return this.#dataEvent(message);
+    const messageType = String.fromCharCode(message[0] ?? 0);
+    switch (messageType) {
       case 'd':
-        return this.#data(message.subarray(1));
+        return this.#dataEvent(message.subarray(1));
       case 'm':
         this.#inManifest = true;
         return NONE;
@@ -53,17 +53,17 @@ export class BackupStreamReader {
       case 'p':
         return NONE;
       default:
-        throw new RangeError(`unknown message in a base backup: ${JSON.stringify(letter)}`);
+        throw new RangeError(`unknown message in a base backup: ${JSON.stringify(messageType)}`);
     }
   }
 
-  #data(data: Buffer): BackupPiece {
+  #dataEvent(data: Buffer): BackupStreamEvent {
     return { kind: this.#inManifest ? 'manifest' : 'archive', data };
   }
 }
 
 /** The message is `n`, the file name (for a tablespace, its OID), a zero byte, the tablespace location (empty for the data directory), and a zero byte. */
-function readArchiveName(message: Buffer): BackupPiece {
+function readArchiveName(message: Buffer): BackupStreamEvent {
   const nameEnd = message.indexOf(0, 1);
   const location = message.toString('utf8', nameEnd + 1, message.indexOf(0, nameEnd + 1));
   const oid = message.toString('utf8', 1, nameEnd).replace(/\.tar$/, '');

@@ -5,8 +5,8 @@ import { readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { pipeline } from 'node:stream/promises';
 import { extract } from 'tar-stream';
-import { ArchiveDigests, digestArchive, directoryOf } from './archive-digests.ts';
-import { type FileDigest, findMismatches, MANIFEST_LIMIT_BYTES, parseManifest } from './backup-manifest.ts';
+import { ArchiveDigests, computeArchiveDigests, tablespacePath } from './archive-digests.ts';
+import { type FileDigest, findManifestMismatches, MANIFEST_LIMIT_BYTES, parseManifest } from './backup-manifest.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 import { type Endpoint, withConnection } from './connection.ts';
 import { PostgresError } from './errors.ts';
@@ -14,10 +14,10 @@ import type { Tablespace } from './tablespaces.ts';
 import { exists, makePrivateDirectory, syncDirectory, syncTree, writeFileAtomically } from './files.ts';
 
 /** File names in a backup directory. The archive and manifest are as pg_basebackup --format=tar writes them, with an additional `OID.tar` per tablespace. backup.json holds the {@link BackupInfo}. */
-export const BACKUP_FILES = { archive: 'base.tar', manifest: 'backup_manifest', about: 'backup.json' } as const;
+export const BACKUP_FILES = { archive: 'base.tar', manifest: 'backup_manifest', info: 'backup.json' } as const;
 
 /** Metadata of a backup, stored in backup.json. */
-export interface BackupAbout {
+export interface BackupInfo {
   readonly schema: 1;
   readonly cluster: string;
   /** The system identifier, in decimal. */
@@ -32,47 +32,47 @@ export interface BackupAbout {
 }
 
 /** Takes a base backup of a running server, including the WAL that it needs, into a new directory. The backup is verified against its manifest as it is written and renamed into place at the end, so `directory` exists only if it is complete. Throws `data-directory-foreign` if it already exists, `clone-unverified`, and the errors of withConnection. */
-export async function takeBackup(endpoint: Endpoint, cluster: string, directory: string): Promise<BackupAbout> {
+export async function takeBackup(endpoint: Endpoint, cluster: string, directory: string): Promise<BackupInfo> {
   if (await exists(directory)) throw new PostgresError('data-directory-foreign', `${directory} exists already`);
-  const side = `${directory}.unfinished`;
-  await rm(side, { recursive: true, force: true });
-  await makePrivateDirectory(null, side);
+  const staging = `${directory}.unfinished`;
+  await rm(staging, { recursive: true, force: true });
+  await makePrivateDirectory(null, staging);
   try {
-    const about = await receive(endpoint, cluster, side);
-    await writeFileAtomically(null, join(side, BACKUP_FILES.about), `${JSON.stringify(about, null, 2)}\n`);
-    await syncTree(side);
-    await rename(side, directory);
+    const info = await receiveBackup(endpoint, cluster, staging);
+    await writeFileAtomically(null, join(staging, BACKUP_FILES.info), `${JSON.stringify(info, null, 2)}\n`);
+    await syncTree(staging);
+    await rename(staging, directory);
     await syncDirectory(dirname(directory));
-    return about;
+    return info;
   } catch (error) {
-    await rm(side, { recursive: true, force: true });
+    await rm(staging, { recursive: true, force: true });
     throw error;
   }
 }
 
-async function receive(endpoint: Endpoint, cluster: string, side: string): Promise<BackupAbout> {
-  return await withConnection(endpoint, { deadlineMs: null, applicationName: 'understudy_backup' }, async connection => {
+async function receiveBackup(endpoint: Endpoint, cluster: string, staging: string): Promise<BackupInfo> {
+  return await withConnection(endpoint, { timeoutMs: null, applicationName: 'understudy_backup' }, async connection => {
     const [system] = await connection.query('IDENTIFY_SYSTEM');
     const [version] = await connection.query(
       "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text",
     );
-    const sink = new FileSink(side);
+    const sink = new FileSink(staging);
     const takenAtMs = Date.now();
     const streamed = streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink);
     await streamed.catch(async (error: unknown) => {
-      await sink.abandon();
+      await sink.abort();
       throw error;
     });
     const digests = await sink.end();
-    const manifest = await readFile(join(side, BACKUP_FILES.manifest));
-    requireMatch(findMismatches(parseManifest(manifest), digests));
+    const manifest = await readFile(join(staging, BACKUP_FILES.manifest));
+    assertManifestMatches(findManifestMismatches(parseManifest(manifest), digests));
     return {
       schema: 1,
       cluster,
       systemId: system?.[0]?.['systemid'] ?? '',
       serverVersion: version?.[0]?.['text'] ?? '',
       timeline: Number(system?.[0]?.['timeline']),
-      startLsn: startOf(manifest),
+      startLsn: readStartLsn(manifest),
       takenAtMs,
       bytes: sink.bytes,
       files: digests.size,
@@ -81,14 +81,14 @@ async function receive(endpoint: Endpoint, cluster: string, side: string): Promi
 }
 
 /** Returns the start of the first WAL range in the manifest. */
-function startOf(manifest: Buffer): string {
+function readStartLsn(manifest: Buffer): string {
   const { 'WAL-Ranges': ranges } = JSON.parse(manifest.toString('utf8')) as { 'WAL-Ranges'?: readonly { 'Start-LSN': string }[] };
   return ranges?.[0]?.['Start-LSN'] ?? '';
 }
 
 /** Reads a stored backup and compares every file with the manifest. Throws `clone-unverified` if files differ or are missing. */
-export async function verifyBackup(directory: string): Promise<BackupAbout> {
-  const about = await readAbout(directory);
+export async function verifyBackup(directory: string): Promise<BackupInfo> {
+  const info = await readBackupInfo(directory);
   const manifest = await readFile(join(directory, BACKUP_FILES.manifest)).catch(() => {
     throw new PostgresError('clone-unverified', `${directory} has no ${BACKUP_FILES.manifest}`);
   });
@@ -96,35 +96,35 @@ export async function verifyBackup(directory: string): Promise<BackupAbout> {
     throw new PostgresError('clone-unverified', `${directory} cannot be read: ${error.message}`, { cause: error });
   });
   try {
-    requireMatch(findMismatches(parseManifest(manifest), digests));
+    assertManifestMatches(findManifestMismatches(parseManifest(manifest), digests));
   } catch (error) {
     if (error instanceof PostgresError) throw error;
     throw new PostgresError('clone-unverified', `${directory}: ${(error as Error).message}`, { cause: error });
   }
-  return about;
+  return info;
 }
 
 async function digestBackup(directory: string): Promise<ReadonlyMap<string, FileDigest>> {
   const all = new Map<string, FileDigest>();
-  const tablespaces = (await tablespacesOf(directory)).map(oid => ({ file: `${oid}.tar`, prefix: `${directoryOf(oid)}/` }));
+  const tablespaces = (await listBackupTablespaces(directory)).map(oid => ({ file: `${oid}.tar`, prefix: `${tablespacePath(oid)}/` }));
   for (const { file, prefix } of [{ file: BACKUP_FILES.archive, prefix: '' }, ...tablespaces]) {
     const archive = extract();
-    const [digests] = await Promise.all([digestArchive(archive, prefix), pipeline(createReadStream(join(directory, file)), archive)]);
+    const [digests] = await Promise.all([computeArchiveDigests(archive, prefix), pipeline(createReadStream(join(directory, file)), archive)]);
     for (const [name, digest] of digests) all.set(name, digest);
   }
   return all;
 }
 
 /** Returns the OIDs of the tablespaces that have an archive in the backup. */
-export async function tablespacesOf(directory: string): Promise<readonly string[]> {
+export async function listBackupTablespaces(directory: string): Promise<readonly string[]> {
   return (await readdir(directory)).flatMap(name => /^(\d+)\.tar$/.exec(name)?.[1] ?? []);
 }
 
 /** Reads backup.json. Throws `clone-unverified` if the directory holds no backup made by Understudy. */
-export async function readAbout(directory: string): Promise<BackupAbout> {
+export async function readBackupInfo(directory: string): Promise<BackupInfo> {
   try {
-    const about = JSON.parse(await readFile(join(directory, BACKUP_FILES.about), 'utf8')) as BackupAbout;
-    if (about.schema === 1 && typeof about.serverVersion === 'string') return about;
+    const info = JSON.parse(await readFile(join(directory, BACKUP_FILES.info), 'utf8')) as BackupInfo;
+    if (info.schema === 1 && typeof info.serverVersion === 'string') return info;
   } catch {
     // Reported by the throw below.
   }
@@ -132,7 +132,7 @@ export async function readAbout(directory: string): Promise<BackupAbout> {
 }
 
 /** Throws `clone-unverified`, listing the mismatches, unless there are none. */
-export function requireMatch(mismatches: readonly string[]): void {
+export function assertManifestMatches(mismatches: readonly string[]): void {
   if (mismatches.length === 0) return;
   throw new PostgresError('clone-unverified', 'the backup does not match its manifest', { detail: mismatches.join('\n') });
 }
@@ -141,7 +141,7 @@ export function requireMatch(mismatches: readonly string[]): void {
 class FileSink implements BackupSink {
   bytes = 0;
   readonly #directory: string;
-  readonly #digests = new ArchiveDigests(() => this.#makeRoom());
+  readonly #digests = new ArchiveDigests(() => this.#resumeIfReady());
   readonly #files: WriteStream[] = [];
   readonly #written: Promise<void>[] = [];
   readonly #manifest: WriteStream;
@@ -159,7 +159,7 @@ class FileSink implements BackupSink {
   beginArchive(tablespace: Tablespace | null): void {
     this.#archive?.end();
     this.#archive = this.#open(tablespace === null ? BACKUP_FILES.archive : `${tablespace.oid}.tar`);
-    this.#archive.on('drain', () => this.#makeRoom());
+    this.#archive.on('drain', () => this.#resumeIfReady());
     this.#digests.begin(tablespace);
   }
 
@@ -168,7 +168,7 @@ class FileSink implements BackupSink {
     this.bytes += data.length;
     this.#archive?.write(data);
     this.#digests.write(data);
-    return this.#hasRoom;
+    return this.#hasCapacity;
   }
 
   writeManifest(data: Buffer): void {
@@ -189,23 +189,23 @@ class FileSink implements BackupSink {
     return digests;
   }
 
-  async abandon(): Promise<void> {
+  async abort(): Promise<void> {
     this.#digests.abandon();
     for (const file of this.#files) file.destroy();
     await Promise.allSettled(this.#written);
   }
 
-  get #hasRoom(): boolean {
+  get #hasCapacity(): boolean {
     return this.#archive?.writableNeedDrain !== true && !this.#digests.isFull;
   }
 
-  #makeRoom(): void {
-    if (this.#hasRoom) this.#resume();
+  #resumeIfReady(): void {
+    if (this.#hasCapacity) this.#resume();
   }
 
   #open(name: string): WriteStream {
     const file = createWriteStream(join(this.#directory, name), { mode: 0o600 });
-    const written = closed(file);
+    const written = waitForClose(file);
     // end() reports the error. Until then it must not count as an unhandled rejection.
     written.catch(() => undefined);
     this.#files.push(file);
@@ -214,7 +214,7 @@ class FileSink implements BackupSink {
   }
 }
 
-function closed(stream: WriteStream): Promise<void> {
+function waitForClose(stream: WriteStream): Promise<void> {
   return new Promise((resolve, reject) => {
     stream.once('close', resolve);
     stream.once('error', reject);

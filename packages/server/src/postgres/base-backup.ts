@@ -4,10 +4,10 @@ import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import { Backend, FrameScanner, HEADER_BYTES } from '@understudy/wire';
 import pg from 'pg';
-import { type BackupPiece, BackupStreamReader, baseBackupCommand } from './backup-stream.ts';
+import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from './backup-stream.ts';
 import type { Connection } from './connection.ts';
 import { PostgresError } from './errors.ts';
-import { giveBack } from './spent-memory.ts';
+import { freeBuffer } from './spent-memory.ts';
 import type { Tablespace } from './tablespaces.ts';
 
 /** Receives a base backup. When `writeArchive` returns false, the stream pauses until the `onDrain` callback is called. */
@@ -36,12 +36,12 @@ const UPLOAD_BYTES = 64 * 1024;
 const STALL_TIMEOUT_MS = 60_000;
 
 /** Runs BASE_BACKUP on a walsender connection and streams it into the sink. The socket is paused while the sink is full, so memory use stays at a few socket reads however slow the disk is. With `priorManifest`, the manifest of an earlier backup, the backup is incremental (PostgreSQL 17 and later). Throws `clone-failed` and any error of the sink. */
-export async function streamBaseBackup(connection: Connection, major: number, sink: BackupSink, since?: Buffer): Promise<void> {
-  if (since) await uploadManifest(connection, since);
+export async function streamBaseBackup(connection: Connection, major: number, sink: BackupSink, priorManifest?: Buffer): Promise<void> {
+  if (priorManifest) await uploadManifest(connection, priorManifest);
   const { client, stream } = connection;
   const reader = new BackupStreamReader(major);
-  const blocks = new Blocks(sink);
-  let undivert = (): void => undefined;
+  const blocks = new BlockBatcher(sink);
+  let stopIntercepting = (): void => undefined;
   await new Promise<void>((resolve, reject) => {
     const fail = (error: unknown): void => {
       reject(error);
@@ -58,12 +58,12 @@ export async function streamBaseBackup(connection: Connection, major: number, si
     stream.setTimeout(STALL_TIMEOUT_MS, () =>
       fail(new PostgresError('clone-failed', `the source sent nothing for ${STALL_TIMEOUT_MS / 1000} s`)),
     );
-    client.connection.on('copyOutResponse', () => guarded(() => void blocks.take(reader.beginCopy())));
+    client.connection.on('copyOutResponse', () => guarded(() => void blocks.push(reader.beginCopy())));
     const take = (data: Buffer): void => {
-      if (!blocks.take(reader.read(data))) stream.pause();
+      if (!blocks.push(reader.read(data))) stream.pause();
     };
-    undivert = divertCopyData(stream, take, fail);
-    const query = new pg.Query<Record<string, string | null>>(baseBackupCommand(major, since ? 'incremental' : 'full'));
+    stopIntercepting = interceptCopyData(stream, take, fail);
+    const query = new pg.Query<Record<string, string | null>>(baseBackupCommand(major, priorManifest ? 'incremental' : 'full'));
     let bytesTotal = 0;
     query.on('row', row => {
       // The second result set has one row per archive. The data directory has a null OID, and sizes are in KiB.
@@ -77,7 +77,7 @@ export async function streamBaseBackup(connection: Connection, major: number, si
     query.on('end', () => resolve());
     client.query(query);
   }).finally(() => {
-    undivert();
+    stopIntercepting();
     stream.setTimeout(0);
   });
 }
@@ -95,24 +95,24 @@ async function uploadManifest({ client, stream }: Connection, manifest: Buffer):
       copy.endCopyFrom();
     },
   });
-  const giveUp = (): void => void stream.destroy();
-  stream.setTimeout(STALL_TIMEOUT_MS, giveUp);
-  await once(client.query(query), 'end').finally(() => stream.setTimeout(0, giveUp));
+  const abort = (): void => void stream.destroy();
+  stream.setTimeout(STALL_TIMEOUT_MS, abort);
+  await once(client.query(query), 'end').finally(() => stream.setTimeout(0, abort));
 }
 
 /** Takes CopyData messages off the socket before `pg` parses them. Its parser would copy each several times, which is most of the cost of receiving a backup. All other messages reach the driver unchanged. The callback must copy any data that it keeps. Returns a function that ends the interception; call it between messages. */
-function divertCopyData(stream: Socket, take: (data: Buffer) => void, fail: (error: unknown) => void): () => void {
-  const drivers = stream.listeners('data') as ((chunk: Buffer) => void)[];
+function interceptCopyData(stream: Socket, onCopyData: (data: Buffer) => void, fail: (error: unknown) => void): () => void {
+  const driverListeners = stream.listeners('data') as ((chunk: Buffer) => void)[];
   const chunks: Buffer[] = [];
   const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
-    if (type === Backend.copyData) take(chunk.subarray(start + HEADER_BYTES, end));
-    else for (const driver of drivers) driver(Buffer.from(chunk.subarray(start, end)));
+    if (type === Backend.copyData) onCopyData(chunk.subarray(start + HEADER_BYTES, end));
+    else for (const driver of driverListeners) driver(Buffer.from(chunk.subarray(start, end)));
     // A message ended in the newest chunk, so the scanner no longer needs the earlier chunks, or the buffer that it assembled from them.
-    if (chunk.buffer !== chunks.at(-1)?.buffer) giveBack(chunk.buffer);
-    for (const spent of chunks.splice(0, chunks.length - 1)) if (spent.length === spent.buffer.byteLength) giveBack(spent.buffer);
+    if (chunk.buffer !== chunks.at(-1)?.buffer) freeBuffer(chunk.buffer);
+    for (const spent of chunks.splice(0, chunks.length - 1)) if (spent.length === spent.buffer.byteLength) freeBuffer(spent.buffer);
   };
-  const whole = { streamed: new Set<number>(), streamedFromBytes: 0, maxAssembledBytes: MAX_MESSAGE_BYTES };
-  const scanner = new FrameScanner({ onFrame, onPart: () => undefined }, whole);
+  const scannerOptions = { streamed: new Set<number>(), streamedFromBytes: 0, maxAssembledBytes: MAX_MESSAGE_BYTES };
+  const scanner = new FrameScanner({ onFrame, onPart: () => undefined }, scannerOptions);
   const onData = (chunk: Buffer): void => {
     try {
       chunks.push(chunk);
@@ -121,16 +121,16 @@ function divertCopyData(stream: Socket, take: (data: Buffer) => void, fail: (err
       fail(error);
     }
   };
-  for (const driver of drivers) stream.removeListener('data', driver);
+  for (const driver of driverListeners) stream.removeListener('data', driver);
   stream.on('data', onData);
   return () => {
     stream.removeListener('data', onData);
-    for (const driver of drivers) stream.on('data', driver);
+    for (const driver of driverListeners) stream.on('data', driver);
   };
 }
 
 /** Forwards backup events to a sink, batching archive data into blocks. Every archive is followed by another archive or by the manifest, which flushes its last block. */
-class Blocks {
+class BlockBatcher {
   readonly #sink: BackupSink;
   #block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
   #bytes = 0;
@@ -140,27 +140,27 @@ class Blocks {
   }
 
   /** Returns false if the stream should pause. */
-  take(piece: BackupPiece): boolean {
-    if (piece.kind === 'archive') return this.#gather(piece.data);
-    if (piece.kind === 'none') return true;
-    if (this.#bytes > 0) this.#send();
-    if (piece.kind === 'manifest') this.#sink.writeManifest(Buffer.from(piece.data));
-    else this.#sink.beginArchive(piece.tablespace);
+  push(event: BackupStreamEvent): boolean {
+    if (event.kind === 'archive') return this.#append(event.data);
+    if (event.kind === 'none') return true;
+    if (this.#bytes > 0) this.#flush();
+    if (event.kind === 'manifest') this.#sink.writeManifest(Buffer.from(event.data));
+    else this.#sink.beginArchive(event.tablespace);
     return true;
   }
 
-  #gather(data: Buffer): boolean {
-    let hasRoom = true;
+  #append(data: Buffer): boolean {
+    let hasCapacity = true;
     for (let taken = 0; taken < data.length; ) {
       const copied = data.copy(this.#block, this.#bytes, taken);
       taken += copied;
       this.#bytes += copied;
-      if (this.#bytes === BLOCK_BYTES) hasRoom = this.#send();
+      if (this.#bytes === BLOCK_BYTES) hasCapacity = this.#flush();
     }
-    return hasRoom;
+    return hasCapacity;
   }
 
-  #send(): boolean {
+  #flush(): boolean {
     const block = this.#block.subarray(0, this.#bytes);
     this.#block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
     this.#bytes = 0;

@@ -5,7 +5,7 @@ import { cp, lstat, mkdir, readdir, readFile, rename, rm } from 'node:fs/promise
 import { extname, join } from 'node:path';
 import { errnoOf, PostgresError } from './errors.ts';
 import { exists } from './files.ts';
-import { hydrateSymlinks } from './symlinks.ts';
+import { createMissingSymlinks } from './symlinks.ts';
 
 /** Static libraries and build files are a third of the package and of no use to a running server. */
 function isNeeded(source: string): boolean {
@@ -19,31 +19,31 @@ export async function copyBinaries(packageDirectory: string, copyDirectory: stri
   const copy = join(copyDirectory, `${manifest.version}-${fingerprint.slice(0, 16)}`);
   if ((await exists(copy)) && (await fingerprintTree(join(copy, 'native'))) === fingerprint) return join(copy, 'native');
 
-  const side = `${copy}.${randomBytes(4).toString('hex')}.tmp`;
+  const staging = `${copy}.${randomBytes(4).toString('hex')}.tmp`;
   try {
-    await mkdir(side, { recursive: true, mode: 0o755 });
-    await cp(join(packageDirectory, 'native'), join(side, 'native'), { recursive: true, verbatimSymlinks: true, filter: isNeeded });
-    await hydrateSymlinks(side);
-    if ((await fingerprintTree(join(side, 'native'))) !== fingerprint) {
-      throw new PostgresError('binaries-unusable', `the copy of the PostgreSQL binaries in ${side} is not complete`);
+    await mkdir(staging, { recursive: true, mode: 0o755 });
+    await cp(join(packageDirectory, 'native'), join(staging, 'native'), { recursive: true, verbatimSymlinks: true, filter: isNeeded });
+    await createMissingSymlinks(staging);
+    if ((await fingerprintTree(join(staging, 'native'))) !== fingerprint) {
+      throw new PostgresError('binaries-unusable', `the copy of the PostgreSQL binaries in ${staging} is not complete`);
     }
-    await replaceDirectory(side, copy);
+    await replaceDirectory(staging, copy);
   } finally {
-    await rm(side, { recursive: true, force: true });
+    await rm(staging, { recursive: true, force: true });
   }
   return join(copy, 'native');
 }
 
 /** Renames `staging` to `final`. If `final` exists, because it is damaged or another process has just created it, it is moved away first. */
-async function replaceDirectory(side: string, final: string): Promise<void> {
+async function replaceDirectory(staging: string, final: string): Promise<void> {
   try {
-    await rename(side, final);
+    await rename(staging, final);
   } catch (error) {
     if (errnoOf(error) !== 'ENOTEMPTY' && errnoOf(error) !== 'EEXIST') throw error;
-    const away = `${side}.old`;
-    await rename(final, away);
-    await rename(side, final);
-    await rm(away, { recursive: true, force: true });
+    const displaced = `${staging}.old`;
+    await rename(final, displaced);
+    await rename(staging, final);
+    await rm(displaced, { recursive: true, force: true });
   }
 }
 

@@ -1,7 +1,7 @@
 // Double-buffered file writing, used for the large files of a base backup.
 
 import type { FileHandle } from 'node:fs/promises';
-import { SpentMemory } from './spent-memory.ts';
+import { BufferReleaser } from './spent-memory.ts';
 
 /** Every write is a round trip through the thread pool, so small chunks are batched into blocks of this size. */
 const BLOCK_BYTES = 1024 * 1024;
@@ -15,7 +15,7 @@ export class BlockWriter {
   #filling: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #writing: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #filledBytes = 0;
-  readonly #spent = new SpentMemory();
+  readonly #releaser = new BufferReleaser();
   /** Settles when the block in progress has been written. */
   #written: Promise<void> = Promise.resolve();
 
@@ -32,22 +32,22 @@ export class BlockWriter {
 
   /** Appends data, which the caller must not modify afterwards. Rejects if an earlier write failed. */
   async write(data: Buffer): Promise<void> {
-    this.#spent.reach(data);
+    this.#releaser.advanceTo(data);
     if (data.length >= BLOCK_BYTES) {
-      if (this.#filledBytes > 0) await this.#send();
-      return await this.#sendNext(data);
+      if (this.#filledBytes > 0) await this.#flush();
+      return await this.#startWrite(data);
     }
     for (let start = 0; start < data.length; ) {
       const copied = data.copy(this.#filling, this.#filledBytes, start);
       this.#filledBytes += copied;
       start += copied;
-      if (this.#filledBytes === BLOCK_BYTES) await this.#send();
+      if (this.#filledBytes === BLOCK_BYTES) await this.#flush();
     }
   }
 
   /** Flushes the last block, and resolves when everything has been written. */
   async end(): Promise<void> {
-    await this.#send();
+    await this.#flush();
     await this.#written;
     await this.#syncing;
   }
@@ -57,18 +57,18 @@ export class BlockWriter {
     await Promise.allSettled([this.#written, this.#syncing]);
   }
 
-  async #send(): Promise<void> {
+  async #flush(): Promise<void> {
     const [block, bytes] = [this.#filling, this.#filledBytes];
-    await this.#sendNext(block.subarray(0, bytes));
+    await this.#startWrite(block.subarray(0, bytes));
     this.#filling = this.#writing;
     this.#writing = block;
     this.#filledBytes = 0;
   }
 
   /** Waits for the previous write, and resolves as soon as this one has started. */
-  async #sendNext(block: Buffer): Promise<void> {
+  async #startWrite(block: Buffer): Promise<void> {
     await this.#written;
-    this.#spent.giveBack();
+    this.#releaser.releaseConsumed();
     this.#written = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
     // The next caller that awaits the write gets the error. Until then it must not count as an unhandled rejection.
     this.#written.catch(() => undefined);

@@ -3,21 +3,21 @@
 import { isAbsolute, join } from 'node:path';
 import type { SourceAddress, SourceSpec } from '@understudy/core/cluster';
 import { type Extract, extract } from 'tar-stream';
-import { type FileDigest, findMismatches, MANIFEST_LIMIT_BYTES, parseManifest } from './backup-manifest.ts';
+import { type FileDigest, findManifestMismatches, MANIFEST_LIMIT_BYTES, parseManifest } from './backup-manifest.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 import { type Connection, type Endpoint, withConnection } from './connection.ts';
 import { errnoOf, PostgresError } from './errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from './files.ts';
 import { makeDataDirectory, writeIsolatedSettings } from './new-data-directory.ts';
 import type { ServerSpec } from './replication.ts';
-import { REPLICATION_ROLE, tlsOfMember } from './settings.ts';
+import { REPLICATION_ROLE, memberTlsFiles } from './settings.ts';
 import { adoptSettingsFiles, completeSettingsFiles } from './settings-files.ts';
-import { COMPRESSION_SETTINGS, refusalOfBuild } from './settings-check.ts';
+import { COMPRESSION_SETTINGS, validateCompressionSupport } from './settings-check.ts';
 import { sourceEndpoint } from './source.ts';
 import { ensureSlot } from './slots.ts';
-import { disposable } from './spent-memory.ts';
-import { placeFor, type Tablespace } from './tablespaces.ts';
-import { type Entries, unpackArchive } from './unpack.ts';
+import { markDisposable } from './spent-memory.ts';
+import { allocateTablespaceDirectory, type Tablespace } from './tablespaces.ts';
+import { type TarEntries, unpackArchive } from './unpack.ts';
 
 export interface CloneProgress {
   readonly bytesDone: number;
@@ -48,25 +48,25 @@ export interface CloneResult {
  *
  * @throws `data-directory-foreign` (the directory exists), `system-identifier-mismatch`, `data-directory-version`, `clone-unverified`, `clone-aborted`, `clone-failed`, `disk-full`, and the errors of withConnection.
  */
-export async function clone(spec: ServerSpec, options: CloneOptions): Promise<CloneResult> {
+export async function cloneServer(spec: ServerSpec, options: CloneOptions): Promise<CloneResult> {
   const { account, paths, settings } = spec;
-  const fill = async (side: string): Promise<CloneResult> => {
-    await makePrivateDirectory(account, side);
-    const result = await receiveCopy(spec, endpointOf(spec, options), options, side);
+  const fill = async (staging: string): Promise<CloneResult> => {
+    await makePrivateDirectory(account, staging);
+    const result = await receiveBaseBackup(spec, cloneSourceEndpoint(spec, options), options, staging);
     const streaming = settings.tlsDirectory === null ? 'password' : 'certificate';
-    if (options.standbyOf) await adoptSettingsFiles(account, side, streaming);
-    else if (paths.configFile === null) await completeSettingsFiles(account, side, streaming);
-    await writeFileAtomically(account, join(side, 'standby.signal'), '');
-    await writeIsolatedSettings(spec, side);
+    if (options.standbyOf) await adoptSettingsFiles(account, staging, streaming);
+    else if (paths.configFile === null) await completeSettingsFiles(account, staging, streaming);
+    await writeFileAtomically(account, join(staging, 'standby.signal'), '');
+    await writeIsolatedSettings(spec, staging);
     return result;
   };
   return await makeDataDirectory(spec, fill, options.signal).catch((error: unknown) => {
-    throw explain(error, options.signal);
+    throw toCloneError(error, options.signal);
   });
 }
 
 /** Converts any error of a copy into a PostgresError with a suitable code. */
-export function explain(error: unknown, signal: AbortSignal | undefined): unknown {
+export function toCloneError(error: unknown, signal: AbortSignal | undefined): unknown {
   if (signal?.aborted) return new PostgresError('clone-aborted', 'the clone was aborted', { cause: error });
   if (errnoOf(error) === 'ENOSPC' || errnoOf(error) === 'EDQUOT')
     return new PostgresError('disk-full', 'the disk is too small for the clone', { cause: error });
@@ -74,9 +74,9 @@ export function explain(error: unknown, signal: AbortSignal | undefined): unknow
   return new PostgresError('clone-failed', `the clone failed: ${error instanceof Error ? error.message : String(error)}`, { cause: error });
 }
 
-function endpointOf(spec: ServerSpec, { source, standbyOf }: CloneOptions): Endpoint {
+function cloneSourceEndpoint(spec: ServerSpec, { source, standbyOf }: CloneOptions): Endpoint {
   if (standbyOf) return sourceEndpoint(spec, standbyOf, source);
-  return { ...source, user: REPLICATION_ROLE, password: spec.credentials.replication, tls: tlsOfMember(spec.settings) };
+  return { ...source, user: REPLICATION_ROLE, password: spec.credentials.replication, tls: memberTlsFiles(spec.settings) };
 }
 
 /** The part of {@link CloneOptions} that is needed to receive the data. */
@@ -86,9 +86,9 @@ type ReceiveOptions = Pick<CloneOptions, 'slotName' | 'onProgress' | 'signal'> &
 };
 
 /** Unpacks a base backup of a running server into an empty directory, and verifies it against its manifest. Throws the same errors as cloneServer. */
-export async function receiveCopy(spec: ServerSpec, endpoint: Endpoint, options: ReceiveOptions, directory: string): Promise<CloneResult> {
+export async function receiveBaseBackup(spec: ServerSpec, endpoint: Endpoint, options: ReceiveOptions, directory: string): Promise<CloneResult> {
   const connectionOptions = {
-    deadlineMs: null,
+    timeoutMs: null,
     applicationName: 'understudy_clone',
     ...(options.signal ? { signal: options.signal } : {}),
   };
@@ -97,13 +97,13 @@ export async function receiveCopy(spec: ServerSpec, endpoint: Endpoint, options:
     if (options.slotName !== null) await ensureSlot(connection, options.slotName);
     const [row] = (await connection.query('SELECT catalog_version_no AS catalog FROM pg_catalog.pg_control_system()'))[0] ?? [];
     const { major } = spec.provider.version;
-    const receiver = new Receiver(directory, spec, `PG_${major}_${row?.['catalog']}`, options.onProgress ?? (() => undefined));
+    const receiver = new UnpackingSink(directory, spec, `PG_${major}_${row?.['catalog']}`, options.onProgress ?? (() => undefined));
     return await transfer(connection, receiver, major);
   });
 }
 
 /** Streams and unpacks concurrently. The first side to fail stops the other, and nothing is still running when this settles. */
-async function transfer(connection: Connection, receiver: Receiver, major: number): Promise<CloneResult> {
+async function transfer(connection: Connection, receiver: UnpackingSink, major: number): Promise<CloneResult> {
   const failures: unknown[] = [];
   const streamed = streamBaseBackup(connection, major, receiver).then(
     () => receiver.end(),
@@ -142,11 +142,11 @@ async function checkSource(connection: Connection, spec: ServerSpec, systemId: s
   const names = COMPRESSION_SETTINGS.map(name => `'${name}'`).join(', ');
   const [rows] = await connection.query(`SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${names})`);
   const used = Object.fromEntries((rows ?? []).map(row => [row['name'] ?? '', row['setting'] ?? '']));
-  const refusal = await refusalOfBuild(spec.provider, spec.account, used);
-  if (refusal !== null) {
+  const problem = await validateCompressionSupport(spec.provider, spec.account, used);
+  if (problem !== null) {
     throw new PostgresError(
       'clone-failed',
-      `the programs in ${spec.provider.binDirectory} were built without the compression method that the source uses: ${refusal}`,
+      `the programs in ${spec.provider.binDirectory} were built without the compression method that the source uses: ${problem}`,
     );
   }
 }
@@ -157,30 +157,30 @@ const ARCHIVE_BUFFER_BYTES = 4 * 1024 * 1024;
 const PROGRESS_STEP_BYTES = 1024 * 1024;
 
 /** Unpacks the archives of a base backup into files, and keeps the manifest in memory. */
-class Receiver implements BackupSink {
+class UnpackingSink implements BackupSink {
   /** Resolves when everything has been written and matches the manifest. */
   readonly unpacked: Promise<CloneResult>;
   readonly #directory: string;
   readonly #spec: ServerSpec;
   /** The name of the version-specific subdirectory of a tablespace, `PG_<major>_<catalog version>`. */
-  readonly #version: string;
+  readonly #versionDirectory: string;
   #archive: Extract | null = null;
   /** The file digests of each archive, in order of arrival. */
   readonly #archives: Promise<ReadonlyMap<string, FileDigest>>[] = [];
-  readonly #places = new Map<string, string>();
+  readonly #tablespacePaths = new Map<string, string>();
   #settle: { readonly resolve: (result: CloneResult) => void; readonly reject: (error: unknown) => void } | null = null;
   #resume: () => void = () => undefined;
   readonly #manifest: Buffer[] = [];
   readonly #onProgress: (progress: CloneProgress) => void;
   #manifestBytes = 0;
   #bytesDone = 0;
-  #bytesTold = 0;
+  #bytesReported = 0;
   #bytesTotal: number | null = null;
 
   constructor(directory: string, spec: ServerSpec, version: string, onProgress: (progress: CloneProgress) => void) {
     this.#directory = directory;
     this.#spec = spec;
-    this.#version = version;
+    this.#versionDirectory = version;
     this.#onProgress = onProgress;
     this.unpacked = new Promise((resolve, reject) => {
       this.#settle = { resolve, reject };
@@ -208,11 +208,11 @@ class Receiver implements BackupSink {
   writeArchive(data: Buffer): boolean {
     if (this.#archive === null) throw new PostgresError('clone-failed', 'the source sent data without a name');
     this.#bytesDone += data.length;
-    if (this.#bytesDone - this.#bytesTold >= PROGRESS_STEP_BYTES) {
-      this.#bytesTold = this.#bytesDone;
+    if (this.#bytesDone - this.#bytesReported >= PROGRESS_STEP_BYTES) {
+      this.#bytesReported = this.#bytesDone;
       this.#onProgress({ bytesDone: this.#bytesDone, bytesTotal: this.#bytesTotal });
     }
-    return this.#archive.write(disposable(data));
+    return this.#archive.write(markDisposable(data));
   }
 
   writeManifest(data: Buffer): void {
@@ -241,17 +241,17 @@ class Receiver implements BackupSink {
   }
 
   /** Waits for the tablespaces first, because the links in pg_tblspc need their final locations. */
-  async #unpackData(entries: Entries, before: readonly Promise<unknown>[]): Promise<ReadonlyMap<string, FileDigest>> {
+  async #unpackData(entries: TarEntries, before: readonly Promise<unknown>[]): Promise<ReadonlyMap<string, FileDigest>> {
     await Promise.all(before);
-    return await unpackArchive(entries, this.#directory, this.#spec.account, this.#places);
+    return await unpackArchive(entries, this.#directory, this.#spec.account, this.#tablespacePaths);
   }
 
-  async #unpackTablespace(entries: Entries, tablespace: Tablespace): Promise<ReadonlyMap<string, FileDigest>> {
+  async #unpackTablespace(entries: TarEntries, tablespace: Tablespace): Promise<ReadonlyMap<string, FileDigest>> {
     const { account, paths } = this.#spec;
     const { oid, location } = tablespace;
-    const place = isAbsolute(location) ? await placeFor(account, paths, tablespace, this.#version) : join(this.#directory, location);
-    this.#places.set(oid, place);
-    const digests = await unpackArchive(entries, place, account);
+    const tablespaceDirectory = isAbsolute(location) ? await allocateTablespaceDirectory(account, paths, tablespace, this.#versionDirectory) : join(this.#directory, location);
+    this.#tablespacePaths.set(oid, tablespaceDirectory);
+    const digests = await unpackArchive(entries, tablespaceDirectory, account);
     return new Map([...digests].map(([path, digest]) => [`pg_tblspc/${oid}/${path}`, digest]));
   }
 
@@ -264,9 +264,9 @@ class Receiver implements BackupSink {
     return { bytes: this.#bytesDone, files: received.size };
   }
 
-  #compare(received: Parameters<typeof findMismatches>[1]): readonly string[] {
+  #compare(received: Parameters<typeof findManifestMismatches>[1]): readonly string[] {
     try {
-      return findMismatches(parseManifest(Buffer.concat(this.#manifest)), received);
+      return findManifestMismatches(parseManifest(Buffer.concat(this.#manifest)), received);
     } catch (error) {
       return [error instanceof Error ? error.message : String(error)];
     }

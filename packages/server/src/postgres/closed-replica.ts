@@ -19,7 +19,7 @@ export class ClosedReplica {
   /** True if the standby was started without an upstream and has not been given one since. */
   #isIsolated: boolean;
   #isConsistent = false;
-  #seen: ReplicaServer | null = null;
+  #cachedReport: ReplicaServer | null = null;
 
   constructor(paths: MemberPaths, logOffset: number, isIsolated: boolean) {
     this.#paths = paths;
@@ -42,10 +42,10 @@ export class ClosedReplica {
   async observe(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
     const { dataDirectory } = this.#paths;
     if (this.#isIsolated) {
-      const seen = this.#seen ?? (await observeIsolated(dataDirectory));
-      if (seen.walEnd !== null) this.#seen = seen;
+      const report = this.#cachedReport ?? (await observeIsolated(dataDirectory));
+      if (report.walEnd !== null) this.#cachedReport = report;
       // The standby may have been given an upstream during the read.
-      if (this.#isIsolated) return seen;
+      if (this.#isIsolated) return report;
     }
     // The standby has an upstream, so its WAL may grow at any moment.
     const { upstream } = await loadReplicationSettings(dataDirectory);

@@ -3,7 +3,7 @@
 import type { Connection } from './connection.ts';
 
 /** Returns a message naming the databases whose default collation has a different version on this machine than when their indexes were built, or null if there are none. Another operating system release may sort text differently, and an index then misses rows without any error. PostgreSQL records the version per database since 15 (pg_database_collation_actual_version). */
-export async function changedCollations(connection: Connection, major: number): Promise<string | null> {
+export async function findCollationMismatch(connection: Connection, major: number): Promise<string | null> {
   if (major < 15) return null;
   const [rows] = await connection.query(
     `SELECT d.datname AS name, d.datcollversion AS built, v.version AS here

@@ -20,7 +20,7 @@ export function postgresEnvironment(): NodeJS.ProcessEnv {
 }
 
 /** Returns the spawn options that run a child as the account. They are empty if the account is null. */
-export function asAccount(account: Account | null): { uid?: number; gid?: number } {
+export function spawnOptionsForAccount(account: Account | null): { uid?: number; gid?: number } {
   return account ? { uid: account.uid, gid: account.gid } : {};
 }
 
@@ -39,7 +39,7 @@ export function runCommand(
 ): Promise<CommandResult> {
   return new Promise((resolve, reject) => {
     const child = spawn(file, args, {
-      ...asAccount(account),
+      ...spawnOptionsForAccount(account),
       cwd: options.cwd ?? '/',
       env: { ...postgresEnvironment(), ...options.env },
       stdio: ['pipe', 'pipe', 'pipe'],

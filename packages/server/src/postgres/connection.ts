@@ -6,10 +6,10 @@ import type { ConnectionOptions as ConnectionOptionsOfTls } from 'node:tls';
 import type { SourceTls } from '@understudy/core/cluster';
 import pg from 'pg';
 import type { Account } from './account.ts';
-import { type Login, OWN_DATABASE, SUPERUSER } from './credentials.ts';
+import { type Login, AGENT_DATABASE, SUPERUSER } from './credentials.ts';
 import { errnoOf, PostgresError } from './errors.ts';
-import { socketAs } from './socket-as.ts';
-import type { TlsSources } from './tls-files.ts';
+import { createSocketAsAccount } from './socket-as.ts';
+import type { TlsFilePaths } from './tls-files.ts';
 import { monotonicMs } from './wait.ts';
 
 /** The address and login for an administrative connection to a server. */
@@ -22,20 +22,20 @@ export interface Endpoint {
   /** The database to connect to. If absent, the agent database is tried first, then `postgres` and `template1`. */
   readonly database?: string;
   /** Other logins or addresses, tried in order if the server rejects this one. */
-  readonly instead?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'as'>>)[];
+  readonly fallbacks?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'as'>>)[];
   /** True if the role is a superuser, so that the session can also override superuser-only settings. */
   readonly isSuperuser?: boolean;
   /** Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If absent, the connection takes both. */
-  readonly takes?: 'sql' | 'replication';
+  readonly protocol?: 'sql' | 'replication';
   /** The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket directory. */
   readonly as?: Account | null;
   /** The TLS files for connecting to a server on another machine. Null means no encryption. */
-  readonly tls?: TlsSources | SourceTls | null;
+  readonly tls?: TlsFilePaths | SourceTls | null;
 }
 
 export type { OpenedConnection };
 
-export interface LoggedIn extends Login {
+export interface ConnectionLogin extends Login {
   readonly database: string;
 }
 
@@ -44,7 +44,7 @@ export type Row = Readonly<Record<string, string | null>>;
 /** A connection to one server. By default it is a walsender connection to the agent database. Walsenders have their own limit (max_wal_senders), so clients cannot exhaust it, and they accept both SQL and replication commands. All values arrive as text. */
 export interface Connection {
   /** The role and database that the login succeeded with. */
-  readonly login: LoggedIn;
+  readonly login: ConnectionLogin;
   /** Runs one or more statements with the simple query protocol, and returns the rows of each. */
   query(text: string): Promise<readonly (readonly Row[])[]>;
   readonly client: pg.Client;
@@ -55,12 +55,12 @@ export interface Connection {
 
 export interface ConnectionOptions {
   /** Limits the whole use, from the TCP connect to the last response. With null, only `signal` can end it. */
-  readonly deadlineMs: number | null;
+  readonly timeoutMs: number | null;
   readonly applicationName?: string;
   readonly signal?: AbortSignal;
 }
 
-export const OBSERVER_NAME = 'understudy_observer';
+export const OBSERVER_APPLICATION_NAME = 'understudy_observer';
 
 /** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
 const AS_TEXT: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
@@ -71,36 +71,36 @@ export async function withConnection<T>(
   options: ConnectionOptions,
   use: (connection: Connection) => Promise<T>,
 ): Promise<T> {
-  const end = options.deadlineMs === null ? null : monotonicMs() + options.deadlineMs;
+  const end = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
   const opened = await openConnection(endpoint, options);
   try {
-    return await opened.during({ ...options, deadlineMs: end === null ? null : Math.max(1, end - monotonicMs()) }, () => use(opened));
+    return await opened.runWithTimeout({ ...options, timeoutMs: end === null ? null : Math.max(1, end - monotonicMs()) }, () => use(opened));
   } finally {
     opened.close();
   }
 }
 
 /** Databases to try, in order, so that dropping or closing one of them does not lock the agent out. */
-const DATABASES: readonly string[] = [OWN_DATABASE, 'postgres', 'template1'];
+const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
 
 /** Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If all attempts fail, throws the first error, which concerns the login that should have worked. */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
-  const end = options.deadlineMs === null ? null : monotonicMs() + options.deadlineMs;
-  let refusal: unknown = null;
-  const { instead = [], ...first } = endpoint;
-  const databases = endpoint.database === undefined ? DATABASES : [endpoint.database];
-  for (const way of [first, ...instead.map(other => ({ ...first, isSuperuser: false, ...other }))]) {
+  const end = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  let firstError: unknown = null;
+  const { fallbacks = [], ...first } = endpoint;
+  const databases = endpoint.database === undefined ? LOGIN_DATABASES : [endpoint.database];
+  for (const candidate of [first, ...fallbacks.map(other => ({ ...first, isSuperuser: false, ...other }))]) {
     for (const database of databases) {
-      const opened = new OpenedConnection(way, database, options.applicationName);
-      const deadlineMs = end === null ? null : Math.max(1, end - monotonicMs());
+      const opened = new OpenedConnection(candidate, database, options.applicationName);
+      const timeoutMs = end === null ? null : Math.max(1, end - monotonicMs());
       try {
-        await opened.during({ ...options, deadlineMs }, () => opened.client.connect());
+        await opened.runWithTimeout({ ...options, timeoutMs }, () => opened.client.connect());
         return opened;
       } catch (error) {
         opened.close();
         // The socket may not exist if the server was not started by Understudy.
-        if (isAbsentSocket(way, error)) break;
-        refusal ??= error;
+        if (isMissingSocket(candidate, error)) break;
+        firstError ??= error;
         if (!(error instanceof PostgresError)) throw error;
         // Another database does not help if the role cannot authenticate at all.
         if (error.code === 'authentication-failed') break;
@@ -108,27 +108,27 @@ export async function openConnection(endpoint: Endpoint, options: ConnectionOpti
       }
     }
   }
-  throw refusal ?? new PostgresError('connection-refused', `${endpoint.host}:${endpoint.port}: nobody listens`);
+  throw firstError ?? new PostgresError('connection-refused', `${endpoint.host}:${endpoint.port}: nobody listens`);
 }
 
-function isAbsentSocket({ host }: Endpoint, error: unknown): boolean {
+function isMissingSocket({ host }: Endpoint, error: unknown): boolean {
   const errno = errnoOf(error) ?? errnoOf((error as Error).cause);
   return host.startsWith('/') && (errno === 'ENOENT' || errno === 'EACCES' || errno === 'ECONNREFUSED');
 }
 
 /** A connection to a server that can be used once or repeatedly. Call `client.connect()` to connect it. */
 class OpenedConnection implements Connection {
-  readonly login: LoggedIn;
+  readonly login: ConnectionLogin;
   readonly client: pg.Client;
   readonly socket: Socket;
   readonly #endpoint: Endpoint;
-  #stopped: unknown = null;
+  #abortReason: unknown = null;
   #isBroken = false;
 
-  constructor(endpoint: Endpoint, database: string, applicationName: string = OBSERVER_NAME) {
+  constructor(endpoint: Endpoint, database: string, applicationName: string = OBSERVER_APPLICATION_NAME) {
     this.#endpoint = endpoint;
     this.login = { user: endpoint.user ?? SUPERUSER, password: endpoint.password, database };
-    this.socket = socketAs(endpoint.as ?? null);
+    this.socket = createSocketAsAccount(endpoint.as ?? null);
     this.client = newClient(endpoint, database, applicationName, this.socket);
     // The call in progress, if any, also rejects with this error.
     this.client.on('error', () => {
@@ -142,19 +142,19 @@ class OpenedConnection implements Connection {
   }
 
   /** Runs `use` with its own timeout. On timeout or abort the connection is destroyed. Throws the same errors as withConnection. */
-  async during<T>({ deadlineMs, signal }: Omit<ConnectionOptions, 'applicationName'>, use: () => Promise<T>): Promise<T> {
+  async runWithTimeout<T>({ timeoutMs, signal }: Omit<ConnectionOptions, 'applicationName'>, use: () => Promise<T>): Promise<T> {
     const stop = (reason: unknown): void => {
-      this.#stopped ??= reason;
+      this.#abortReason ??= reason;
       this.socket.destroy();
     };
     const onAbort = (): void => stop(signal?.reason);
-    const timer = deadlineMs === null ? null : setTimeout(() => stop(unresponsive(this.#endpoint, deadlineMs)), deadlineMs);
+    const timer = timeoutMs === null ? null : setTimeout(() => stop(unresponsiveError(this.#endpoint, timeoutMs)), timeoutMs);
     signal?.addEventListener('abort', onAbort, { once: true });
     try {
       signal?.throwIfAborted();
       return await use();
     } catch (error) {
-      throw this.#stopped ?? translate(this.#endpoint, error);
+      throw this.#abortReason ?? translateError(this.#endpoint, error);
     } finally {
       if (timer) clearTimeout(timer);
       signal?.removeEventListener('abort', onAbort);
@@ -178,7 +178,7 @@ class OpenedConnection implements Connection {
 }
 
 /** Overrides role, database and server defaults that would break monitoring: an isolation level that a replica rejects, another role, a timeout, or a missing library. Settings in the startup packet take precedence over all of these (GucSource in guc.h). */
-const SESSION = [
+const SESSION_SETTINGS = [
   'search_path=pg_catalog',
   'client_encoding=UTF8',
   'role=none',
@@ -192,7 +192,7 @@ const SESSION = [
   'local_preload_libraries=',
 ];
 /** Settings that only a superuser may change. */
-const SUPERUSER_SESSION = ['session_preload_libraries=', 'log_statement=none', 'log_min_duration_statement=-1'];
+const SUPERUSER_SESSION_SETTINGS = ['session_preload_libraries=', 'log_statement=none', 'log_min_duration_statement=-1'];
 
 function newClient(endpoint: Endpoint, database: string, applicationName: string, socket: Socket): pg.Client {
   const config: pg.ClientConfig & { replication: string } = {
@@ -201,10 +201,10 @@ function newClient(endpoint: Endpoint, database: string, applicationName: string
     user: endpoint.user ?? SUPERUSER,
     password: endpoint.password,
     database,
-    ssl: endpoint.tls ? ('mode' in endpoint.tls ? tlsToSource(endpoint.tls) : tlsOf(endpoint.tls)) : false,
+    ssl: endpoint.tls ? ('mode' in endpoint.tls ? sourceTlsOptions(endpoint.tls) : memberTlsOptions(endpoint.tls)) : false,
     application_name: applicationName,
-    options: [...SESSION, ...(endpoint.isSuperuser ? SUPERUSER_SESSION : [])].map(setting => `-c ${setting}`).join(' '),
-    replication: { sql: '', replication: 'true', both: 'database' }[endpoint.takes ?? 'both'],
+    options: [...SESSION_SETTINGS, ...(endpoint.isSuperuser ? SUPERUSER_SESSION_SETTINGS : [])].map(setting => `-c ${setting}`).join(' '),
+    replication: { sql: '', replication: 'true', both: 'database' }[endpoint.protocol ?? 'both'],
     types: AS_TEXT,
     stream: () => socket,
   };
@@ -212,7 +212,7 @@ function newClient(endpoint: Endpoint, database: string, applicationName: string
 }
 
 /** Mirrors the TLS settings of replication (see memberTlsConninfo): any certificate signed by the cluster's CA identifies a machine of the cluster, so the host name is not checked. */
-function tlsOf({ ca, cert, key }: TlsSources): ConnectionOptionsOfTls {
+function memberTlsOptions({ ca, cert, key }: TlsFilePaths): ConnectionOptionsOfTls {
   return {
     ca: readFileSync(ca, 'utf8'),
     cert: readFileSync(cert, 'utf8'),
@@ -223,7 +223,7 @@ function tlsOf({ ca, cert, key }: TlsSources): ConnectionOptionsOfTls {
 }
 
 /** Behaves as libpq does for the same sslmode. */
-function tlsToSource({ mode, rootCert, cert, key }: SourceTls): ConnectionOptionsOfTls | false {
+function sourceTlsOptions({ mode, rootCert, cert, key }: SourceTls): ConnectionOptionsOfTls | false {
   if (mode === 'disable') return false;
   return {
     ...(rootCert === null ? {} : { ca: readFileSync(rootCert, 'utf8') }),
@@ -234,8 +234,8 @@ function tlsToSource({ mode, rootCert, cert, key }: SourceTls): ConnectionOption
   };
 }
 
-function unresponsive({ host, port }: Endpoint, deadlineMs: number): PostgresError {
-  return new PostgresError('server-unresponsive', `${host}:${port} did not answer within ${deadlineMs} ms`);
+function unresponsiveError({ host, port }: Endpoint, timeoutMs: number): PostgresError {
+  return new PostgresError('server-unresponsive', `${host}:${port} did not answer within ${timeoutMs} ms`);
 }
 
 const NETWORK_ERRORS: ReadonlySet<string> = new Set([
@@ -249,7 +249,7 @@ const NETWORK_ERRORS: ReadonlySet<string> = new Set([
   'EAI_AGAIN',
 ]);
 
-function translate({ host, port }: Endpoint, error: unknown): unknown {
+function translateError({ host, port }: Endpoint, error: unknown): unknown {
   if (error instanceof PostgresError) return error;
   const at = `${host}:${port}`;
   const message = error instanceof Error ? error.message : String(error);

@@ -30,7 +30,7 @@ export interface ControlFile {
   readonly redoLsn: Lsn;
   readonly timeline: number;
   /** The values that the server which wrote the latest WAL had for the settings that must be at least as high on a standby. Null if the layout of this PostgreSQL version is unknown. */
-  readonly needs: Readonly<Record<string, number>> | null;
+  readonly requiredSettings: Readonly<Record<string, number>> | null;
   /** Null if the layout of this PostgreSQL version is unknown. */
   readonly recovery: {
     /** minRecoveryPoint: a standby's data files contain no change beyond this position. 0 on a primary. */
@@ -47,7 +47,7 @@ export interface ControlFile {
 }
 
 /** The offsets in ControlFileData that differ between versions. */
-interface Layout {
+interface ControlLayout {
   readonly nextXid: number;
   readonly minRecoveryPoint: number;
   readonly checksumVersion: number;
@@ -55,20 +55,20 @@ interface Layout {
 
 const CHECKPOINT_OFFSET = 40;
 /** Keyed by pg_control_version, for PostgreSQL 14 to 16, 17, 18 and 19. */
-const LAYOUTS: Readonly<Record<number, Layout>> = {
+const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
   1300: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1700: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1800: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
 };
 /** Offsets relative to minRecoveryPoint, which are the same in all these versions. */
-const BEHIND = { timeline: 8, backupStart: 16, logsHints: 40, needs: 44 };
+const FIELD_OFFSETS = { timeline: 8, backupStart: 16, logsHints: 40, requiredSettings: 44 };
 /** PG_CONTROL_MAX_SAFE_SIZE: the rest of the file is padding. */
 const USED_BYTES = 512;
 
-const layoutOf = (bytes: Buffer): Layout | null => (bytes.length < USED_BYTES ? null : (LAYOUTS[bytes.readUInt32LE(8)] ?? null));
+const findLayout = (bytes: Buffer): ControlLayout | null => (bytes.length < USED_BYTES ? null : (LAYOUTS[bytes.readUInt32LE(8)] ?? null));
 
-const NEEDS = [
+const STANDBY_SETTING_NAMES = [
   'max_connections',
   'max_worker_processes',
   'max_wal_senders',
@@ -76,25 +76,25 @@ const NEEDS = [
   'max_locks_per_transaction',
 ] as const;
 /** The upper bound of max_connections and similar settings (MAX_BACKENDS in postmaster.h). A higher value, or zero connections, means that the wrong bytes were read. */
-const MOST = 262_143;
+const MAX_BACKENDS = 262_143;
 
-function needsOf(bytes: Buffer): ControlFile['needs'] {
-  const layout = layoutOf(bytes);
+function parseRequiredSettings(bytes: Buffer): ControlFile['requiredSettings'] {
+  const layout = findLayout(bytes);
   if (layout === null) return null;
-  const values = NEEDS.map((name, i) => [name, bytes.readInt32LE(layout.minRecoveryPoint + BEHIND.needs + 4 * i)] as const);
-  const isLikely = values.every(([, value]) => value >= 0 && value <= MOST) && values[0]![1] > 0 && values[4]![1] >= 10;
-  return isLikely ? Object.fromEntries(values) : null;
+  const values = STANDBY_SETTING_NAMES.map((name, i) => [name, bytes.readInt32LE(layout.minRecoveryPoint + FIELD_OFFSETS.requiredSettings + 4 * i)] as const);
+  const isPlausible = values.every(([, value]) => value >= 0 && value <= MAX_BACKENDS) && values[0]![1] > 0 && values[4]![1] >= 10;
+  return isPlausible ? Object.fromEntries(values) : null;
 }
 
-function recoveryOf(bytes: Buffer): ControlFile['recovery'] {
-  const layout = layoutOf(bytes);
+function parseRecoveryFields(bytes: Buffer): ControlFile['recovery'] {
+  const layout = findLayout(bytes);
   if (layout === null) return null;
   const at = layout.minRecoveryPoint;
   return {
     minimumLsn: bytes.readBigUInt64LE(at),
-    minimumTimeline: bytes.readUInt32LE(at + BEHIND.timeline),
-    isWithinBackup: bytes.readBigUInt64LE(at + BEHIND.backupStart) !== 0n,
-    logsHints: bytes[at + BEHIND.logsHints] === 1,
+    minimumTimeline: bytes.readUInt32LE(at + FIELD_OFFSETS.timeline),
+    isWithinBackup: bytes.readBigUInt64LE(at + FIELD_OFFSETS.backupStart) !== 0n,
+    logsHints: bytes[at + FIELD_OFFSETS.logsHints] === 1,
     hasChecksums: bytes.readUInt32LE(layout.checksumVersion) === 1,
     nextXidOffset: layout.nextXid - CHECKPOINT_OFFSET,
   };
@@ -116,8 +116,8 @@ export function parseControlFile(bytes: Buffer): ControlFile {
     checkpointLsn: bytes.readBigUInt64LE(32),
     redoLsn: bytes.readBigUInt64LE(40),
     timeline: bytes.readUInt32LE(48),
-    needs: needsOf(bytes),
-    recovery: recoveryOf(bytes),
+    requiredSettings: parseRequiredSettings(bytes),
+    recovery: parseRecoveryFields(bytes),
   };
 }
 
@@ -133,15 +133,15 @@ export async function readControlFile(dataDirectory: string): Promise<ControlFil
 }
 
 /** Returns a copy of pg_control, changed to that of a standby which becomes consistent once it has replayed up to `end`. Throws `data-directory-corrupt` if the input's checksum is wrong. */
-export function withRecoveryUpTo(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
-  const at = layoutOf(bytes)?.minRecoveryPoint ?? USED_BYTES;
+export function withMinRecoveryPoint(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
+  const at = findLayout(bytes)?.minRecoveryPoint ?? USED_BYTES;
   // The checksum is the last field, and its offset depends on the version, so search for it.
   for (let crcAt = at; crcAt < USED_BYTES; crcAt += 4) {
     if (crc32c(bytes.subarray(0, crcAt)) !== bytes.readUInt32LE(crcAt)) continue;
     const changed = Buffer.from(bytes);
     changed.writeInt32LE(STATES.indexOf('in-archive-recovery'), 16);
     changed.writeBigUInt64LE(end.lsn, at);
-    changed.writeUInt32LE(end.timeline, at + BEHIND.timeline);
+    changed.writeUInt32LE(end.timeline, at + FIELD_OFFSETS.timeline);
     changed.writeUInt32LE(crc32c(changed.subarray(0, crcAt)), crcAt);
     return changed;
   }

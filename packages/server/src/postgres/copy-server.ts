@@ -3,25 +3,25 @@
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type CloneProgress, explain, receiveCopy } from './clone.ts';
+import { type CloneProgress, toCloneError, receiveBaseBackup } from './clone.ts';
 import { type Connection, type Endpoint, openConnection, withConnection } from './connection.ts';
 import { SUPERUSER } from './credentials.ts';
 import { PostgresError } from './errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from './files.ts';
-import { type Following, followSource } from './follow-source.ts';
-import { unfinishedDirectory } from './layout.ts';
+import { type FollowOptions, followSource } from './follow-source.ts';
+import { stagingDirectoryPath } from './layout.ts';
 import { makeDataDirectory, writeIsolatedSettings } from './new-data-directory.ts';
-import { verifierOf } from './own-objects.ts';
+import { createScramVerifier } from './own-objects.ts';
 import { adoptPostmaster, findPostmaster } from './postmaster.ts';
 import type { ServerSpec } from './replication.ts';
-import { copyStatements } from './restore.ts';
+import { newClusterStatements } from './restore.ts';
 import { installSettingsFiles } from './settings-files.ts';
 import { runSingleUser } from './single-user.ts';
 
-const LOOK_DEADLINE_MS = 10_000;
+const QUERY_TIMEOUT_MS = 10_000;
 
 /** The properties of an external server that matter for importing it. */
-export interface ForeignServer {
+export interface ExternalServerInfo {
   readonly major: number;
   /** The total size of its databases. */
   readonly bytes: number;
@@ -38,33 +38,33 @@ export interface ForeignServer {
 }
 
 /** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
-const IS_PLAIN = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
+const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
 /** Checks that the role may take a base backup and, if `isFollowed`, open a physical replication connection. Throws `clone-failed` and connection errors. */
-export async function requireFiles(endpoint: Endpoint, isFollowed: boolean): Promise<void> {
-  const options = { deadlineMs: LOOK_DEADLINE_MS };
-  if (isFollowed) await withConnection({ ...endpoint, takes: 'replication' }, options, connection => connection.query('IDENTIFY_SYSTEM'));
+export async function assertCanBaseBackup(endpoint: Endpoint, isFollowed: boolean): Promise<void> {
+  const options = { timeoutMs: QUERY_TIMEOUT_MS };
+  if (isFollowed) await withConnection({ ...endpoint, protocol: 'replication' }, options, connection => connection.query('IDENTIFY_SYSTEM'));
   // Managed services accept other roles too, but only for logical replication.
-  const question = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
-  const [rows = []] = await withConnection(endpoint, options, connection => connection.query(question));
+  const sql = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
+  const [rows = []] = await withConnection(endpoint, options, connection => connection.query(sql));
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
 }
 
 /** Reads the version, size and locale requirements of the server to import. Throws connection errors. */
-export async function lookAtServer(endpoint: Endpoint): Promise<ForeignServer> {
-  return await withConnection({ ...endpoint, takes: 'sql' }, { deadlineMs: LOOK_DEADLINE_MS }, async (connection: Connection) => {
+export async function inspectExternalServer(endpoint: Endpoint): Promise<ExternalServerInfo> {
+  return await withConnection({ ...endpoint, protocol: 'sql' }, { timeoutMs: QUERY_TIMEOUT_MS }, async (connection: Connection) => {
     const [server] = await connection.query(
       `SELECT pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('max_prepared_transactions') AS prepared,
           pg_catalog.current_setting('synchronous_standby_names') AS standbys,
           (SELECT pg_catalog.sum(pg_catalog.pg_database_size(oid)) FROM pg_catalog.pg_database
             WHERE pg_catalog.has_database_privilege(oid, 'CONNECT') OR pg_catalog.pg_has_role('pg_read_all_stats', 'USAGE')) AS bytes,
           (SELECT pg_catalog.pg_collation_actual_version(oid) FROM pg_catalog.pg_collation
-            WHERE collprovider = 'c' AND NOT (${IS_PLAIN('collcollate')}) ORDER BY oid LIMIT 1) AS libc`,
+            WHERE collprovider = 'c' AND NOT (${isBuiltinLocaleSql('collcollate')}) ORDER BY oid LIMIT 1) AS libc`,
     );
     const row = server?.[0];
     const major = Math.floor(Number(row?.['version']) / 10_000);
     const [databases] = await connection.query(
-      `SELECT datcollate AS collate, datctype AS ctype, ${major >= 15 ? "datlocprovider = 'c'" : 'true'} AND NOT (${IS_PLAIN('datcollate')}) AS by_libc
+      `SELECT datcollate AS collate, datctype AS ctype, ${major >= 15 ? "datlocprovider = 'c'" : 'true'} AND NOT (${isBuiltinLocaleSql('datcollate')}) AS by_libc
         FROM pg_catalog.pg_database WHERE datallowconn`,
     );
     return {
@@ -79,10 +79,10 @@ export async function lookAtServer(endpoint: Endpoint): Promise<ForeignServer> {
   });
 }
 
-export interface CopyOptions {
+export interface PhysicalImportOptions {
   readonly onProgress: (progress: CloneProgress) => void;
   /** How to keep following the source after the base backup. If null, the copy reflects the moment at which the backup ends. */
-  readonly following: Following | null;
+  readonly following: FollowOptions | null;
   /** The source's max_prepared_transactions. */
   readonly preparedTransactions: number;
   readonly signal?: AbortSignal;
@@ -94,31 +94,31 @@ export interface CopyOptions {
  * @returns The number of client sessions still open on the source, or null if it was not followed.
  * @throws The errors of cloneServer, and `initdb-failed`.
  */
-export async function copyServer(spec: ServerSpec, source: Endpoint, options: CopyOptions): Promise<number | null> {
+export async function importPhysically(spec: ServerSpec, source: Endpoint, options: PhysicalImportOptions): Promise<number | null> {
   const { account, credentials, paths, provider, settings } = spec;
   const { following, preparedTransactions, signal } = options;
-  await endLeftover(unfinishedDirectory(paths));
-  const wal = following === null ? null : await holdWal(source);
-  const fill = async (side: string): Promise<number | null> => {
-    await makePrivateDirectory(account, side);
-    await receiveCopy(spec, source, { ...options, systemId: null, slotName: null }, side);
+  await stopLeftoverPostmaster(stagingDirectoryPath(paths));
+  const walRetention = following === null ? null : await retainWal(source);
+  const fill = async (staging: string): Promise<number | null> => {
+    await makePrivateDirectory(account, staging);
+    await receiveBaseBackup(spec, source, { ...options, systemId: null, slotName: null }, staging);
     // The file is present if the source is a replica.
-    await rm(join(side, 'standby.signal'), { force: true });
-    for (const name of ['postgresql.conf', 'pg_ident.conf']) await writeFileAtomically(account, join(side, name), '');
+    await rm(join(staging, 'standby.signal'), { force: true });
+    for (const name of ['postgresql.conf', 'pg_ident.conf']) await writeFileAtomically(account, join(staging, name), '');
     // Unless the operator has set a value, write it as ALTER SYSTEM would, so that it overrides every other file.
-    const isWanted = preparedTransactions > 0 && settings.operator['max_prepared_transactions'] === undefined;
-    const prepared = isWanted ? `max_prepared_transactions = ${preparedTransactions}\n` : '';
-    await writeFileAtomically(account, join(side, 'postgresql.auto.conf'), prepared);
-    await installSettingsFiles(account, side, settings.tlsDirectory === null ? 'password' : 'certificate');
-    const sessionsLeft = following === null ? null : await followSource(spec, source, side, following, () => wal?.close());
-    await writeIsolatedSettings(spec, side);
+    const needsPreparedSetting = preparedTransactions > 0 && settings.operator['max_prepared_transactions'] === undefined;
+    const prepared = needsPreparedSetting ? `max_prepared_transactions = ${preparedTransactions}\n` : '';
+    await writeFileAtomically(account, join(staging, 'postgresql.auto.conf'), prepared);
+    await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
+    const sessionsLeft = following === null ? null : await followSource(spec, source, staging, following, () => walRetention?.close());
+    await writeIsolatedSettings(spec, staging);
     // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
-    await writeFileAtomically(account, join(side, 'recovery.signal'), '');
+    await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
     await runSingleUser({
       account,
       provider,
-      directory: side,
-      statements: [...copyStatements(credentials), superuserStatement(verifierOf(credentials.superuser))],
+      directory: staging,
+      statements: [...newClusterStatements(credentials), superuserStatement(createScramVerifier(credentials.superuser))],
       // fsync can be off, because the whole directory is synced afterwards.
       settings: ['restore_command=false', 'hot_standby=off', 'fsync=off'],
       ...(signal && { signal }),
@@ -128,15 +128,15 @@ export async function copyServer(spec: ServerSpec, source: Endpoint, options: Co
   try {
     return await makeDataDirectory(spec, fill, signal);
   } catch (error) {
-    throw explain(error, signal);
+    throw toCloneError(error, signal);
   } finally {
-    wal?.close();
+    walRetention?.close();
   }
 }
 
 /** Makes the source retain WAL until the connection is closed or lost. The slot is temporary, so it cannot be left behind. */
-async function holdWal(source: Endpoint): Promise<{ close(): void }> {
-  const connection = await openConnection(source, { deadlineMs: LOOK_DEADLINE_MS });
+async function retainWal(source: Endpoint): Promise<{ close(): void }> {
+  const connection = await openConnection(source, { timeoutMs: QUERY_TIMEOUT_MS });
   try {
     await connection.query(`CREATE_REPLICATION_SLOT "understudy_copy_${randomBytes(4).toString('hex')}" TEMPORARY PHYSICAL RESERVE_WAL`);
     return connection;
@@ -147,14 +147,14 @@ async function holdWal(source: Endpoint): Promise<{ close(): void }> {
 }
 
 function superuserStatement(verifier: string): string {
-  const rights = `SUPERUSER LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${verifier}'`;
+  const attributes = `SUPERUSER LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${verifier}'`;
   return `DO $$ BEGIN
-    IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${SUPERUSER}') THEN ALTER ROLE ${SUPERUSER} ${rights};
-    ELSE CREATE ROLE ${SUPERUSER} ${rights}; END IF; END $$`;
+    IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${SUPERUSER}') THEN ALTER ROLE ${SUPERUSER} ${attributes};
+    ELSE CREATE ROLE ${SUPERUSER} ${attributes}; END IF; END $$`;
 }
 
 /** Stops a copy that is still following its source although the process that started it was killed. */
-async function endLeftover(directory: string): Promise<void> {
+async function stopLeftoverPostmaster(directory: string): Promise<void> {
   const postmaster = await findPostmaster(directory);
   if (postmaster === null) return;
   process.kill(postmaster.pid, 'SIGQUIT');

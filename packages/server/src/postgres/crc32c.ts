@@ -10,21 +10,21 @@ const TABLES = Int32Array.from({ length: 8 * 256 }, (_, index) => {
   return value;
 });
 
-const added = (byte: number, behind: number): number => TABLES[behind * 256 + (byte & 0xff)]!;
+const lookup = (byte: number, table: number): number => TABLES[table * 256 + (byte & 0xff)]!;
 
 /** Computes CRC-32C. To continue a checksum, pass the result for the preceding bytes as `previous`. */
-export function crc32c(bytes: Uint8Array, before = 0): number {
-  let crc = ~before;
+export function crc32c(bytes: Uint8Array, previous = 0): number {
+  let crc = ~previous;
   let i = 0;
   for (; i + 8 <= bytes.length; i += 8) {
-    const rest = added(bytes[i + 4]!, 3) ^ added(bytes[i + 5]!, 2) ^ added(bytes[i + 6]!, 1) ^ added(bytes[i + 7]!, 0);
+    const rest = lookup(bytes[i + 4]!, 3) ^ lookup(bytes[i + 5]!, 2) ^ lookup(bytes[i + 6]!, 1) ^ lookup(bytes[i + 7]!, 0);
     crc =
       rest ^
-      added(crc ^ bytes[i]!, 7) ^
-      added((crc >> 8) ^ bytes[i + 1]!, 6) ^
-      added((crc >> 16) ^ bytes[i + 2]!, 5) ^
-      added((crc >> 24) ^ bytes[i + 3]!, 4);
+      lookup(crc ^ bytes[i]!, 7) ^
+      lookup((crc >> 8) ^ bytes[i + 1]!, 6) ^
+      lookup((crc >> 16) ^ bytes[i + 2]!, 5) ^
+      lookup((crc >> 24) ^ bytes[i + 3]!, 4);
   }
-  for (; i < bytes.length; i++) crc = added(crc ^ bytes[i]!, 0) ^ (crc >>> 8);
+  for (; i < bytes.length; i++) crc = lookup(crc ^ bytes[i]!, 0) ^ (crc >>> 8);
   return ~crc >>> 0;
 }

@@ -26,7 +26,7 @@ export const SUPERUSER = 'postgres';
 export const ROUTER_ROLE = 'understudy_router';
 export { AGENT_ROLE };
 /** The small database that agents connect to, so that changes to user databases cannot affect them. */
-export const OWN_DATABASE = 'understudy_agent';
+export const AGENT_DATABASE = 'understudy_agent';
 
 /** A role and its password. */
 export interface Login {
@@ -45,9 +45,9 @@ export function agentLogin({ superuser, replication, router }: Credentials): Log
 }
 
 /** Returns the logins for superuser access to a member's server. The agent role comes first, and is retried as a normal role, which is enough for monitoring if it has lost SUPERUSER. The human superuser is the fallback where the agent role does not exist yet. */
-export function asSuperuser(credentials: Credentials): Login & { readonly instead: readonly Login[] } {
+export function superuserLogin(credentials: Credentials): Login & { readonly fallbacks: readonly Login[] } {
   const agent = agentLogin(credentials);
-  const people = { user: credentials.superuserRole, password: credentials.superuser, isSuperuser: true };
+  const humanSuperuser = { user: credentials.superuserRole, password: credentials.superuser, isSuperuser: true };
   const others = (credentials.otherAgentPasswords ?? []).map(password => ({ ...agent, password, isSuperuser: true }));
-  return { ...agent, isSuperuser: true, instead: [agent, people, ...others] };
+  return { ...agent, isSuperuser: true, fallbacks: [agent, humanSuperuser, ...others] };
 }

@@ -1,10 +1,10 @@
 import { type FileHandle, open, readdir, stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { isWholePage, PAGE_BYTES } from './page-checksum.ts';
+import { isValidPage, PAGE_BYTES } from './page-checksum.ts';
 
 /** A corrupt page or a missing file in a data directory. */
-export interface Damage {
+export interface Corruption {
   /** The path relative to the data directory, without the segment number. */
   readonly path: string;
   /** Null if the file is missing. */
@@ -12,22 +12,22 @@ export interface Damage {
 }
 
 /** Matches the paths of relation files, such as `base/DATABASE/NUMBER`, with an optional fork name and without the number of the 1 GiB segment. */
-const RELATION = /(?:global|base\/\d+|pg_tblspc\/\d+\/PG_\w+\/\d+)\/\d+(?:_(?:fsm|vm|init))?(?=[.\s",]|$)/g;
-const MAP = /(?:global|base\/\d+|pg_tblspc\/\d+\/PG_\w+\/\d+)\/pg_filenode\.map/g;
+const RELATION_PATH = /(?:global|base\/\d+|pg_tblspc\/\d+\/PG_\w+\/\d+)\/\d+(?:_(?:fsm|vm|init))?(?=[.\s",]|$)/g;
+const FILENODE_MAP_PATH = /(?:global|base\/\d+|pg_tblspc\/\d+\/PG_\w+\/\d+)\/pg_filenode\.map/g;
 const SEGMENT_PAGES = 131_072;
 const CHUNK_PAGES = 32;
 /** A read that races with a write may see a torn page, so a page counts as corrupt only if repeated reads fail. */
-const LOOKS = 4;
-const LOOKS_APART_MS = 100;
+const READ_ATTEMPTS = 4;
+const REREAD_DELAY_MS = 100;
 
 /** Returns the relation files that are mentioned in error lines of a server log. Any client can cause such a line, so each file must be verified. */
-export function pathsIn(log: string): readonly string[] {
+export function findRelationPathsInLog(log: string): readonly string[] {
   const lines = log.split('\n').filter(line => /\b(?:ERROR|FATAL|PANIC|WARNING|CONTEXT|DETAIL):/.test(line));
-  return [...new Set(lines.flatMap(line => [...line.matchAll(RELATION), ...line.matchAll(MAP)].map(match => match[0])))];
+  return [...new Set(lines.flatMap(line => [...line.matchAll(RELATION_PATH), ...line.matchAll(FILENODE_MAP_PATH)].map(match => match[0])))];
 }
 
 /** Lists all relation files in a data directory, except those of temporary relations. */
-export async function relationFiles(dataDirectory: string): Promise<readonly string[]> {
+export async function listRelationFiles(dataDirectory: string): Promise<readonly string[]> {
   const children = async (path: string): Promise<readonly string[]> =>
     (await readdir(join(dataDirectory, path)).catch(() => [])).map(name => `${path}/${name}`);
   const spaces = (await Promise.all((await children('pg_tblspc')).map(children))).flat().filter(path => /\/PG_[^/.]+$/.test(path));
@@ -36,17 +36,17 @@ export async function relationFiles(dataDirectory: string): Promise<readonly str
   return files.filter(path => /\/\d+(?:_\w+)?(?:\.\d+)?$/.test(path));
 }
 
-interface Look {
-  readonly damage: Damage | null;
+interface PageCheckResult {
+  readonly corruption: Corruption | null;
   /** The page to continue from, or null at the end of the file. */
   readonly next: number | null;
-  readonly looked: number;
+  readonly pagesChecked: number;
 }
 
 /** Verifies the checksums of about `limit` pages of one file, starting at page `from`. A missing file is not reported as corrupt. */
-export async function checkPages(dataDirectory: string, path: string, from: number, limit: number): Promise<Look> {
+export async function checkPages(dataDirectory: string, path: string, from: number, limit: number): Promise<PageCheckResult> {
   const file = await open(join(dataDirectory, path), 'r').catch(() => null);
-  if (file === null) return { damage: null, next: null, looked: 0 };
+  if (file === null) return { corruption: null, next: null, pagesChecked: 0 };
   const segment = Number(/\.(\d+)$/.exec(path)?.[1] ?? 0);
   try {
     for (let at = from; at < from + limit; at += CHUNK_PAGES) {
@@ -54,42 +54,42 @@ export async function checkPages(dataDirectory: string, path: string, from: numb
       const pages = Math.floor(words.length / (PAGE_BYTES / 4));
       for (let i = 0; i < pages; i++) {
         const block = segment * SEGMENT_PAGES + at + i;
-        if (isWholePage(pageOf(words, i), block) || !(await staysDamaged(file, at + i, block))) continue;
-        return { damage: { path: path.replace(/\.\d+$/, ''), block }, next: null, looked: at + i - from };
+        if (isValidPage(slicePage(words, i), block) || !(await isStillCorrupt(file, at + i, block))) continue;
+        return { corruption: { path: path.replace(/\.\d+$/, ''), block }, next: null, pagesChecked: at + i - from };
       }
-      if (pages < CHUNK_PAGES) return { damage: null, next: null, looked: at + pages - from };
+      if (pages < CHUNK_PAGES) return { corruption: null, next: null, pagesChecked: at + pages - from };
     }
     const next = from + Math.ceil(limit / CHUNK_PAGES) * CHUNK_PAGES;
-    return { damage: null, next, looked: next - from };
+    return { corruption: null, next, pagesChecked: next - from };
   } finally {
     await file.close();
   }
 }
 
 /** Checks that a relation's file exists, and verifies all its segments. Returns the first corruption found, or null. */
-export async function checkRelation(dataDirectory: string, path: string): Promise<Damage | null> {
-  if (!(await isThere(dataDirectory, path))) return { path, block: null };
+export async function checkRelation(dataDirectory: string, path: string): Promise<Corruption | null> {
+  if (!(await fileExists(dataDirectory, path))) return { path, block: null };
   if (path.endsWith('.map')) return null;
   for (let segment = 0; ; segment++) {
     const name = segment === 0 ? path : `${path}.${segment}`;
-    if (segment > 0 && !(await isThere(dataDirectory, name))) return null;
-    const { damage } = await checkPages(dataDirectory, name, 0, SEGMENT_PAGES);
-    if (damage) return damage;
+    if (segment > 0 && !(await fileExists(dataDirectory, name))) return null;
+    const { corruption } = await checkPages(dataDirectory, name, 0, SEGMENT_PAGES);
+    if (corruption) return corruption;
   }
 }
 
-async function isThere(dataDirectory: string, path: string): Promise<boolean> {
+async function fileExists(dataDirectory: string, path: string): Promise<boolean> {
   return await stat(join(dataDirectory, path)).then(
     () => true,
     () => false,
   );
 }
 
-async function staysDamaged(file: FileHandle, at: number, block: number): Promise<boolean> {
-  for (let look = 1; look < LOOKS; look++) {
-    await delay(LOOKS_APART_MS);
+async function isStillCorrupt(file: FileHandle, at: number, block: number): Promise<boolean> {
+  for (let attempt = 1; attempt < READ_ATTEMPTS; attempt++) {
+    await delay(REREAD_DELAY_MS);
     const words = await readWords(file, at, 1);
-    if (words.length < PAGE_BYTES / 4 || isWholePage(pageOf(words, 0), block)) return false;
+    if (words.length < PAGE_BYTES / 4 || isValidPage(slicePage(words, 0), block)) return false;
   }
   return true;
 }
@@ -100,6 +100,6 @@ async function readWords(file: FileHandle, at: number, pages: number): Promise<U
   return new Uint32Array(bytes.buffer, 0, Math.floor(bytesRead / 4));
 }
 
-function pageOf(words: Uint32Array, index: number): Uint32Array {
+function slicePage(words: Uint32Array, index: number): Uint32Array {
   return words.subarray((index * PAGE_BYTES) / 4, ((index + 1) * PAGE_BYTES) / 4);
 }

@@ -5,12 +5,12 @@ import { open, statfs } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Account } from './account.ts';
 import { errnoOf } from './errors.ts';
-import { giveTo } from './account.ts';
-import { monotonicMs, within } from './wait.ts';
+import { chownToAccount } from './account.ts';
+import { monotonicMs, raceTimeout } from './wait.ts';
 
 /** The result of a test write and fsync on the disk of a data directory. */
 export type DiskReport =
-  | { readonly kind: 'well'; readonly freeBytes: number; readonly fsyncMs: number }
+  | { readonly kind: 'healthy'; readonly freeBytes: number; readonly fsyncMs: number }
   | { readonly kind: 'full'; readonly freeBytes: number }
   /** The write or the fsync failed with `errno`. */
   | { readonly kind: 'failed'; readonly errno: string }
@@ -25,7 +25,7 @@ const PROBE_BYTES = 8192;
 /** The disk space that one of Understudy's small files takes. */
 const BLOCK_BYTES = 4096;
 /** With less free space than one WAL segment, the disk is full for PostgreSQL even if a small write succeeds: creating the next segment would crash it. */
-const LEAST_FREE_BYTES = 16 * 1024 ** 2;
+const MIN_FREE_BYTES = 16 * 1024 ** 2;
 
 /** Probes the disk under a data directory. At most one probe runs at a time, because on a hung disk each would occupy one of Node's few file system threads forever. Later calls report the pending probe. */
 export class DiskProbe {
@@ -42,16 +42,16 @@ export class DiskProbe {
   }
 
   /** Returns within `timeoutMs`, even if the disk hangs. */
-  async probe(deadlineMs: number): Promise<DiskReport> {
+  async probe(timeoutMs: number): Promise<DiskReport> {
     this.#pending ??= this.#begin();
     const { report, sinceMs } = this.#pending;
-    return (await within(report, deadlineMs)) ?? { kind: 'hanging', forMs: Math.round(monotonicMs() - sinceMs) };
+    return (await raceTimeout(report, timeoutMs)) ?? { kind: 'hanging', forMs: Math.round(monotonicMs() - sinceMs) };
   }
 
   /** Frees one block of the probe file, so that a promise or the synchronous names can still be written on a full disk. The next successful probe restores the file. */
-  yieldReserve(): void {
+  releaseReserve(): void {
     const path = join(this.#directory, PROBE_FILE);
-    if (!shorten(path)) rmSync(path, { force: true });
+    if (!truncateOneBlock(path)) rmSync(path, { force: true });
   }
 
   #begin(): { sinceMs: number; report: Promise<DiskReport> } {
@@ -63,7 +63,7 @@ export class DiskProbe {
 }
 
 /** Shortens a file by one block. Returns false if it is missing, is not larger than one block, or cannot be opened safely. */
-function shorten(path: string): boolean {
+function truncateOneBlock(path: string): boolean {
   let file: number;
   try {
     // Use a descriptor, because the directory's owner could replace the file with a link at any moment.
@@ -81,13 +81,13 @@ function shorten(path: string): boolean {
 }
 
 /** Returns the total size of the file system that contains `path`. */
-export async function diskBytes(path: string): Promise<number> {
+export async function getDiskSizeBytes(path: string): Promise<number> {
   const { blocks, bsize } = await statfs(path);
   return blocks * bsize;
 }
 
 /** True if the error means that the disk or the quota is full. */
-export function isFullError(error: unknown): boolean {
+export function isDiskFullError(error: unknown): boolean {
   const errno = errnoOf(error);
   return errno === 'ENOSPC' || errno === 'EDQUOT';
 }
@@ -99,11 +99,11 @@ async function freeBytesAt(path: string): Promise<number> {
 }
 
 async function writeAndSync(directory: string, walDirectory: string, account: Account | null): Promise<DiskReport> {
-  const began = monotonicMs();
+  const startedAtMs = monotonicMs();
   try {
     const freeBytes = Math.min(await freeBytesAt(directory), await freeBytesAt(walDirectory).catch(() => Number.POSITIVE_INFINITY));
     // Check explicitly, because root could still write into the reserved blocks that PostgreSQL cannot use.
-    if (freeBytes < LEAST_FREE_BYTES) return { kind: 'full', freeBytes };
+    if (freeBytes < MIN_FREE_BYTES) return { kind: 'full', freeBytes };
     const path = join(directory, PROBE_FILE);
     const file = await open(path, PROBE_FLAGS, 0o600);
     try {
@@ -112,10 +112,10 @@ async function writeAndSync(directory: string, walDirectory: string, account: Ac
     } finally {
       await file.close();
     }
-    await giveTo(account, path);
-    return { kind: 'well', freeBytes, fsyncMs: Math.round((monotonicMs() - began) * 10) / 10 };
+    await chownToAccount(account, path);
+    return { kind: 'healthy', freeBytes, fsyncMs: Math.round((monotonicMs() - startedAtMs) * 10) / 10 };
   } catch (error) {
-    if (isFullError(error)) return { kind: 'full', freeBytes: 0 };
+    if (isDiskFullError(error)) return { kind: 'full', freeBytes: 0 };
     return { kind: 'failed', errno: errnoOf(error) ?? String(error) };
   }
 }

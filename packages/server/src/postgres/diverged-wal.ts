@@ -2,13 +2,13 @@
 
 import { copyFile, mkdir, open, readdir, rename, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { segmentName } from '@understudy/core/archive';
+import { walSegmentName } from '@understudy/core/archive';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import { readControlFile } from './control-file.ts';
 import { PostgresError } from './errors.ts';
 import { syncDirectory, syncTree } from './files.ts';
 import type { ServerSpec } from './replication.ts';
-import { timelineOfData } from './timeline-files.ts';
+import { readDataTimeline } from './timeline-files.ts';
 
 /** Only this many of the newest archives are kept. */
 const ARCHIVES_KEPT = 10;
@@ -40,47 +40,47 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
   const control = await readControlFile(dataDirectory);
   const walDirectory = join(dataDirectory, 'pg_wal');
   const names = await readdir(walDirectory);
-  const segmentBytes = await segmentBytesOf(walDirectory, names);
-  const timeline = await timelineOfData(dataDirectory, control);
+  const segmentBytes = await readWalSegmentBytes(walDirectory, names);
+  const timeline = await readDataTimeline(dataDirectory, control);
   const segments: string[] = [];
-  for (const name of selectSegments(names, timeline, options.forkLsn, segmentBytes))
-    if (!(await isUnused(walDirectory, name, segmentBytes))) segments.push(name);
+  for (const name of selectDivergedSegments(names, timeline, options.forkLsn, segmentBytes))
+    if (!(await isPreallocated(walDirectory, name, segmentBytes))) segments.push(name);
   const bytes = segments.length * segmentBytes;
   if (bytes > options.maxBytes) {
     throw new PostgresError('archive-too-large', `the diverged WAL is ${bytes} bytes, more than the ${options.maxBytes} that may be kept`);
   }
   const directory = join(divergedDirectory, options.name);
-  const side = `${directory}.unfinished`;
-  await rm(side, { recursive: true, force: true });
-  await mkdir(side, { recursive: true, mode: 0o700 });
-  for (const segment of segments) await copyFile(join(walDirectory, segment), join(side, segment));
+  const staging = `${directory}.unfinished`;
+  await rm(staging, { recursive: true, force: true });
+  await mkdir(staging, { recursive: true, mode: 0o700 });
+  for (const segment of segments) await copyFile(join(walDirectory, segment), join(staging, segment));
   const range = { timeline, fromLsn: formatLsn(options.forkLsn), toLsn: formatLsn(control.checkpointLsn), segments };
-  await writeFile(join(side, 'range.json'), `${JSON.stringify(range, null, 2)}\n`);
-  await syncTree(side);
+  await writeFile(join(staging, 'range.json'), `${JSON.stringify(range, null, 2)}\n`);
+  await syncTree(staging);
   await rm(directory, { recursive: true, force: true });
-  await rename(side, directory);
+  await rename(staging, directory);
   await syncDirectory(divergedDirectory);
   await removeOldest(divergedDirectory);
   return { directory, timeline, fromLsn: options.forkLsn, toLsn: control.checkpointLsn, segments, bytes };
 }
 
-const SEGMENT = /^([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(?:\.partial)?$/;
+const SEGMENT_NAME = /^([0-9A-F]{8})([0-9A-F]{8})([0-9A-F]{8})(?:\.partial)?$/;
 /** initdb's default. Used only for a data directory without WAL files, where the size does not matter. */
 const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
 
 /** Returns the WAL segment size of a data directory, which initdb chose, by measuring one of the segments in `names`. */
-export async function segmentBytesOf(walDirectory: string, names: readonly string[]): Promise<number> {
-  const any = names.find(name => SEGMENT.test(name));
-  return any === undefined ? DEFAULT_SEGMENT_BYTES : (await stat(join(walDirectory, any))).size;
+export async function readWalSegmentBytes(walDirectory: string, names: readonly string[]): Promise<number> {
+  const sample = names.find(name => SEGMENT_NAME.test(name));
+  return sample === undefined ? DEFAULT_SEGMENT_BYTES : (await stat(join(walDirectory, sample))).size;
 }
 
 /** Returns the sorted names of the history files, and of the WAL segments (TTTTTTTTXXXXXXXXYYYYYYYY) up to this timeline that cover `fromLsn` or later. */
-export function selectSegments(names: readonly string[], timeline: number, fromLsn: Lsn, segmentBytes: number): readonly string[] {
+export function selectDivergedSegments(names: readonly string[], timeline: number, fromLsn: Lsn, segmentBytes: number): readonly string[] {
   const first = fromLsn / BigInt(segmentBytes);
   const segmentsPerFile = 0x1_0000_0000n / BigInt(segmentBytes);
   return names
     .filter(name => {
-      const match = SEGMENT.exec(name);
+      const match = SEGMENT_NAME.exec(name);
       if (!match) return /^[0-9A-F]{8}\.history$/.test(name);
       const number = BigInt(`0x${match[2]}`) * segmentsPerFile + BigInt(`0x${match[3]}`);
       return Number.parseInt(match[1] ?? '', 16) <= timeline && number >= first;
@@ -89,11 +89,11 @@ export function selectSegments(names: readonly string[], timeline: number, fromL
 }
 
 /** True for a segment that PostgreSQL has preallocated or recycled for later use, of which there can be up to max_wal_size. The address in its first page does not match its name. */
-async function isUnused(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
-  if (!SEGMENT.test(name)) return false;
+async function isPreallocated(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
+  if (!SEGMENT_NAME.test(name)) return false;
   const file = await open(join(walDirectory, name));
   const { buffer } = await file.read(Buffer.alloc(16), 0, 16, 0).finally(() => file.close());
-  return segmentName(0, buffer.readBigUInt64LE(8), segmentBytes).slice(8) !== name.slice(8, 24);
+  return walSegmentName(0, buffer.readBigUInt64LE(8), segmentBytes).slice(8) !== name.slice(8, 24);
 }
 
 async function removeOldest(divergedDirectory: string): Promise<void> {

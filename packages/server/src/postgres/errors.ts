@@ -67,7 +67,7 @@ export function errnoOf(error: unknown): string | null {
 }
 
 /** Formats an error on one line, followed by up to three lines of its detail. If the detail is a server log, only its error lines are used, because hints and shutdown messages follow them. Otherwise its first lines are used. */
-export function inWords({ message, detail }: { readonly message: string; readonly detail?: string | null }): string {
+export function formatErrorWithDetail({ message, detail }: { readonly message: string; readonly detail?: string | null }): string {
   if (!detail) return message;
   const lines = detail.trim().split('\n');
   const errors = lines.flatMap(line => /\b(?:ERROR|FATAL|PANIC|DETAIL):\s+(.*)/.exec(line)?.[1] ?? []);

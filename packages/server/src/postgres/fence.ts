@@ -1,7 +1,7 @@
 // Fencing: kills all processes of a server, so that it certainly cannot write or acknowledge anything more. Also used before a member's files are removed.
 
 import { PostgresError } from './errors.ts';
-import { type ProcessInfo, serverProcesses } from './processes.ts';
+import { type ProcessInfo, listServerProcesses } from './processes.ts';
 import { readPostmasterFile } from './postmaster-file.ts';
 import { pollUntil } from './wait.ts';
 
@@ -14,34 +14,34 @@ const POLL_MS = 5;
  *
  * @throws `fence-incomplete` if a process is still alive after `timeoutMs`. A process that is blocked on a disk dies only when the disk responds.
  */
-export async function fenceServer(dataDirectory: string, deadlineMs: number): Promise<number> {
+export async function fenceServer(dataDirectory: string, timeoutMs: number): Promise<number> {
   const killed = new Set<string>();
   const postmaster = await readPostmasterFile(dataDirectory).catch(() => null);
-  let left: readonly ProcessInfo[] = [];
+  let remaining: readonly ProcessInfo[] = [];
   const done = await pollUntil(
     async () => {
-      left = await serverProcesses(dataDirectory);
-      if (left.length === 0) return true;
-      const first = left.find(info => info.pid === postmaster?.pid);
-      if (first) signal(first.pid, 'SIGSTOP');
-      for (const info of first ? await serverProcesses(dataDirectory) : left) {
+      remaining = await listServerProcesses(dataDirectory);
+      if (remaining.length === 0) return true;
+      const first = remaining.find(info => info.pid === postmaster?.pid);
+      if (first) trySignal(first.pid, 'SIGSTOP');
+      for (const info of first ? await listServerProcesses(dataDirectory) : remaining) {
         killed.add(`${info.pid} ${info.startedAt}`);
-        signal(info.pid, 'SIGKILL');
+        trySignal(info.pid, 'SIGKILL');
       }
       return null;
     },
-    { intervalMs: POLL_MS, deadlineMs },
+    { intervalMs: POLL_MS, timeoutMs },
   );
   if (done === null) {
     throw new PostgresError(
       'fence-incomplete',
-      `${left.length} processes of ${dataDirectory} did not die within ${deadlineMs} ms: ${left.map(info => info.pid).join(', ')}`,
+      `${remaining.length} processes of ${dataDirectory} did not die within ${timeoutMs} ms: ${remaining.map(info => info.pid).join(', ')}`,
     );
   }
   return killed.size;
 }
 
-function signal(pid: number, name: 'SIGSTOP' | 'SIGKILL'): void {
+function trySignal(pid: number, name: 'SIGSTOP' | 'SIGKILL'): void {
   try {
     process.kill(pid, name);
   } catch {

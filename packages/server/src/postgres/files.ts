@@ -6,24 +6,24 @@ import { lchownSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { chmod, type FileHandle, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
-import { type Account, giveTo } from './account.ts';
+import { type Account, chownToAccount } from './account.ts';
 import { errnoOf } from './errors.ts';
 
 /** Writes a file atomically and durably: a reader sees either the old or the new content, even after a crash. The file has mode 0600 and is owned by the account. */
 export async function writeFileAtomically(account: Account | null, path: string, content: string | Buffer): Promise<void> {
-  const side = `${path}.${randomBytes(4).toString('hex')}.tmp`;
+  const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
-    const file = await open(side, 'wx', 0o600);
+    const file = await open(tempPath, 'wx', 0o600);
     try {
       await file.writeFile(content);
       await file.sync();
     } finally {
       await file.close();
     }
-    await giveTo(account, side);
-    await rename(side, path);
+    await chownToAccount(account, tempPath);
+    await rename(tempPath, path);
   } catch (error) {
-    await rm(side, { force: true });
+    await rm(tempPath, { force: true });
     throw error;
   }
   await syncDirectory(dirname(path));
@@ -31,13 +31,13 @@ export async function writeFileAtomically(account: Account | null, path: string,
 
 /** Replaces a file atomically but without fsync, so a machine crash may bring the old content back. Use it for files that are rewritten at every server start and change during a failover, which every fsync and thread pool round trip would prolong. The file has mode 0600 and is owned by the account. */
 export function replaceFile(account: Account | null, path: string, content: string): void {
-  const side = `${path}.${randomBytes(4).toString('hex')}.tmp`;
+  const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
-    writeFileSync(side, content, { mode: 0o600, flag: 'wx' });
-    if (account) lchownSync(side, account.uid, account.gid);
-    renameSync(side, path);
+    writeFileSync(tempPath, content, { mode: 0o600, flag: 'wx' });
+    if (account) lchownSync(tempPath, account.uid, account.gid);
+    renameSync(tempPath, path);
   } catch (error) {
-    rmSync(side, { force: true });
+    rmSync(tempPath, { force: true });
     throw error;
   }
 }
@@ -63,14 +63,14 @@ export async function syncDirectory(path: string): Promise<void> {
 export async function makePrivateDirectory(account: Account | null, path: string): Promise<void> {
   await mkdir(dirname(path), { recursive: true, mode: 0o711 });
   await mkdir(path, { recursive: true, mode: 0o700 });
-  await giveTo(account, path);
+  await chownToAccount(account, path);
 }
 
 /** Clears the permission bits that are not in `maxMode`, if the path exists. Kubernetes grants a group access to every file of a volume at each mount (`fsGroup`). PostgreSQL then rejects its data directory (checkDataDir in miscinit.c allows at most 0750) and its TLS key (check_ssl_key_file_permissions in be-secure-common.c requires 0600). */
-export async function restrictMode(path: string, most: number): Promise<void> {
+export async function restrictMode(path: string, maxMode: number): Promise<void> {
   if (!(await exists(path))) return;
   const { mode } = await stat(path);
-  if ((mode & 0o777 & ~most) !== 0) await chmod(path, mode & most);
+  if ((mode & 0o777 & ~maxMode) !== 0) await chmod(path, mode & maxMode);
 }
 
 export async function exists(path: string): Promise<boolean> {
@@ -89,8 +89,8 @@ export async function syncTree(directory: string): Promise<void> {
   const entries = await readdir(directory, { recursive: true, withFileTypes: true });
   const files = entries.filter(entry => entry.isFile()).map(entry => join(entry.parentPath, entry.name));
   const directories = entries.filter(entry => entry.isDirectory()).map(entry => join(entry.parentPath, entry.name));
-  await eachOf(files, syncFile);
-  await eachOf([...directories, directory], syncDirectory);
+  await forEachConcurrently(files, syncFile);
+  await forEachConcurrently([...directories, directory], syncDirectory);
 }
 
 async function syncFileSystem(directory: string): Promise<boolean> {
@@ -101,14 +101,14 @@ async function syncFileSystem(directory: string): Promise<boolean> {
 }
 
 /** Node's thread pool has four threads by default. */
-const SYNCS_AT_ONCE = 4;
+const SYNC_CONCURRENCY = 4;
 
-async function eachOf(paths: readonly string[], work: (path: string) => Promise<void>): Promise<void> {
-  const left = [...paths];
+async function forEachConcurrently(paths: readonly string[], work: (path: string) => Promise<void>): Promise<void> {
+  const remaining = [...paths];
   const worker = async (): Promise<void> => {
-    for (let path = left.pop(); path !== undefined; path = left.pop()) await work(path);
+    for (let path = remaining.pop(); path !== undefined; path = remaining.pop()) await work(path);
   };
-  await Promise.all(Array.from({ length: SYNCS_AT_ONCE }, worker));
+  await Promise.all(Array.from({ length: SYNC_CONCURRENCY }, worker));
 }
 
 /** Makes the content of a file durable. */

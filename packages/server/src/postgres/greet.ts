@@ -6,7 +6,7 @@ import { connect } from 'node:net';
 const SSL_REQUEST = Buffer.from([0, 0, 0, 8, 4, 210, 22, 47]);
 
 /** Returns true if the server responds to an SSLRequest within `timeoutMs`. A new backend responds before it takes any lock (ProcessStartupPacket in backend_startup.c), and logs nothing. With a hung postmaster, the kernel accepts the connection but no response comes. */
-export function greets({ host, port }: { readonly host: string; readonly port: number }, limitMs: number): Promise<boolean> {
+export function pingServer({ host, port }: { readonly host: string; readonly port: number }, timeoutMs: number): Promise<boolean> {
   return new Promise(resolve => {
     const socket = connect({ host, port });
     const settle = (answered: boolean): void => {
@@ -14,7 +14,7 @@ export function greets({ host, port }: { readonly host: string; readonly port: n
       socket.destroy();
       resolve(answered);
     };
-    const timer = setTimeout(() => setImmediate(() => settle(false)), limitMs);
+    const timer = setTimeout(() => setImmediate(() => settle(false)), timeoutMs);
     socket.once('connect', () => socket.write(SSL_REQUEST));
     socket.once('data', () => settle(true));
     socket.once('close', () => settle(false));

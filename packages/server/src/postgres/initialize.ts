@@ -5,21 +5,21 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Account } from './account.ts';
 import { runCommand } from './command.ts';
-import { AGENT_ROLE, agentLogin, type Credentials, OWN_DATABASE, ROUTER_ROLE } from './credentials.ts';
+import { AGENT_ROLE, agentLogin, type Credentials, AGENT_DATABASE, ROUTER_ROLE } from './credentials.ts';
 import { PostgresError } from './errors.ts';
 import { writeFileAtomically } from './files.ts';
 import { makeDataDirectory, writeIsolatedSettings } from './new-data-directory.ts';
 import type { MemberPaths } from './layout.ts';
-import { OWN_DATABASE_RIGHTS, ownObjects, verifierOf } from './own-objects.ts';
+import { AGENT_DATABASE_STATEMENTS, managedObjectStatements, createScramVerifier } from './own-objects.ts';
 import { quoteLiteral, runSingleUser } from './single-user.ts';
-import type { Provider } from './provider.ts';
+import type { PostgresProvider } from './provider.ts';
 import { REPLICATION_ROLE, type ServerSettings } from './settings.ts';
 import { installSettingsFiles } from './settings-files.ts';
 
 const INITDB_TIMEOUT_MS = 120_000;
 
-export interface InitializeOptions {
-  readonly provider: Provider;
+export interface InitdbOptions {
+  readonly provider: PostgresProvider;
   readonly account: Account | null;
   readonly paths: MemberPaths;
   readonly settings: ServerSettings;
@@ -28,20 +28,20 @@ export interface InitializeOptions {
 }
 
 /** Creates a new database cluster with checksums, UTF-8, SCRAM for every connection, and Understudy's roles and settings. The work is done in a staging directory that is renamed into place at the end. The roles are created in single-user mode, so no client can connect meanwhile. Throws `data-directory-foreign` if the directory exists, `initdb-failed` or `disk-full`. */
-export async function initialize(options: InitializeOptions): Promise<void> {
+export async function initializeDataDirectory(options: InitdbOptions): Promise<void> {
   const { account, settings } = options;
-  await makeDataDirectory(options, async side => {
-    await runInitdb(options, side);
-    await createRoles(options, side);
-    await installSettingsFiles(account, side, settings.tlsDirectory === null ? 'password' : 'certificate');
-    await writeIsolatedSettings(options, side);
+  await makeDataDirectory(options, async staging => {
+    await runInitdb(options, staging);
+    await createRoles(options, staging);
+    await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
+    await writeIsolatedSettings(options, staging);
   });
 }
 
 /** Smaller than the default of 16 MB to speed up failover. Before the first commit of a new term can be acknowledged, the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). A clone also carries one or two. */
 const WAL_SEGMENT_MB = 4;
 
-async function runInitdb(options: InitializeOptions, directory: string): Promise<void> {
+async function runInitdb(options: InitdbOptions, directory: string): Promise<void> {
   const { account, credentials, paths, provider } = options;
   const passwordFile = join(paths.memberDirectory, `initdb-${randomBytes(4).toString('hex')}.tmp`);
   await writeFileAtomically(account, passwordFile, `${credentials.superuser}\n`);
@@ -82,7 +82,7 @@ function localeOptions(major: number): readonly string[] {
   return major >= 17 ? ['--locale=C', '--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : ['--locale=C'];
 }
 
-async function createRoles({ account, credentials, provider, signal }: InitializeOptions, directory: string): Promise<void> {
+async function createRoles({ account, credentials, provider, signal }: InitdbOptions, directory: string): Promise<void> {
   await runSingleUser({
     account,
     provider,
@@ -95,17 +95,17 @@ async function createRoles({ account, credentials, provider, signal }: Initializ
 
 function roleStatements(credentials: Credentials): readonly string[] {
   const { replication, router } = credentials;
-  const agentVerifier = verifierOf(agentLogin(credentials).password);
+  const agentVerifier = createScramVerifier(agentLogin(credentials).password);
   return [
     `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
     `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quoteLiteral(replication)}`,
     `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quoteLiteral(router)}`,
     // Create the objects here and copy the database, because a second single-user run in the new database would take longer than all of this.
-    ...ownObjects(agentVerifier),
-    `CREATE DATABASE ${OWN_DATABASE} TEMPLATE postgres`,
+    ...managedObjectStatements(agentVerifier),
+    `CREATE DATABASE ${AGENT_DATABASE} TEMPLATE postgres`,
     'DROP SCHEMA understudy CASCADE',
     // The role's privileges in this database would prevent it from being dropped later.
     `DROP OWNED BY ${ROUTER_ROLE}`,
-    ...OWN_DATABASE_RIGHTS,
+    ...AGENT_DATABASE_STATEMENTS,
   ];
 }

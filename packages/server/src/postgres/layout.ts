@@ -2,10 +2,10 @@
 
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type Account, canReach } from './account.ts';
+import { type Account, canAccess } from './account.ts';
 import { PostgresError } from './errors.ts';
 import { exists } from './files.ts';
-import type { Provider } from './provider.ts';
+import type { PostgresProvider } from './provider.ts';
 
 /** The paths of one member's files. They are all in one directory, so that renames between them are atomic. */
 export interface MemberPaths {
@@ -23,16 +23,16 @@ export interface MemberPaths {
 }
 
 /** The location of an adopted server's data and configuration. */
-export type ServerPlace = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
+export type ServerLocation = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
 
 /** Returns the paths of a member. `location` is given for an adopted server, and null for one that Understudy created. */
-export function memberPaths(memberDirectory: string, place: ServerPlace | null = null): MemberPaths {
-  const dataDirectory = place?.dataDirectory ?? join(memberDirectory, 'data');
+export function memberPaths(memberDirectory: string, location: ServerLocation | null = null): MemberPaths {
+  const dataDirectory = location?.dataDirectory ?? join(memberDirectory, 'data');
   return {
     memberDirectory,
     dataDirectory,
-    configFile: place?.configFile ?? null,
-    hbaFile: place?.hbaFile ?? join(dataDirectory, 'pg_hba.conf'),
+    configFile: location?.configFile ?? null,
+    hbaFile: location?.hbaFile ?? join(dataDirectory, 'pg_hba.conf'),
     logFile: join(memberDirectory, 'postgres.log'),
     passfileDirectory: join(memberDirectory, 'pass'),
     divergedDirectory: join(memberDirectory, 'diverged'),
@@ -40,16 +40,16 @@ export function memberPaths(memberDirectory: string, place: ServerPlace | null =
 }
 
 /** Returns the arguments that point `postgres` to its data directory and configuration file. */
-export function dataArguments({ dataDirectory, configFile }: Omit<ServerPlace, 'hbaFile'>): readonly string[] {
+export function dataDirectoryArgs({ dataDirectory, configFile }: Omit<ServerLocation, 'hbaFile'>): readonly string[] {
   return ['-D', dataDirectory, ...(configFile === null ? [] : ['-c', `config_file=${configFile}`])];
 }
 
 /** The suffix of a data directory that is still being built. The next attempt removes any leftover. */
-const UNFINISHED_SUFFIX = '.unfinished';
+const STAGING_SUFFIX = '.unfinished';
 
 /** Returns the directory in which a data directory is built before it is renamed into place. */
-export function unfinishedDirectory(paths: MemberPaths): string {
-  return `${paths.dataDirectory}${UNFINISHED_SUFFIX}`;
+export function stagingDirectoryPath(paths: MemberPaths): string {
+  return `${paths.dataDirectory}${STAGING_SUFFIX}`;
 }
 
 export interface ClusterDirectory {
@@ -67,13 +67,13 @@ export async function chooseClusterDirectory(options: {
 }): Promise<ClusterDirectory> {
   const { explicit, defaultDirectory, cluster, account } = options;
   if (explicit !== null) {
-    if (await canReach(account, explicit, 'enter')) return { path: explicit, movedBecause: null };
+    if (await canAccess(account, explicit, 'enter')) return { path: explicit, movedBecause: null };
     throw new PostgresError(
       'data-directory-unreachable',
       `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${explicit}`,
     );
   }
-  if (await canReach(account, defaultDirectory, 'enter')) return { path: defaultDirectory, movedBecause: null };
+  if (await canAccess(account, defaultDirectory, 'enter')) return { path: defaultDirectory, movedBecause: null };
   return {
     path: join('/var/lib/understudy', cluster),
     movedBecause: `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${defaultDirectory}`,
@@ -81,14 +81,14 @@ export async function chooseClusterDirectory(options: {
 }
 
 /** True if the member has a data directory. Unfinished ones have another name and do not count. Throws `data-directory-foreign` if Understudy does not manage it, or `data-directory-version` if it belongs to another major version. */
-export async function hasDataDirectory(paths: MemberPaths, provider: Provider): Promise<boolean> {
-  const [isThere, version, isOurs] = await Promise.all([
+export async function hasDataDirectory(paths: MemberPaths, provider: PostgresProvider): Promise<boolean> {
+  const [isPresent, version, isManaged] = await Promise.all([
     exists(paths.dataDirectory),
     readFile(join(paths.dataDirectory, 'PG_VERSION'), 'utf8').catch(() => null),
     exists(join(paths.dataDirectory, 'understudy.conf')),
   ]);
-  if (!isThere) return false;
-  if (version === null || !isOurs) {
+  if (!isPresent) return false;
+  if (version === null || !isManaged) {
     throw new PostgresError('data-directory-foreign', `${paths.dataDirectory} is not a data directory made by Understudy`);
   }
   if (Number(version.trim()) !== provider.version.major) {

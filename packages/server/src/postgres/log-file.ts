@@ -1,7 +1,7 @@
 // Opens, rotates and reads a server's log file.
 
 import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from 'node:fs/promises';
-import { type Account, giveTo } from './account.ts';
+import { type Account, chownToAccount } from './account.ts';
 
 /** The log is kept in two files of about this size at most. */
 const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
@@ -10,19 +10,19 @@ const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
 export async function openLog(account: Account | null, path: string): Promise<FileHandle> {
   if ((await lstat(path).catch(() => null))?.isSymbolicLink()) await rm(path);
   const file = await open(path, 'a', 0o600);
-  await giveTo(account, path);
+  await chownToAccount(account, path);
   return file;
 }
 
 /** If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this links the log's path to that file, so that it is still read and rotated, and cannot fill the disk unnoticed. */
-export async function keepLogInSight(path: string, postmasterPid: number): Promise<void> {
+export async function relinkLog(path: string, postmasterPid: number): Promise<void> {
   if ((await lstat(path).catch(() => null)) !== null) return;
   const output = `/proc/${postmasterPid}/fd/2`;
   if ((await stat(output).catch(() => null)) !== null) await symlink(output, path);
 }
 
 /** If the log exceeds the limit, copies it to `.1` and truncates it. Call this periodically. */
-export async function limitLog(path: string, limitBytes: number = LOG_LIMIT_BYTES): Promise<void> {
+export async function rotateLog(path: string, limitBytes: number = LOG_LIMIT_BYTES): Promise<void> {
   if ((await logSize(path)) <= limitBytes) return;
   await copyFile(path, `${path}.1`);
   await truncate(path, 0);

@@ -5,11 +5,11 @@ import { dirname } from 'node:path';
 import type { Account } from './account.ts';
 import { PostgresError } from './errors.ts';
 import { exists, makePrivateDirectory, syncDirectory, syncTree } from './files.ts';
-import { type MemberPaths, unfinishedDirectory } from './layout.ts';
+import { type MemberPaths, stagingDirectoryPath } from './layout.ts';
 import { passfilePath } from './passfile.ts';
-import { endUnfinished } from './remove-member.ts';
-import type { Provider } from './provider.ts';
-import { ISOLATED, type ServerSettings } from './settings.ts';
+import { killLeftoverServer } from './remove-member.ts';
+import type { PostgresProvider } from './provider.ts';
+import { ISOLATED_REPLICATION, type ServerSettings } from './settings.ts';
 import { writeSettings } from './settings-files.ts';
 
 interface NewMember {
@@ -20,32 +20,32 @@ interface NewMember {
 /** Creates a data directory atomically. `fill` writes a staging directory, which is synced and then renamed into place, so a partial one is never mistaken for a member. Nothing is left behind on abort or error. Throws `data-directory-foreign` if the directory exists, and the errors of `fill`. */
 export async function makeDataDirectory<T>(
   { account, paths }: NewMember,
-  fill: (side: string) => Promise<T>,
+  fill: (staging: string) => Promise<T>,
   signal?: AbortSignal,
 ): Promise<T> {
   if (await exists(paths.dataDirectory)) throw new PostgresError('data-directory-foreign', `${paths.dataDirectory} exists already`);
   await makePrivateDirectory(account, paths.memberDirectory);
-  const side = unfinishedDirectory(paths);
-  await endUnfinished(side);
-  await rm(side, { recursive: true, force: true });
+  const staging = stagingDirectoryPath(paths);
+  await killLeftoverServer(staging);
+  await rm(staging, { recursive: true, force: true });
   try {
-    const made = await fill(side);
-    await syncTree(side);
+    const result = await fill(staging);
+    await syncTree(staging);
     signal?.throwIfAborted();
-    await rename(side, paths.dataDirectory);
+    await rename(staging, paths.dataDirectory);
     await syncDirectory(dirname(paths.dataDirectory));
-    return made;
+    return result;
   } catch (error) {
-    await rm(side, { recursive: true, force: true });
+    await rm(staging, { recursive: true, force: true });
     throw error;
   }
 }
 
 /** Writes the settings files for a server that has no upstream and cannot acknowledge commits. */
 export async function writeIsolatedSettings(
-  { account, paths, provider, settings }: NewMember & { readonly provider: Provider; readonly settings: ServerSettings },
+  { account, paths, provider, settings }: NewMember & { readonly provider: PostgresProvider; readonly settings: ServerSettings },
   dataDirectory: string,
 ): Promise<void> {
   const passfile = passfilePath(paths.passfileDirectory, 'none');
-  await writeSettings({ account, dataDirectory, major: provider.version.major, settings, replication: ISOLATED, passfile });
+  await writeSettings({ account, dataDirectory, major: provider.version.major, settings, replication: ISOLATED_REPLICATION, passfile });
 }

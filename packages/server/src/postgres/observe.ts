@@ -8,15 +8,15 @@ import {
   type ReplicationSender,
   type WalReceiver,
 } from '@understudy/core/cluster';
-import { type Connection, OBSERVER_NAME, type Row } from './connection.ts';
+import { type Connection, OBSERVER_APPLICATION_NAME, type Row } from './connection.ts';
 import { parseConninfo } from './conninfo.ts';
 import { PostgresError } from './errors.ts';
-import { ACTIVITY, SENDERS_NOW } from './activity.ts';
-import { readSlots, type Slot, slotsQuery } from './slots.ts';
-import { lackingSettings } from './standby-needs.ts';
-import { sendersAgree } from './synchronous-names.ts';
+import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from './activity.ts';
+import { parseSlotRows, type ReplicationSlot, slotsQuery } from './slots.ts';
+import { findInsufficientSettings } from './standby-needs.ts';
+import { haveWalSendersReloaded } from './synchronous-names.ts';
 import { listHistoryFiles, readTimelineHistory } from './timeline-files.ts';
-import { walEnd } from './wal-end.ts';
+import { computeWalEnd } from './wal-end.ts';
 
 /** Facts that are observed on both primaries and replicas. */
 interface ServerIdentity {
@@ -28,7 +28,7 @@ interface ServerIdentity {
   readonly serverVersion: number;
   /** synchronous_standby_names as the postmaster has read it. */
   readonly synchronousNames: string;
-  readonly slots: readonly Slot[];
+  readonly slots: readonly ReplicationSlot[];
 }
 
 /** The state of a replica's walreceiver. */
@@ -40,45 +40,45 @@ interface ReceiverSource {
 }
 
 /** The state of a running primary or replica at one moment. */
-export type Observation = ServerIdentity & (PrimaryServer | (ReplicaServer & { readonly source: ReceiverSource | null }));
+export type ServerObservation = ServerIdentity & (PrimaryServer | (ReplicaServer & { readonly source: ReceiverSource | null }));
 
 /** The order of these statements matters; see readReplica. They call functions instead of the usual views, which join pg_authid and pg_database and would block while either is locked, for example by VACUUM FULL. */
-const IDENTITY = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
+const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
   pg_catalog.current_setting('primary_conninfo') AS conninfo`;
-const STARTUP = `SELECT EXISTS (SELECT FROM ${ACTIVITY} WHERE backend_type = 'startup' AND wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream')) AS waits`;
-const RECEIVE = 'SELECT pg_catalog.pg_last_wal_receive_lsn() AS lsn';
-const REPLAY = `SELECT pg_catalog.pg_last_wal_replay_lsn() AS lsn, CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_is_wal_replay_paused() END AS paused,
+const STARTUP_WAIT_SQL = `SELECT EXISTS (SELECT FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'startup' AND wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream')) AS waits`;
+const RECEIVE_LSN_SQL = 'SELECT pg_catalog.pg_last_wal_receive_lsn() AS lsn';
+const REPLAY_SQL = `SELECT pg_catalog.pg_last_wal_replay_lsn() AS lsn, CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_is_wal_replay_paused() END AS paused,
   (extract(epoch FROM pg_catalog.pg_last_xact_replay_timestamp()) * 1000)::pg_catalog.int8 AS commit_ms`;
-const RECEIVER = `SELECT pid, status, last_msg_receipt_time::pg_catalog.text AS received_at, received_tli, conninfo,
+const WAL_RECEIVER_SQL = `SELECT pid, status, last_msg_receipt_time::pg_catalog.text AS received_at, received_tli, conninfo,
   (extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time) * 1000)::pg_catalog.int8 AS age_ms FROM pg_catalog.pg_stat_wal_receiver`;
-const SENDERS = `SELECT application_name, w.state, sent_lsn, write_lsn, flush_lsn, replay_lsn, sync_priority FROM ${SENDERS_NOW}
-  WHERE application_name <> '${OBSERVER_NAME}' ORDER BY application_name LIMIT 100`;
-const WRITE = `SELECT pg_catalog.pg_current_wal_insert_lsn() AS insert_lsn, pg_catalog.pg_current_wal_flush_lsn() AS flush_lsn,
+const WAL_SENDERS_SQL = `SELECT application_name, w.state, sent_lsn, write_lsn, flush_lsn, replay_lsn, sync_priority FROM ${STAT_REPLICATION_SQL}
+  WHERE application_name <> '${OBSERVER_APPLICATION_NAME}' ORDER BY application_name LIMIT 100`;
+const WRITE_POSITION_SQL = `SELECT pg_catalog.pg_current_wal_insert_lsn() AS insert_lsn, pg_catalog.pg_current_wal_flush_lsn() AS flush_lsn,
   pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment WHERE NOT pg_catalog.pg_is_in_recovery()`;
 
 /** Observes a running server. Timeline histories are read from its data directory. Throws connection errors, and `data-directory-corrupt` if a history file is missing. */
-export async function observe(connection: Connection, dataDirectory: string, major: number): Promise<Observation> {
+export async function observeServer(connection: Connection, dataDirectory: string, major: number): Promise<ServerObservation> {
   // A promotion during the observation would mix two roles, so retry once. A server cannot be promoted twice.
-  const seen = (await look(connection, dataDirectory, major)) ?? (await look(connection, dataDirectory, major));
-  if (!seen) throw new PostgresError('server-not-accepting', 'the server is changing its role');
-  return seen;
+  const observation = (await tryObserve(connection, dataDirectory, major)) ?? (await tryObserve(connection, dataDirectory, major));
+  if (!observation) throw new PostgresError('server-not-accepting', 'the server is changing its role');
+  return observation;
 }
 
-async function look(connection: Connection, dataDirectory: string, major: number): Promise<Observation | null> {
-  const results = await askAgain(connection, [IDENTITY, STARTUP, RECEIVE, REPLAY, RECEIVER, SENDERS, WRITE, slotsQuery(major)]);
+async function tryObserve(connection: Connection, dataDirectory: string, major: number): Promise<ServerObservation | null> {
+  const results = await runCachedStatements(connection, [IDENTITY_SQL, STARTUP_WAIT_SQL, RECEIVE_LSN_SQL, REPLAY_SQL, WAL_RECEIVER_SQL, WAL_SENDERS_SQL, WRITE_POSITION_SQL, slotsQuery(major)]);
   const [identity, startup, receive, replay, receiver, senders, write, slots] = results.map(rows => rows as readonly Row[]);
   const row = identity?.[0];
   if (!row) throw new PostgresError('query-failed', 'the server answered without rows');
-  const common = { ...readIdentity(row), slots: readSlots(slots ?? []) };
+  const common = { ...readIdentity(row), slots: parseSlotRows(slots ?? []) };
   if (row['in_recovery'] === 'f') {
     if (!write?.[0]) return null;
     return { ...common, ...(await readPrimary(dataDirectory, write[0], (senders ?? []).map(readSender), common)) };
   }
   const [replayTimeline, stillReplica] = await currentTimeline(connection);
   if (!stillReplica) return null;
-  const lacks = replay?.[0]?.['paused'] === 't' ? await lackingSettings(connection, dataDirectory) : [];
+  const lacks = replay?.[0]?.['paused'] === 't' ? await findInsufficientSettings(connection, dataDirectory) : [];
   const replica = await readReplica(dataDirectory, {
     startup: startup?.[0],
     receive: receive?.[0],
@@ -91,14 +91,14 @@ async function look(connection: Connection, dataDirectory: string, major: number
 }
 
 /** The number of observations made on each connection. */
-const timesAsked = new WeakMap<Connection, number>();
+const queryCounts = new WeakMap<Connection, number>();
 
 /** Runs the statements, which must be the same on every call. A reused connection prepares them, because planning costs the server more than executing them. */
-async function askAgain(connection: Connection, statements: readonly string[]): Promise<readonly (readonly Row[])[]> {
-  const times = timesAsked.get(connection) ?? 0;
-  timesAsked.set(connection, times + 1);
-  if (times === 0) return await connection.query(statements.join(';'));
-  if (times === 1) await connection.query(statements.map((sql, i) => `PREPARE look_${i} AS ${sql}`).join(';'));
+async function runCachedStatements(connection: Connection, statements: readonly string[]): Promise<readonly (readonly Row[])[]> {
+  const count = queryCounts.get(connection) ?? 0;
+  queryCounts.set(connection, count + 1);
+  if (count === 0) return await connection.query(statements.join(';'));
+  if (count === 1) await connection.query(statements.map((sql, i) => `PREPARE look_${i} AS ${sql}`).join(';'));
   return await connection.query(statements.map((_, i) => `EXECUTE look_${i}`).join(';'));
 }
 
@@ -133,7 +133,7 @@ async function readPrimary(
     flushLsn: parseLsn(write['flush_lsn'] ?? ''),
     senders,
     synchronousNames: common.synchronousNames,
-    synchronousNamesInForce: sendersAgree(common.synchronousNames, senders),
+    synchronousNamesInForce: haveWalSendersReloaded(common.synchronousNames, senders),
     failoverSlots: common.slots.filter(slot => slot.kind === 'logical' && slot.failover).map(slot => slot.name),
   };
 }
@@ -152,7 +152,7 @@ async function readReplica(dataDirectory: string, rows: ReplicaRows): Promise<Re
   const receiveLsn = lsnOrNull(rows.receive?.['lsn']);
   const replayLsn = lsnOrNull(rows.replay?.['lsn']);
   const source = rows.receiver ? readSource(rows.receiver) : null;
-  const end = walEnd({
+  const end = computeWalEnd({
     receiveLsn,
     replayLsn,
     replayTimeline: rows.replayTimeline,

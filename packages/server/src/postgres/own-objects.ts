@@ -3,13 +3,13 @@
 import { randomBytes } from 'node:crypto';
 import { formatVerifier, makeVerifier, parseVerifier } from '@understudy/wire';
 import type { Connection, Row } from './connection.ts';
-import { AGENT_ROLE, agentLogin, type Credentials, OWN_DATABASE, ROUTER_ROLE } from './credentials.ts';
+import { AGENT_ROLE, agentLogin, type Credentials, AGENT_DATABASE, ROUTER_ROLE } from './credentials.ts';
 import { REPLICATION_ROLE } from './settings.ts';
 
 const SECRET_QUERY = 'SELECT a.rolpassword, a.rolvaliduntil, a.rolcanlogin FROM pg_catalog.pg_authid a WHERE a.rolname = user_name';
 
 /** The catalogs that the router reads for each client login. */
-const ABOUT_LOGINS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
+const LOGIN_CATALOGS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
 
 /** Idempotent statements that set up the router's role in the database that it connects to. `understudy.user_secret(name)` returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed search_path, and only the router may call it. */
 const ROUTER_OBJECTS: readonly string[] = [
@@ -24,11 +24,11 @@ const ROUTER_OBJECTS: readonly string[] = [
   `GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE}`,
   // PUBLIC can read these by default, but a hardening script may revoke that.
   `GRANT USAGE ON SCHEMA pg_catalog TO ${ROUTER_ROLE}`,
-  `GRANT SELECT ON ${ABOUT_LOGINS.join(', ')} TO ${ROUTER_ROLE}`,
+  `GRANT SELECT ON ${LOGIN_CATALOGS.join(', ')} TO ${ROUTER_ROLE}`,
 ];
 
 /** Returns the statements that set up the agent database: the router's objects, owned by the agent role, and `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser (OID 10), whose privileges PostgreSQL does not allow to be removed. Only roles that need one of Understudy's passwords may call it. */
-export function ownObjects(agentVerifier: string): readonly string[] {
+export function managedObjectStatements(agentVerifier: string): readonly string[] {
   return [
     ...ROUTER_OBJECTS,
     `ALTER SCHEMA understudy OWNER TO ${AGENT_ROLE}`,
@@ -45,15 +45,15 @@ export function ownObjects(agentVerifier: string): readonly string[] {
 }
 
 /** Sets the owner and privileges of the agent database. Marking it as a template keeps it, and therefore its owner, from being dropped by mistake. */
-export const OWN_DATABASE_RIGHTS: readonly string[] = [
-  `ALTER DATABASE ${OWN_DATABASE} OWNER TO ${AGENT_ROLE}`,
-  `ALTER DATABASE ${OWN_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
-  `ALTER DATABASE ${OWN_DATABASE} RESET ALL`,
-  `REVOKE ALL ON DATABASE ${OWN_DATABASE} FROM PUBLIC`,
-  `GRANT CONNECT ON DATABASE ${OWN_DATABASE} TO ${REPLICATION_ROLE}, ${ROUTER_ROLE}`,
+export const AGENT_DATABASE_STATEMENTS: readonly string[] = [
+  `ALTER DATABASE ${AGENT_DATABASE} OWNER TO ${AGENT_ROLE}`,
+  `ALTER DATABASE ${AGENT_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
+  `ALTER DATABASE ${AGENT_DATABASE} RESET ALL`,
+  `REVOKE ALL ON DATABASE ${AGENT_DATABASE} FROM PUBLIC`,
+  `GRANT CONNECT ON DATABASE ${AGENT_DATABASE} TO ${REPLICATION_ROLE}, ${ROUTER_ROLE}`,
 ];
 
-interface OwnRole {
+interface ManagedRole {
   readonly name: string;
   readonly attributes: string;
   /** An SQL condition on pg_authid that holds if the role has these attributes. */
@@ -61,7 +61,7 @@ interface OwnRole {
   readonly password: string;
 }
 
-function ownRoles(credentials: Credentials): readonly OwnRole[] {
+function managedRoles(credentials: Credentials): readonly ManagedRole[] {
   const { replication, router } = credentials;
   return [
     {
@@ -75,25 +75,25 @@ function ownRoles(credentials: Credentials): readonly OwnRole[] {
   ];
 }
 
-const IS_SUPERUSER = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
+const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
 /** Commits do not wait for replicas, because a replica that is locked out can only reconnect after these changes. Lock waits are kept short. */
-const SESSION = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
+const SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
-const ROLES = (roles: readonly OwnRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
+const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
     r.rolcanlogin AND r.rolconnlimit = -1 AND coalesce(r.rolvaliduntil = 'infinity', true)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setrole = r.oid)
       AND CASE r.rolname ${roles.map(({ name, check }) => `WHEN '${name}' THEN ${check}`).join(' ')} END AS well
   FROM pg_catalog.pg_authid r WHERE r.rolname IN (${roles.map(({ name }) => `'${name}'`).join(', ')})`;
 
 /** The roles must exist before this query runs. */
-const DATABASE = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = '${AGENT_ROLE}'::pg_catalog.regrole
+const DATABASE_CHECK_SQL = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = '${AGENT_ROLE}'::pg_catalog.regrole
       AND pg_catalog.has_database_privilege('${ROUTER_ROLE}', d.oid, 'CONNECT') AND pg_catalog.has_database_privilege('${REPLICATION_ROLE}', d.oid, 'CONNECT')
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setdatabase = d.oid AND s.setrole = 0) AS well
-  FROM pg_catalog.pg_database d WHERE d.datname = '${OWN_DATABASE}'`;
+  FROM pg_catalog.pg_database d WHERE d.datname = '${AGENT_DATABASE}'`;
 
-const FUNCTIONS = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg_monitor', 'USAGE') AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', 'pg_catalog', 'USAGE')
-    AND ${ABOUT_LOGINS.map(name => `pg_catalog.has_table_privilege('${ROUTER_ROLE}', '${name}', 'SELECT')`).join(' AND ')} AND EXISTS (
+const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg_monitor', 'USAGE') AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', 'pg_catalog', 'USAGE')
+    AND ${LOGIN_CATALOGS.map(name => `pg_catalog.has_table_privilege('${ROUTER_ROLE}', '${name}', 'SELECT')`).join(' AND ')} AND EXISTS (
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
     WHERE n.nspname = 'understudy' AND p.proname = 'restore_agent' AND p.prosecdef AND p.proowner = 10) AND EXISTS (
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
@@ -102,54 +102,54 @@ const FUNCTIONS = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg_monitor',
     (SELECT max(pg_catalog.split_part(p.prosrc, '''', 2)) FROM pg_catalog.pg_proc p WHERE p.proname = 'restore_agent' AND p.pronamespace = pg_catalog.to_regnamespace('understudy')) AS secret`;
 
 /** Reconciles Understudy's three roles, its database and its functions. It undoes external changes, such as resetting every role's password, restoring another cluster's roles or running a hardening script. It also creates objects that are missing, as in a cluster from an earlier release. */
-export class OwnObjects {
+export class ManagedObjects {
   readonly #credentials: Credentials;
   /** Caches the verifiers found to be correct, because checking one against a password takes milliseconds. */
-  readonly #known = new Map<string, string>();
+  readonly #verifiedSecrets = new Map<string, string>();
 
   constructor(credentials: Credentials) {
     this.#credentials = credentials;
   }
 
   /** Repairs the objects, on a primary. Returns descriptions of what was restored. `needsReconnect` is true if the remaining checks need a new connection to the agent database. Throws connection errors. */
-  async keep(connection: Connection): Promise<{ readonly restored: readonly string[]; readonly isElsewhere: boolean }> {
-    if ((await one(connection, IS_SUPERUSER))?.['yes'] !== 't') {
+  async reconcile(connection: Connection): Promise<{ readonly restored: readonly string[]; readonly needsReconnect: boolean }> {
+    if ((await queryOne(connection, IS_SUPERUSER_SQL))?.['yes'] !== 't') {
       await connection.query('SELECT understudy.restore_agent()');
-      return { restored: [`the role ${AGENT_ROLE}`], isElsewhere: true };
+      return { restored: [`the role ${AGENT_ROLE}`], needsReconnect: true };
     }
-    const roles = ownRoles(this.#credentials);
-    const rows = (await connection.query(`${SESSION}; ${ROLES(roles)}`)).at(-1) ?? [];
+    const roles = managedRoles(this.#credentials);
+    const rows = (await connection.query(`${SESSION_SQL}; ${rolesCheckSql(roles)}`)).at(-1) ?? [];
     const restored: string[] = [];
     for (const role of roles) {
       const row = rows.find(({ name }) => name === role.name);
-      if (row && this.#isWell(row, role)) continue;
+      if (row && this.#isCorrect(row, role)) continue;
       if (role.name === AGENT_ROLE) await rotateSuperuser(connection, this.#credentials, row?.['secret'] ?? '');
       await restoreRole(connection, role, row !== undefined);
       restored.push(`the role ${role.name}`);
     }
-    const database = await one(connection, DATABASE);
+    const database = await queryOne(connection, DATABASE_CHECK_SQL);
     if (database?.['well'] !== 't') {
-      if (!database) await connection.query(`CREATE DATABASE ${OWN_DATABASE} TEMPLATE template0`);
-      for (const statement of OWN_DATABASE_RIGHTS) await connection.query(statement);
-      restored.push(`the database ${OWN_DATABASE}`);
+      if (!database) await connection.query(`CREATE DATABASE ${AGENT_DATABASE} TEMPLATE template0`);
+      for (const statement of AGENT_DATABASE_STATEMENTS) await connection.query(statement);
+      restored.push(`the database ${AGENT_DATABASE}`);
     }
-    if (database?.['here'] !== 't') return { restored, isElsewhere: true };
-    const functions = await one(connection, FUNCTIONS);
+    if (database?.['here'] !== 't') return { restored, needsReconnect: true };
+    const functions = await queryOne(connection, FUNCTIONS_CHECK_SQL);
     // restore_agent() must not reset the role to a password from before a rotation.
-    if (!functions || !this.#isWell(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })) {
+    if (!functions || !this.#isCorrect(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })) {
       const drop = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(each => `DROP FUNCTION IF EXISTS understudy.${each}`);
-      for (const statement of [...drop, ...ownObjects(verifierOf(agentLogin(this.#credentials).password))])
+      for (const statement of [...drop, ...managedObjectStatements(createScramVerifier(agentLogin(this.#credentials).password))])
         await connection.query(statement);
       restored.push('the functions of the schema understudy, and who may use them');
     }
-    return { restored, isElsewhere: false };
+    return { restored, needsReconnect: false };
   }
 
-  #isWell(row: Row, { name, password }: Pick<OwnRole, 'name' | 'password'>): boolean {
+  #isCorrect(row: Row, { name, password }: Pick<ManagedRole, 'name' | 'password'>): boolean {
     const secret = row['secret'] ?? '';
-    if (this.#known.get(name) !== secret) {
-      if (!isPasswordOf(secret, password)) return false;
-      this.#known.set(name, secret);
+    if (this.#verifiedSecrets.get(name) !== secret) {
+      if (!matchesVerifier(secret, password)) return false;
+      this.#verifiedSecrets.set(name, secret);
     }
     return row['well'] === 't';
   }
@@ -158,18 +158,18 @@ export class OwnObjects {
 /** Applies a rotation of the superuser's password. That role belongs to people, so its password is set once rather than reconciled. The agent role's verifier shows whether this is still to be done: it is changed right afterwards, so the check also works across a crash or failover. A role that was dropped or has no password is left alone. */
 async function rotateSuperuser(connection: Connection, credentials: Credentials, agentSecret: string): Promise<void> {
   const { superuser, superuserRole, agentPasswordsBeforeSuperuser = [] } = credentials;
-  if (!agentPasswordsBeforeSuperuser.some(password => isPasswordOf(agentSecret, password))) return;
-  const secret = (await one(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`))?.[
+  if (!agentPasswordsBeforeSuperuser.some(password => matchesVerifier(agentSecret, password))) return;
+  const secret = (await queryOne(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`))?.[
     'rolpassword'
   ];
   // Setting the same password with a new salt would invalidate the client keys that routers hold.
-  if (secret && !isPasswordOf(secret, superuser))
-    await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${verifierOf(superuser)}'`);
+  if (secret && !matchesVerifier(secret, superuser))
+    await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${createScramVerifier(superuser)}'`);
 }
 
-async function restoreRole(connection: Connection, { name, attributes, password }: OwnRole, isThere: boolean): Promise<void> {
-  const rights = `${attributes} LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${verifierOf(password)}'`;
-  await connection.query(`${isThere ? 'ALTER' : 'CREATE'} ROLE ${name} ${rights}`);
+async function restoreRole(connection: Connection, { name, attributes, password }: ManagedRole, isPresent: boolean): Promise<void> {
+  const options = `${attributes} LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${createScramVerifier(password)}'`;
+  await connection.query(`${isPresent ? 'ALTER' : 'CREATE'} ROLE ${name} ${options}`);
   const [databases = []] = await connection.query(
     `SELECT pg_catalog.quote_ident(d.datname) AS name FROM pg_catalog.pg_db_role_setting s JOIN pg_catalog.pg_database d ON d.oid = s.setdatabase
        WHERE s.setrole = '${name}'::pg_catalog.regrole`,
@@ -182,16 +182,16 @@ const SALT_BYTES = 16;
 const ITERATIONS = 4096;
 
 /** Returns a SCRAM verifier with a random salt. Statements contain verifiers, so that no password can reach the server log. */
-export function verifierOf(password: string): string {
+export function createScramVerifier(password: string): string {
   return formatVerifier(makeVerifier(password, randomBytes(SALT_BYTES), ITERATIONS));
 }
 
 /** True if the stored SCRAM verifier belongs to this password. */
-export function isPasswordOf(secret: string, password: string): boolean {
+export function matchesVerifier(secret: string, password: string): boolean {
   const stored = parseVerifier(secret);
   return stored !== null && makeVerifier(password, stored.salt, stored.iterations).storedKey.equals(stored.storedKey);
 }
 
-async function one(connection: Connection, question: string): Promise<Row | undefined> {
-  return (await connection.query(question))[0]?.[0];
+async function queryOne(connection: Connection, sql: string): Promise<Row | undefined> {
+  return (await connection.query(sql))[0]?.[0];
 }

@@ -61,7 +61,7 @@ function mix(sums: Uint32Array, lane: number, word: number): void {
 }
 
 /** True if a page matches its checksum, or is all zeros because it was never written (PageIsVerified in bufpage.c). */
-export function isWholePage(words: Uint32Array, block: number): boolean {
+export function isValidPage(words: Uint32Array, block: number): boolean {
   const stored = words[CHECKSUM_WORD]! & 0xffff;
   return stored === pageChecksum(words, block) || words.every(word => word === 0);
 }

@@ -19,15 +19,15 @@ export function grantStreaming(account: Account | null, passfileDirectory: strin
   if (account) lchownSync(passfileDirectory, account.uid, account.gid);
   const path = passfilePath(passfileDirectory, applicationName);
   removeExcept(passfileDirectory, path);
-  replaceFile(account, path, lineOf(password));
+  replaceFile(account, path, formatPassfileLine(password));
 }
 
 /** Updates the password if the file exists. It is synchronous, like revokeStreaming, so that it can never recreate a file that was just deleted. */
-export function renewPassword(account: Account | null, path: string, password: string): void {
-  if (existsSync(path) && readFileSync(path, 'utf8') !== lineOf(password)) replaceFile(account, path, lineOf(password));
+export function updatePassfile(account: Account | null, path: string, password: string): void {
+  if (existsSync(path) && readFileSync(path, 'utf8') !== formatPassfileLine(password)) replaceFile(account, path, formatPassfileLine(password));
 }
 
-function lineOf(password: string): string {
+function formatPassfileLine(password: string): string {
   return `*:*:*:*:${password.replace(/[\\:]/g, '\\$&')}\n`;
 }
 

@@ -5,14 +5,14 @@ import { existsSync } from 'node:fs';
 import { readdir, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Account } from './account.ts';
-import { asAccount, postgresEnvironment } from './command.ts';
+import { spawnOptionsForAccount, postgresEnvironment } from './command.ts';
 import { PostgresError } from './errors.ts';
-import { dataArguments, type MemberPaths } from './layout.ts';
+import { dataDirectoryArgs, type MemberPaths } from './layout.ts';
 import { openLog } from './log-file.ts';
-import { findProcess, type ProcessInfo, serverProcesses } from './processes.ts';
-import type { Provider } from './provider.ts';
+import { findProcess, type ProcessInfo, listServerProcesses } from './processes.ts';
+import type { PostgresProvider } from './provider.ts';
 import { readPostmasterFile } from './postmaster-file.ts';
-import { isSocketFile, socketDirectory, socketSetting } from './socket.ts';
+import { isSocketFile, socketDirectory, formatSocketDirectories } from './socket.ts';
 
 /** How a postmaster exited. Exit code and signal are null for an adopted postmaster, because only the parent process learns them. */
 export interface PostmasterExit {
@@ -32,21 +32,21 @@ const ADOPTED_POLL_MS = 20;
 
 /** Starts `postgres` directly, without pg_ctl, so that its exit is a child process event. It runs in its own session and outlives this process. `otherSockets` are socket directories in addition to the member's own, and `settings` are extra command-line arguments. Throws `start-failed` if the program cannot be run. */
 export async function spawnPostmaster(
-  provider: Provider,
+  provider: PostgresProvider,
   account: Account | null,
   paths: MemberPaths,
   otherSockets: readonly string[],
   settings: readonly string[],
 ): Promise<Postmaster> {
   await removeSockets(paths.memberDirectory);
-  const own = socketDirectory(paths.memberDirectory);
+  const memberSocketDirectory = socketDirectory(paths.memberDirectory);
   // A missing directory, such as one under /run after a reboot, would keep the server from starting.
-  const others = otherSockets.filter(directory => directory !== own && existsSync(directory));
-  const sockets = socketSetting(own === null ? others : [own, ...others]);
+  const others = otherSockets.filter(directory => directory !== memberSocketDirectory && existsSync(directory));
+  const sockets = formatSocketDirectories(memberSocketDirectory === null ? others : [memberSocketDirectory, ...others]);
   const log = await openLog(account, paths.logFile);
   try {
-    const child = spawn(provider.postgres, [...dataArguments(paths), '-c', `unix_socket_directories=${sockets}`, ...settings], {
-      ...asAccount(account),
+    const child = spawn(provider.postgres, [...dataDirectoryArgs(paths), '-c', `unix_socket_directories=${sockets}`, ...settings], {
+      ...spawnOptionsForAccount(account),
       cwd: '/',
       env: postgresEnvironment(),
       detached: true,
@@ -77,7 +77,7 @@ export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo
   const file = await readPostmasterFile(dataDirectory);
   if (!file) return null;
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
-  return (await serverProcesses(directory)).find(info => info.pid === file.pid) ?? null;
+  return (await listServerProcesses(directory)).find(info => info.pid === file.pid) ?? null;
 }
 
 /** Attaches to a postmaster that an earlier agent left running. Its exit is detected within 20 ms, by polling. */

@@ -9,7 +9,7 @@ import { promisify } from 'node:util';
 const execFileAsync = promisify(execFile);
 
 /** The number of processes that are read per turn of the event loop. */
-const BATCH = 200;
+const BATCH_SIZE = 200;
 
 /** A live operating-system process. Zombies are excluded, because they hold no resources. */
 export interface ProcessInfo {
@@ -22,10 +22,10 @@ export interface ProcessInfo {
 }
 
 /** Returns all live processes of the server in this data directory. These are the PostgreSQL processes that have it as their working directory, which children keep even after the postmaster dies, and their descendants, such as archive commands. */
-export async function serverProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
+export async function listServerProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
   const all = await listProcesses();
-  const working = process.platform === 'linux' ? await workingIn(directory, all) : await workingInByLsof(directory);
+  const working = process.platform === 'linux' ? await findPidsByCwd(directory, all) : await findPidsByCwdWithLsof(directory);
   const found = new Map(all.filter(p => p.command === 'postgres' && working.has(p.pid)).map(p => [p.pid, p]));
   for (let grown = true; grown; ) {
     grown = false;
@@ -46,11 +46,11 @@ export async function findProcess(pid: number): Promise<ProcessInfo | null> {
 }
 
 async function listProcesses(): Promise<readonly ProcessInfo[]> {
-  if (process.platform !== 'linux') return parsePs((await execFileAsync('ps', ['-axo', 'pid=,ppid=,state=,lstart=,ucomm='])).stdout);
+  if (process.platform !== 'linux') return parsePsOutput((await execFileAsync('ps', ['-axo', 'pid=,ppid=,state=,lstart=,ucomm='])).stdout);
   const pids = (await readdir('/proc')).filter(name => /^\d+$/.test(name)).map(Number);
   const found: ProcessInfo[] = [];
-  for (let at = 0; at < pids.length; at += BATCH) {
-    found.push(...pids.slice(at, at + BATCH).flatMap(pid => readProcess(pid) ?? []));
+  for (let at = 0; at < pids.length; at += BATCH_SIZE) {
+    found.push(...pids.slice(at, at + BATCH_SIZE).flatMap(pid => readProcess(pid) ?? []));
     await nextTurn();
   }
   return found;
@@ -59,14 +59,14 @@ async function listProcesses(): Promise<readonly ProcessInfo[]> {
 /** Synchronous, because /proc is generated in memory, and round trips through the thread pool would take CPU time from an election. */
 function readProcess(pid: number): ProcessInfo | null {
   try {
-    return parseStat(readFileSync(`/proc/${pid}/stat`, 'utf8'));
+    return parseProcStat(readFileSync(`/proc/${pid}/stat`, 'utf8'));
   } catch {
     return null;
   }
 }
 
 /** Parses /proc/PID/stat (proc(5)). The name in parentheses may itself contain parentheses and spaces. Returns null for a zombie. */
-export function parseStat(text: string): ProcessInfo | null {
+export function parseProcStat(text: string): ProcessInfo | null {
   const open = text.indexOf('(');
   const close = text.lastIndexOf(')');
   const fields = text.slice(close + 2).split(' ');
@@ -77,7 +77,7 @@ export function parseStat(text: string): ProcessInfo | null {
 }
 
 /** Parses the output of `ps -axo pid=,ppid=,state=,lstart=,ucomm=`. */
-export function parsePs(text: string): readonly ProcessInfo[] {
+export function parsePsOutput(text: string): readonly ProcessInfo[] {
   const found: ProcessInfo[] = [];
   for (const line of text.split('\n')) {
     const match = /^\s*(\d+)\s+(\d+)\s+(\S+)\s+(\w{3}\s+\w{3}\s+\d+\s+[\d:]+\s+\d+)\s+(.*)$/.exec(line);
@@ -87,7 +87,7 @@ export function parsePs(text: string): readonly ProcessInfo[] {
   return found;
 }
 
-async function workingIn(directory: string, processes: readonly ProcessInfo[]): Promise<ReadonlySet<number>> {
+async function findPidsByCwd(directory: string, processes: readonly ProcessInfo[]): Promise<ReadonlySet<number>> {
   const found = await Promise.all(
     processes
       .filter(info => info.command === 'postgres')
@@ -97,7 +97,7 @@ async function workingIn(directory: string, processes: readonly ProcessInfo[]): 
 }
 
 /** lsof exits with 1 if it finds nothing or prints a warning, so its output is used either way. */
-async function workingInByLsof(directory: string): Promise<ReadonlySet<number>> {
+async function findPidsByCwdWithLsof(directory: string): Promise<ReadonlySet<number>> {
   const output = await execFileAsync('lsof', ['-t', '-a', '-c', 'postgres', '-d', 'cwd', directory]).then(
     result => result.stdout,
     (error: { stdout?: string }) => error.stdout ?? '',
@@ -106,12 +106,12 @@ async function workingInByLsof(directory: string): Promise<ReadonlySet<number>> 
 }
 
 /** True if a process of the server in this data directory has a file under `directory` open. Always true outside Linux, where this cannot be checked. */
-export async function hasOpen(dataDirectory: string, directory: string): Promise<boolean> {
+export async function hasOpenFilesUnder(dataDirectory: string, directory: string): Promise<boolean> {
   if (process.platform !== 'linux') return true;
-  const below = `${await realpath(directory).catch(() => directory)}/`;
-  const files = (await serverProcesses(dataDirectory)).map(async ({ pid }) => {
+  const prefix = `${await realpath(directory).catch(() => directory)}/`;
+  const files = (await listServerProcesses(dataDirectory)).map(async ({ pid }) => {
     const names = await readdir(`/proc/${pid}/fd`).catch(() => []);
     return await Promise.all(names.map(name => readlink(`/proc/${pid}/fd/${name}`).catch(() => '')));
   });
-  return (await Promise.all(files)).flat().some(path => path.startsWith(below));
+  return (await Promise.all(files)).flat().some(path => path.startsWith(prefix));
 }

@@ -1,7 +1,7 @@
 // Promotes a replica onto a given timeline, and records the transaction ID boundary that routers need to resolve commits that were in flight during the failover.
 
 import type { Lsn } from '@understudy/core/cluster';
-import { ACTIVITY } from './activity.ts';
+import { STAT_ACTIVITY_SQL } from './activity.ts';
 import type { Connection } from './connection.ts';
 import { PostgresError } from './errors.ts';
 import type { ServerSpec } from './replication.ts';
@@ -12,7 +12,7 @@ import { pollUntil } from './wait.ts';
 const POLL_MS = 3;
 
 /** The result of a promotion. */
-export interface Promotion {
+export interface PromotionResult {
   readonly timeline: number;
   /** Where the new timeline begins. */
   readonly switchLsn: Lsn;
@@ -21,10 +21,10 @@ export interface Promotion {
 }
 
 /** Returns a row if the startup process is waiting for more WAL, which means that all available records have been replayed (see wait_event_names.txt). */
-const HAS_REPLAYED_ALL = `SELECT 1 AS yes FROM ${ACTIVITY}
+const REPLAY_IDLE_SQL = `SELECT 1 AS yes FROM ${STAT_ACTIVITY_SQL}
   WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval', 'RecoveryWalAll')`;
 /** This must be a separate statement: a snapshot taken before the previous query could miss a commit that was replayed in between. */
-const BOUNDARY = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
+const XID_BOUNDARY_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
 /** The longest that a promotion waits to determine the boundary. The remaining WAL has to be replayed in any case. */
 const BOUNDARY_WAIT_MS = 250;
 
@@ -33,16 +33,16 @@ export async function promoteServer(
   spec: ServerSpec,
   running: RunningServer,
   timeline: number | null,
-  deadlineMs: number,
-): Promise<Promotion> {
+  timeoutMs: number,
+): Promise<PromotionResult> {
   const { dataDirectory } = spec.paths;
-  return await running.ask(deadlineMs, async connection => {
+  return await running.withConnection(timeoutMs, async connection => {
     const [system] = await connection.query('IDENTIFY_SYSTEM');
     const current = Number(system?.[0]?.['timeline']);
     if (timeline !== null) await reserveTimeline(spec.account, dataDirectory, current, timeline);
     const xidBoundary = await readXidBoundary(connection);
     await connection.query('SELECT pg_catalog.pg_promote(wait => false)');
-    return { ...(await awaitPromotion(connection, dataDirectory, timeline, deadlineMs)), xidBoundary };
+    return { ...(await awaitPromotion(connection, dataDirectory, timeline, timeoutMs)), xidBoundary };
   });
 }
 
@@ -51,8 +51,8 @@ export async function awaitPromotion(
   connection: Connection,
   dataDirectory: string,
   timeline: number | null,
-  deadlineMs: number,
-): Promise<Omit<Promotion, 'xidBoundary'>> {
+  timeoutMs: number,
+): Promise<Omit<PromotionResult, 'xidBoundary'>> {
   const segment = await pollUntil(
     async () => {
       const [rows] = await connection.query(
@@ -60,9 +60,9 @@ export async function awaitPromotion(
       );
       return rows?.[0]?.['segment'] ?? null;
     },
-    { intervalMs: POLL_MS, deadlineMs },
+    { intervalMs: POLL_MS, timeoutMs },
   );
-  if (segment === null) throw new PostgresError('promote-timeout', `the promotion did not finish within ${deadlineMs} ms`);
+  if (segment === null) throw new PostgresError('promote-timeout', `the promotion did not finish within ${timeoutMs} ms`);
   const promoted = Number.parseInt(segment.slice(0, 8), 16);
   if (timeline !== null && promoted !== timeline) {
     throw new PostgresError('timeline-unavailable', `the promotion took timeline ${promoted}, not ${timeline}`);
@@ -73,9 +73,9 @@ export async function awaitPromotion(
 
 /** Call this after the server has stopped receiving WAL and before it is promoted. After the promotion it may assign new transaction IDs. */
 async function readXidBoundary(connection: Connection): Promise<string | null> {
-  const ask = async (): Promise<string | null> => {
-    const [hasReplayed, boundary] = await connection.query(`${HAS_REPLAYED_ALL}; ${BOUNDARY}`);
+  const tryRead = async (): Promise<string | null> => {
+    const [hasReplayed, boundary] = await connection.query(`${REPLAY_IDLE_SQL}; ${XID_BOUNDARY_SQL}`);
     return hasReplayed?.[0] ? (boundary?.[0]?.['xid'] ?? null) : null;
   };
-  return await pollUntil(ask, { intervalMs: POLL_MS, deadlineMs: BOUNDARY_WAIT_MS });
+  return await pollUntil(tryRead, { intervalMs: POLL_MS, timeoutMs: BOUNDARY_WAIT_MS });
 }

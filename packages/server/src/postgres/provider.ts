@@ -3,12 +3,12 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { dirname, join } from 'node:path';
-import { type Account, canReach } from './account.ts';
+import { type Account, canAccess } from './account.ts';
 import { runCommand } from './command.ts';
 import { copyBinaries } from './binary-copy.ts';
 import { PostgresError } from './errors.ts';
-import { embeddedName, otherMajorPackage } from './other-major.ts';
-import { hydrateSymlinks, missingSymlinks } from './symlinks.ts';
+import { embeddedPackageName, ensureEmbeddedPackage } from './other-major.ts';
+import { createMissingSymlinks, findMissingSymlinks } from './symlinks.ts';
 
 export interface PostgresVersion {
   readonly major: number;
@@ -17,7 +17,7 @@ export interface PostgresVersion {
 }
 
 /** A PostgreSQL installation: the paths of its programs, and its version. */
-export interface Provider {
+export interface PostgresProvider {
   readonly kind: 'embedded' | 'system';
   readonly binDirectory: string;
   readonly postgres: string;
@@ -56,11 +56,11 @@ export async function detectVersion(postgres: string, account: Account | null): 
 }
 
 /** Returns the provider for a PostgreSQL installation in `binDirectory`. Throws `binaries-not-found`, `binaries-unusable` or `version-unsupported`. */
-export async function systemProvider(binDirectory: string, account: Account | null): Promise<Provider> {
-  return await providerAt('system', binDirectory, account);
+export async function systemProvider(binDirectory: string, account: Account | null): Promise<PostgresProvider> {
+  return await createProvider('system', binDirectory, account);
 }
 
-export interface EmbeddedOptions {
+export interface EmbeddedProviderOptions {
   readonly account: Account | null;
   /** The parent directory for copies of the binaries, such as /var/lib/understudy/bin. Used only if the package cannot be run in place. */
   readonly copyDirectory: string;
@@ -69,40 +69,40 @@ export interface EmbeddedOptions {
 }
 
 /** Returns the provider for this platform's npm package, which contains initdb, pg_ctl and postgres. The package is used in place if possible. A verified copy is made if the account cannot access it, or if its symbolic links are missing and cannot be created. Throws `binaries-not-found` or `binaries-unusable`. */
-export async function embeddedProvider(options: EmbeddedOptions): Promise<Provider> {
-  const own = embeddedPackageDirectory();
-  const isOwn = options.major === undefined || options.major === majorOfPackage(own);
-  const kind = isOwn ? 'embedded' : 'system';
-  const packageDirectory = isOwn ? own : await otherMajorPackage(options.major);
+export async function embeddedProvider(options: EmbeddedProviderOptions): Promise<PostgresProvider> {
+  const installedPackage = embeddedPackageDirectory();
+  const isInstalled = options.major === undefined || options.major === readPackageMajor(installedPackage);
+  const kind = isInstalled ? 'embedded' : 'system';
+  const packageDirectory = isInstalled ? installedPackage : await ensureEmbeddedPackage(options.major);
   const native = join(packageDirectory, 'native');
-  const reachable = await canReach(options.account, join(native, 'bin'), 'enter');
-  if (reachable && (await hydrateInPlace(packageDirectory))) {
-    return await providerAt(kind, join(native, 'bin'), options.account);
+  const reachable = await canAccess(options.account, join(native, 'bin'), 'enter');
+  if (reachable && (await tryCreateSymlinks(packageDirectory))) {
+    return await createProvider(kind, join(native, 'bin'), options.account);
   }
   const copy = await copyBinaries(packageDirectory, options.copyDirectory);
-  return await providerAt(kind, join(copy, 'bin'), options.account);
+  return await createProvider(kind, join(copy, 'bin'), options.account);
 }
 
-async function hydrateInPlace(packageDirectory: string): Promise<boolean> {
-  if ((await missingSymlinks(packageDirectory)).length === 0) return true;
-  return await hydrateSymlinks(packageDirectory).then(
+async function tryCreateSymlinks(packageDirectory: string): Promise<boolean> {
+  if ((await findMissingSymlinks(packageDirectory)).length === 0) return true;
+  return await createMissingSymlinks(packageDirectory).then(
     () => true,
     () => false,
   );
 }
 
 /** Returns the path of the embedded package's package.json, which changes when other binaries are installed. Throws `binaries-not-found`. */
-export function embeddedWitness(): string {
+export function embeddedPackageJsonPath(): string {
   return join(embeddedPackageDirectory(), 'package.json');
 }
 
-function majorOfPackage(directory: string): number {
+function readPackageMajor(directory: string): number {
   const { version } = JSON.parse(readFileSync(join(directory, 'package.json'), 'utf8')) as { version: string };
   return Number.parseInt(version, 10);
 }
 
 function embeddedPackageDirectory(): string {
-  const name = embeddedName();
+  const name = embeddedPackageName();
   try {
     return dirname(dirname(createRequire(import.meta.url).resolve(name)));
   } catch (error) {
@@ -112,7 +112,7 @@ function embeddedPackageDirectory(): string {
   }
 }
 
-async function providerAt(kind: Provider['kind'], binDirectory: string, account: Account | null): Promise<Provider> {
+async function createProvider(kind: PostgresProvider['kind'], binDirectory: string, account: Account | null): Promise<PostgresProvider> {
   const program = (name: string): string => join(binDirectory, process.platform === 'win32' ? `${name}.exe` : name);
   for (const name of ['postgres', 'initdb']) {
     if (!existsSync(program(name))) throw new PostgresError('binaries-not-found', `${binDirectory} holds no ${name}`);

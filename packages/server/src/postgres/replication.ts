@@ -1,24 +1,24 @@
 // Changes a server's replication settings: its upstream, and its synchronous standby names. Failover safety depends on these changes, so most functions here wait until the change is verifiably in effect.
 
 import type { Account } from './account.ts';
-import { ACTIVITY, SENDERS_NOW } from './activity.ts';
-import { whenCommitsWait } from './commits-wait.ts';
+import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from './activity.ts';
+import { waitForSyncCommit } from './commits-wait.ts';
 import type { Row } from './connection.ts';
 import type { Credentials } from './credentials.ts';
 import { errnoOf, PostgresError } from './errors.ts';
 import type { MemberPaths } from './layout.ts';
-import { grantStreaming, passfilePath, renewPassword, revokeStreaming } from './passfile.ts';
-import type { Provider } from './provider.ts';
+import { grantStreaming, passfilePath, updatePassfile, revokeStreaming } from './passfile.ts';
+import type { PostgresProvider } from './provider.ts';
 import type { RunningServer } from './running-server.ts';
 import type { ReplicationSettings, ServerSettings, Upstream } from './settings.ts';
 import { primaryConninfo } from './settings.ts';
 import { changeSettings, loadReplicationSettings, syncSettings, writeSettings } from './settings-files.ts';
-import { renderSynchronousNames, type SynchronousNames, sendersAgree } from './synchronous-names.ts';
+import { renderSynchronousNames, type SynchronousNames, haveWalSendersReloaded } from './synchronous-names.ts';
 import { monotonicMs, pollUntil } from './wait.ts';
 
 /** The static description of one member's server: binaries, account, paths, settings and credentials. */
 export interface ServerSpec {
-  readonly provider: Provider;
+  readonly provider: PostgresProvider;
   /** Null runs PostgreSQL as the current user. */
   readonly account: Account | null;
   readonly paths: MemberPaths;
@@ -41,19 +41,19 @@ async function changeReplicationSettings(spec: ServerSpec, replication: Replicat
 async function writeWith(write: typeof writeSettings, spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
   const { account, paths, provider, settings } = spec;
   const { upstream } = replication;
-  if (upstream) grantStreaming(account, paths.passfileDirectory, upstream.applicationName, passwordFor(spec, upstream));
+  if (upstream) grantStreaming(account, paths.passfileDirectory, upstream.applicationName, streamingPassword(spec, upstream));
   else revokeStreaming(paths.passfileDirectory);
   const { major } = provider.version;
   await write({ account, dataDirectory: paths.dataDirectory, major, settings, replication, passfile: upstreamPassfile(spec, upstream) });
 }
 
 /** Updates a replica's password file, so that its next connection to the upstream uses the current password. */
-export async function keepStreamingPassword(spec: ServerSpec): Promise<void> {
+export async function refreshStreamingPassword(spec: ServerSpec): Promise<void> {
   const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
-  if (upstream) renewPassword(spec.account, upstreamPassfile(spec, upstream), passwordFor(spec, upstream));
+  if (upstream) updatePassfile(spec.account, upstreamPassfile(spec, upstream), streamingPassword(spec, upstream));
 }
 
-function passwordFor({ credentials }: ServerSpec, { source }: Upstream): string {
+function streamingPassword({ credentials }: ServerSpec, { source }: Upstream): string {
   return source ? (credentials.source ?? credentials.replication) : credentials.replication;
 }
 
@@ -62,14 +62,14 @@ function upstreamPassfile({ paths }: ServerSpec, upstream: Upstream | null): str
 }
 
 /** Makes a running replica stream from this upstream, and blocks its synchronous names. Resolves when the postmaster has loaded the settings; the walreceiver then connects and retries by itself. Throws `settings-not-in-force`. */
-export async function followUpstream(spec: ServerSpec, running: RunningServer, upstream: Upstream, deadlineMs: number): Promise<void> {
+export async function followUpstream(spec: ServerSpec, running: RunningServer, upstream: Upstream, timeoutMs: number): Promise<void> {
   await requestUpstream(spec, running, upstream);
-  const wanted = primaryConninfo(upstream, upstreamPassfile(spec, upstream), spec.settings.tlsDirectory);
-  await awaitAnswer(
+  const expected = primaryConninfo(upstream, upstreamPassfile(spec, upstream), spec.settings.tlsDirectory);
+  await pollServerUntil(
     running,
-    deadlineMs,
+    timeoutMs,
     "SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo",
-    rows => rows[0]?.[0]?.['conninfo'] === wanted,
+    rows => rows[0]?.[0]?.['conninfo'] === expected,
     `follow ${upstream.host}:${upstream.port}`,
   );
 }
@@ -80,9 +80,9 @@ export async function requestUpstream(spec: ServerSpec, running: Pick<RunningSer
   running.reload();
 }
 
-const RECEIVERS = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo,
-  (SELECT count(*) FROM ${ACTIVITY} WHERE backend_type = 'walreceiver') AS receivers,
-  (SELECT max(r.pid) FROM ${ACTIVITY} r, ${ACTIVITY} s
+const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo,
+  (SELECT count(*) FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'walreceiver') AS receivers,
+  (SELECT max(r.pid) FROM ${STAT_ACTIVITY_SQL} r, ${STAT_ACTIVITY_SQL} s
     WHERE r.backend_type = 'walreceiver' AND s.backend_type = 'startup' AND s.wait_event = 'RecoveryApplyDelay') AS left_alone`;
 
 /**
@@ -92,13 +92,13 @@ const RECEIVERS = `SELECT pg_catalog.current_setting('primary_conninfo') AS conn
  *
  * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
  */
-export async function isolateServer(spec: ServerSpec, running: RunningServer, deadlineMs: number): Promise<void> {
+export async function isolateServer(spec: ServerSpec, running: RunningServer, timeoutMs: number): Promise<void> {
   await changeReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream: null });
   running.reload();
-  await awaitAnswer(
+  await pollServerUntil(
     running,
-    deadlineMs,
-    RECEIVERS,
+    timeoutMs,
+    WAL_RECEIVERS_SQL,
     ([rows]) => {
       const row = rows?.[0];
       if (row?.['conninfo'] !== '') return false;
@@ -118,8 +118,8 @@ function terminate(pid: number): void {
   }
 }
 
-const NAMES_IN_FORCE = `SELECT pg_catalog.current_setting('synchronous_standby_names') AS names, pg_catalog.pg_is_in_recovery() AS in_recovery;
-  SELECT application_name, w.state, sync_priority FROM ${SENDERS_NOW} LIMIT 200`;
+const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_names') AS names, pg_catalog.pg_is_in_recovery() AS in_recovery;
+  SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
 
 /**
  * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
@@ -130,31 +130,31 @@ export async function setSynchronousNames(
   spec: ServerSpec,
   running: RunningServer,
   names: SynchronousNames,
-  deadlineMs: number,
+  timeoutMs: number,
 ): Promise<void> {
   const { synchronousNames: before } = await loadReplicationSettings(spec.paths.dataDirectory);
   // Blocked names may be left over from an attempt that never saw a commit wait.
   if (before.kind === 'none' ? names.kind !== 'none' : before.kind === 'blocked' && names.kind === 'quorum') {
-    await changeSynchronousNames(spec, running, { kind: 'blocked' }, deadlineMs);
-    await whenCommitsWait(running, deadlineMs);
+    await changeSynchronousNames(spec, running, { kind: 'blocked' }, timeoutMs);
+    await waitForSyncCommit(running, timeoutMs);
   }
-  await changeSynchronousNames(spec, running, names, deadlineMs);
+  await changeSynchronousNames(spec, running, names, timeoutMs);
 }
 
 async function changeSynchronousNames(
   spec: ServerSpec,
   running: RunningServer,
   names: SynchronousNames,
-  deadlineMs: number,
+  timeoutMs: number,
 ): Promise<void> {
   await requestSynchronousNames(spec, running, names);
-  const wanted = renderSynchronousNames(names);
-  const inForce = ([setting, senders]: readonly (readonly Row[])[]): boolean => {
+  const expected = renderSynchronousNames(names);
+  const isInEffect = ([setting, senders]: readonly (readonly Row[])[]): boolean => {
     const row = setting?.[0];
-    if (row?.['names'] !== wanted) return false;
-    return row['in_recovery'] === 't' || sendersAgree(wanted, (senders ?? []).map(readPriority));
+    if (row?.['names'] !== expected) return false;
+    return row['in_recovery'] === 't' || haveWalSendersReloaded(expected, (senders ?? []).map(parseSenderPriority));
   };
-  await awaitAnswer(running, deadlineMs, NAMES_IN_FORCE, inForce, `set synchronous_standby_names to '${wanted}'`);
+  await pollServerUntil(running, timeoutMs, SYNC_STATE_SQL, isInEffect, `set synchronous_standby_names to '${expected}'`);
 }
 
 /** Sets the synchronous names without waiting for them to take effect, for a server whose commits are blocked until then. The write is durable, so that after a machine crash the file has the names that the last acknowledgements relied on. */
@@ -165,33 +165,33 @@ export async function requestSynchronousNames(spec: ServerSpec, running: Running
   running.reload();
 }
 
-function readPriority(row: Row): { applicationName: string; state: string; syncPriority: number } {
+function parseSenderPriority(row: Row): { applicationName: string; state: string; syncPriority: number } {
   return { applicationName: row['application_name'] ?? '', state: row['state'] ?? '', syncPriority: Number(row['sync_priority']) };
 }
 
 /** Polls a query until `isDone` accepts its result. A new backend inherits the postmaster's settings, and an existing one reloads only after the postmaster has done so and signalled it (process_pm_reload_request in postmaster.c). A result from either therefore proves that the postmaster has the settings. */
-async function awaitAnswer(
+async function pollServerUntil(
   running: RunningServer,
-  deadlineMs: number,
-  question: string,
-  isAnswer: (rows: readonly (readonly Row[])[]) => boolean,
+  timeoutMs: number,
+  sql: string,
+  isDone: (rows: readonly (readonly Row[])[]) => boolean,
   goal: string,
   code: 'settings-not-in-force' | 'isolate-timeout' = 'settings-not-in-force',
 ): Promise<void> {
-  const end = monotonicMs() + deadlineMs;
+  const end = monotonicMs() + timeoutMs;
   let lastError: unknown;
   const done = await pollUntil(
     async () => {
       try {
-        const rows = await running.ask(Math.max(1, end - monotonicMs()), connection => connection.query(question));
-        return isAnswer(rows) ? true : null;
+        const rows = await running.withConnection(Math.max(1, end - monotonicMs()), connection => connection.query(sql));
+        return isDone(rows) ? true : null;
       } catch (error) {
         lastError = error;
         return null;
       }
     },
-    { intervalMs: POLL_MS, deadlineMs },
+    { intervalMs: POLL_MS, timeoutMs },
   );
   if (done === null)
-    throw new PostgresError(code, `could not ${goal} within ${deadlineMs} ms`, lastError === undefined ? {} : { cause: lastError });
+    throw new PostgresError(code, `could not ${goal} within ${timeoutMs} ms`, lastError === undefined ? {} : { cause: lastError });
 }

@@ -5,7 +5,7 @@ import type { Connection } from './connection.ts';
 /** A running server that can be queried and reloaded. */
 export interface RunningServer {
   /** Runs `use` on a connection to the server. Throws PostgresError if the connection fails or times out. */
-  ask<T>(deadlineMs: number, use: (connection: Connection) => Promise<T>): Promise<T>;
+  withConnection<T>(timeoutMs: number, use: (connection: Connection) => Promise<T>): Promise<T>;
   /** Sends SIGHUP to the postmaster. */
   reload(): void;
 }

@@ -2,31 +2,31 @@
 
 import { join } from 'node:path';
 import type { Lsn, PostgresSettings, ReplicaServer, ServerReport } from '@understudy/core/cluster';
-import { forgetServer, releaseServer } from './adoption/release.ts';
-import { changedCollations } from './collations.ts';
+import { removeManagedFiles, releaseServer } from './adoption/release.ts';
+import { findCollationMismatch } from './collations.ts';
 import { type Connection, type Endpoint, withConnection } from './connection.ts';
 import { ClosedReplica, requestPromotion } from './closed-replica.ts';
-import { asSuperuser, type Credentials } from './credentials.ts';
+import { superuserLogin, type Credentials } from './credentials.ts';
 import { readControlFile } from './control-file.ts';
 import { DiskProbe, type DiskReport } from './disk.ts';
 import { PostgresError } from './errors.ts';
 import { fenceServer } from './fence.ts';
-import { greets } from './greet.ts';
-import { type Freshness, KeptConnections } from './kept-connections.ts';
+import { pingServer } from './greet.ts';
+import { type ConnectionReuse, ConnectionCache } from './kept-connections.ts';
 import { hasDataDirectory } from './layout.ts';
-import { keepLogInSight, limitLog, logSize, logTail } from './log-file.ts';
-import { type Observation, observe } from './observe.ts';
-import { keepOwnRules } from './own-lines.ts';
-import { OwnObjects } from './own-objects.ts';
+import { relinkLog, rotateLog, logSize, logTail } from './log-file.ts';
+import { type ServerObservation, observeServer } from './observe.ts';
+import { reconcileHbaRules } from './own-lines.ts';
+import { ManagedObjects } from './own-objects.ts';
 import { type PendingSettings, readPending } from './pending.ts';
 import { adoptPostmaster, findPostmaster, type Postmaster, type PostmasterExit, spawnPostmaster } from './postmaster.ts';
 import { readPostmasterFile } from './postmaster-file.ts';
-import { awaitPromotion, type Promotion, promoteServer } from './promote.ts';
-import type { Provider } from './provider.ts';
+import { awaitPromotion, type PromotionResult, promoteServer } from './promote.ts';
+import type { PostgresProvider } from './provider.ts';
 import {
   followUpstream,
   isolateServer,
-  keepStreamingPassword,
+  refreshStreamingPassword,
   requestSynchronousNames,
   requestUpstream,
   type ServerSpec,
@@ -35,15 +35,15 @@ import {
 import type { RunningServer } from './running-server.ts';
 import { REPLICATION_ROLE, type ReplicationSettings, type Upstream } from './settings.ts';
 import { loadReplicationSettings, removeOverrides, writeDefaults } from './settings-files.ts';
-import { skipNumbers } from './sequences.ts';
-import { advanceSlot, dropSlot, ensureSlot, listSlots, type Slot } from './slots.ts';
+import { advanceSequences } from './sequences.ts';
+import { advanceSlot, dropSlot, ensureSlot, listSlots, type ReplicationSlot } from './slots.ts';
 import { endsWithShutdown } from './source.ts';
-import { lackingSettings } from './standby-needs.ts';
+import { findInsufficientSettings } from './standby-needs.ts';
 import { socketDirectory } from './socket.ts';
-import { FENCE_DEADLINE_MS, prepareStart, type StartAs, startFailure } from './start.ts';
+import { FENCE_TIMEOUT_MS, prepareStart, type StartRole, startFailure } from './start.ts';
 import type { SynchronousNames } from './synchronous-names.ts';
-import { promotedTimeline } from './timeline-files.ts';
-import { monotonicMs, pollUntil, within } from './wait.ts';
+import { readPrimaryTimeline } from './timeline-files.ts';
+import { monotonicMs, pollUntil, raceTimeout } from './wait.ts';
 
 export interface StopResult {
   /** False if the server had to be killed. */
@@ -52,11 +52,11 @@ export interface StopResult {
 
 const READY_POLL_MS = 10;
 /** The timeout of the first attempt to connect to a starting server. It doubles up to the maximum. */
-const FIRST_TRY_MS = 1000;
-const LAST_TRY_MS = 8000;
+const MIN_CONNECT_TIMEOUT_MS = 1000;
+const MAX_CONNECT_TIMEOUT_MS = 8000;
 
 /** For end-of-recovery and shutdown checkpoints, the redo position equals the checkpoint's own position. For online checkpoints it does not (CreateCheckPoint in xlog.c). */
-const NEXT_XID_AT_START = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
+const NEXT_XID_AT_START_SQL = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
   FROM pg_catalog.pg_control_checkpoint() WHERE redo_lsn = checkpoint_lsn`;
 
 /** One PostgreSQL server, run as a child process. It executes commands and makes no decisions. Methods that change something must not be called concurrently, except `fence`, which may be called at any time. */
@@ -64,23 +64,23 @@ export class PostgresServer {
   #spec: ServerSpec;
   readonly #disk: DiskProbe;
   readonly #onExit: (exit: PostmasterExit) => void;
-  readonly #connection = new KeptConnections();
+  readonly #connections = new ConnectionCache();
   /** Separate connections for reconciling roles, which may block on catalog locks and must not delay observations. */
-  readonly #keeper = new KeptConnections();
-  #ownObjects: OwnObjects;
+  readonly #maintenanceConnections = new ConnectionCache();
+  #managedObjects: ManagedObjects;
   #postmaster: Postmaster | null = null;
   #logOffset = 0;
   /** Observes the server through its files while it accepts no connections. */
-  #closed: ClosedReplica;
+  #closedReplica: ClosedReplica;
   /** True if the postmaster accepts connections, but logins hang. */
-  #isBarred = false;
+  #isLoginBlocked = false;
 
   /** `onExit` is called as soon as a postmaster exits, including after `stop` or `fence`. */
   constructor(spec: ServerSpec, onExit: (exit: PostmasterExit) => void = () => undefined) {
     this.#spec = spec;
     this.#onExit = onExit;
-    this.#ownObjects = new OwnObjects(spec.credentials);
-    this.#closed = new ClosedReplica(spec.paths, this.#logOffset, false);
+    this.#managedObjects = new ManagedObjects(spec.credentials);
+    this.#closedReplica = new ClosedReplica(spec.paths, this.#logOffset, false);
     const { memberDirectory, dataDirectory } = spec.paths;
     this.#disk = new DiskProbe(
       spec.settings.adopted === null ? memberDirectory : dataDirectory,
@@ -94,14 +94,14 @@ export class PostgresServer {
   }
 
   /** Uses these binaries, which must be of the same major version, from the next start on. */
-  useProvider(provider: Provider): void {
+  useProvider(provider: PostgresProvider): void {
     this.#spec = { ...this.#spec, provider };
   }
 
   /** Replaces the credentials. The next reconcileManagedObjects and reconcileConfigFiles apply them. */
   useCredentials(credentials: Credentials): void {
     this.#spec = { ...this.#spec, credentials };
-    this.#ownObjects = new OwnObjects(credentials);
+    this.#managedObjects = new ManagedObjects(credentials);
   }
 
   /** Applies the operator's PostgreSQL settings: by a reload where possible, and otherwise at the next start. */
@@ -121,12 +121,12 @@ export class PostgresServer {
   /** The endpoint for superuser access from this machine. It prefers the Unix socket in the member directory, where peer authentication works even if the passwords were changed (see withManagedHbaRules), and falls back to TCP. */
   get endpoint(): Endpoint {
     const { account, credentials, paths, settings } = this.spec;
-    const { instead, ...agent } = asSuperuser(credentials);
+    const { fallbacks, ...agent } = superuserLogin(credentials);
     const host = this.#address;
     const socket = settings.adopted === null ? socketDirectory(paths.memberDirectory) : null;
-    if (socket === null) return { host, port: settings.port, ...agent, instead };
-    const others = [agent, ...instead].map(login => ({ ...login, host, as: null }));
-    return { host: socket, as: account, port: settings.port, ...agent, instead: [...instead, ...others] };
+    if (socket === null) return { host, port: settings.port, ...agent, fallbacks };
+    const others = [agent, ...fallbacks].map(login => ({ ...login, host, as: null }));
+    return { host: socket, as: account, port: settings.port, ...agent, fallbacks: [...fallbacks, ...others] };
   }
 
   get #address(): string {
@@ -145,7 +145,7 @@ export class PostgresServer {
   }
 
   /** Starts the postmaster, and returns as soon as the process runs; use waitUntilReady to wait for connections. Orphans of an earlier postmaster are killed first. Throws `already-running`, `not-running` (no data directory), `standby-data-directory` or `start-failed`. */
-  async start(as: StartAs): Promise<void> {
+  async start(as: StartRole): Promise<void> {
     const { paths, provider, account } = this.spec;
     if (await this.adopt()) throw new PostgresError('already-running', `a postmaster (${this.pid}) already runs in ${paths.dataDirectory}`);
     if (!(await hasDataDirectory(paths, provider)))
@@ -157,33 +157,33 @@ export class PostgresServer {
   }
 
   /** Waits until a query on a new connection succeeds. Throws `start-failed` or `port-in-use`, with the log tail as detail, if the postmaster exits. Throws `start-timeout` after `timeoutMs`, in which case the postmaster keeps starting. */
-  async waitUntilReady(deadlineMs: number, signal?: AbortSignal): Promise<void> {
+  async waitUntilReady(timeoutMs: number, signal?: AbortSignal): Promise<void> {
     const { dataDirectory } = this.spec.paths;
-    const postmaster = this.#running();
+    const postmaster = this.#requirePostmaster();
     // An overloaded machine responds late, so attempts with only a short timeout would never succeed.
-    let tryMs = FIRST_TRY_MS;
+    let connectTimeoutMs = MIN_CONNECT_TIMEOUT_MS;
     const ready = await pollUntil(
       async () => {
         if (this.#postmaster !== postmaster) throw await this.startFailure();
         const file = await readPostmasterFile(dataDirectory);
         if (file?.pid !== postmaster.pid || file.status !== 'ready') return null;
-        return await withConnection(this.endpoint, { deadlineMs: tryMs }, connection => connection.query('SELECT 1')).then(
+        return await withConnection(this.endpoint, { timeoutMs: connectTimeoutMs }, connection => connection.query('SELECT 1')).then(
           () => true,
           () => {
-            tryMs = Math.min(tryMs * 2, LAST_TRY_MS);
+            connectTimeoutMs = Math.min(connectTimeoutMs * 2, MAX_CONNECT_TIMEOUT_MS);
             return null;
           },
         );
       },
-      { intervalMs: READY_POLL_MS, deadlineMs, ...(signal ? { signal } : {}) },
+      { intervalMs: READY_POLL_MS, timeoutMs, ...(signal ? { signal } : {}) },
     );
     if (ready === null)
-      throw new PostgresError('start-timeout', `PostgreSQL took no connections within ${deadlineMs} ms`, { detail: await this.logTail() });
+      throw new PostgresError('start-timeout', `PostgreSQL took no connections within ${timeoutMs} ms`, { detail: await this.logTail() });
   }
 
   /** True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster. Reading the file avoids connection attempts, each of which would cost a starting server a process. */
-  async takesConnections(): Promise<boolean> {
-    if (this.#isBarred) return false;
+  async acceptsConnections(): Promise<boolean> {
+    if (this.#isLoginBlocked) return false;
     const file = await readPostmasterFile(this.spec.paths.dataDirectory);
     return file === null || file.pid !== this.pid || file.status === 'ready';
   }
@@ -193,38 +193,38 @@ export class PostgresServer {
    *
    * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL, blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted. The replica then counts as closed; see isClosed.
    */
-  async noteLogin(limitMs: number): Promise<void> {
-    const isLetIn = await withConnection(this.endpoint, { deadlineMs: limitMs }, connection => connection.query('SELECT 1')).then(
+  async probeLogin(timeoutMs: number): Promise<void> {
+    const didRespond = await withConnection(this.endpoint, { timeoutMs: timeoutMs }, connection => connection.query('SELECT 1')).then(
       () => true,
       // A rejected login still shows that logins do not hang.
       (error: unknown) => error instanceof PostgresError && (error.code === 'authentication-failed' || error.code === 'query-failed'),
     );
-    this.#isBarred = !isLetIn && (await this.#closed.isConsistent()) && (await this.greets(limitMs));
+    this.#isLoginBlocked = !didRespond && (await this.#closedReplica.isConsistent()) && (await this.ping(timeoutMs));
   }
 
-  get isBarred(): boolean {
-    return this.#isBarred;
+  get isLoginBlocked(): boolean {
+    return this.#isLoginBlocked;
   }
 
   /** True if the server is a consistent replica that accepts no connections; see ClosedReplica. This is also briefly true just before a replica opens. */
   async isClosed(): Promise<boolean> {
-    if (await this.takesConnections()) return false;
-    this.#running();
-    return await this.#closed.isConsistent();
+    if (await this.acceptsConnections()) return false;
+    this.#requirePostmaster();
+    return await this.#closedReplica.isConsistent();
   }
 
   /** Reports the state of a closed replica from its files. */
   async observeClosed(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
-    this.#running();
-    return await this.#closed.observe();
+    this.#requirePostmaster();
+    return await this.#closedReplica.observe();
   }
 
   /** Requests a fast shutdown (SIGINT), which ends all sessions and lets a primary send its remaining WAL to the replicas. Fences the server after `timeoutMs`. */
-  async stop(deadlineMs: number): Promise<StopResult> {
+  async stop(timeoutMs: number): Promise<StopResult> {
     const postmaster = this.#postmaster;
     if (!postmaster) return { clean: true };
-    kill(postmaster.pid, 'SIGINT');
-    const ended = await within(postmaster.exited, deadlineMs);
+    trySignal(postmaster.pid, 'SIGINT');
+    const ended = await raceTimeout(postmaster.exited, timeoutMs);
     if (ended) return { clean: true };
     await this.fence();
     return { clean: false };
@@ -232,35 +232,35 @@ export class PostgresServer {
 
   /** Kills the postmaster and all its children, including orphans of a postmaster that is already dead. Returns the number of processes killed. Throws `fence-incomplete`. */
   async fence(): Promise<number> {
-    const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_DEADLINE_MS);
+    const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_TIMEOUT_MS);
     await this.#postmaster?.exited;
     return killed;
   }
 
   /** True if the postmaster responds to a new connection within `timeoutMs`. No login is attempted. */
-  async greets(limitMs: number): Promise<boolean> {
-    return await greets({ host: this.#address, port: this.spec.settings.port }, limitMs);
+  async ping(timeoutMs: number): Promise<boolean> {
+    return await pingServer({ host: this.#address, port: this.spec.settings.port }, timeoutMs);
   }
 
   /** Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns descriptions of what had been changed. */
-  async keepOwnLines(): Promise<readonly string[]> {
+  async reconcileConfigFiles(): Promise<readonly string[]> {
     const { account, paths, provider } = this.#spec;
     const settings = await removeOverrides(account, paths.dataDirectory, provider.version.major);
     const changed = [
-      ...((await keepOwnRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : []),
+      ...((await reconcileHbaRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : []),
       ...(settings.length > 0 ? [`${settings.join(', ')}, which failover depends on`] : []),
     ];
     if (changed.length > 0 && this.#postmaster) this.reload();
-    await keepStreamingPassword(this.#spec);
+    await refreshStreamingPassword(this.#spec);
     return changed;
   }
 
   /** Returns the running server's role, WAL positions and replication state. Only a fresh connection shows that the server accepts new ones: a postmaster stopped by a signal looks healthy through a cached connection. Throws `not-running`, `server-unresponsive` and the other errors of withConnection. */
-  async observe(deadlineMs: number, freshness: Freshness = 'fresh'): Promise<Observation> {
-    this.#running();
+  async observe(timeoutMs: number, reuse: ConnectionReuse = 'fresh'): Promise<ServerObservation> {
+    this.#requirePostmaster();
     const { paths, provider } = this.spec;
-    return await this.#connection.use(this.endpoint, freshness, deadlineMs, connection =>
-      observe(connection, paths.dataDirectory, provider.version.major),
+    return await this.#connections.use(this.endpoint, reuse, timeoutMs, connection =>
+      observeServer(connection, paths.dataDirectory, provider.version.major),
     );
   }
 
@@ -270,7 +270,7 @@ export class PostgresServer {
     if (!(await hasDataDirectory(paths, provider))) return { kind: 'absent' };
     const { state, timeline: checkpointTimeline, checkpointLsn } = await readControlFile(paths.dataDirectory);
     const wasPrimary = state === 'in-production' || state === 'shut-down' || state === 'shutting-down' || state === 'in-crash-recovery';
-    const timeline = wasPrimary ? await promotedTimeline(paths.dataDirectory, checkpointTimeline) : checkpointTimeline;
+    const timeline = wasPrimary ? await readPrimaryTimeline(paths.dataDirectory, checkpointTimeline) : checkpointTimeline;
     const cleanShutdown = state === 'shut-down';
     return { kind: 'stopped', cleanShutdown, timeline, checkpointLsn, crashed: !cleanShutdown && state !== 'shut-down-in-recovery' };
   }
@@ -281,61 +281,61 @@ export class PostgresServer {
   }
 
   /** Promotes the isolated replica onto `timeline`, or onto PostgreSQL's choice if null, and resolves when it accepts writes. This also opens a closed replica. */
-  async promote(timeline: number | null, deadlineMs: number): Promise<Promotion> {
-    if (await this.isClosed()) return await this.#promoteClosed(timeline, deadlineMs);
-    return await promoteServer(this.spec, this.#handle(), timeline, deadlineMs);
+  async promote(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
+    if (await this.isClosed()) return await this.#promoteClosed(timeline, timeoutMs);
+    return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
   }
 
   /** Promotes through the `promote` file. The replica cannot be queried first, so the transaction ID boundary is unknown. */
-  async #promoteClosed(timeline: number | null, deadlineMs: number): Promise<Promotion> {
-    const end = monotonicMs() + deadlineMs;
+  async #promoteClosed(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
+    const end = monotonicMs() + timeoutMs;
     const { account, paths } = this.spec;
-    const seen = await this.observeClosed();
-    if (seen.kind !== 'replica')
+    const report = await this.observeClosed();
+    if (report.kind !== 'replica')
       throw new PostgresError('server-not-accepting', 'a closed replica is promoted only when it follows nobody');
-    await requestPromotion(account, paths.dataDirectory, this.#running().pid, { current: seen.timeline, wanted: timeline });
-    await this.waitUntilReady(deadlineMs);
-    this.#isBarred = false;
-    const leftMs = Math.max(1, end - monotonicMs());
-    const done = await this.#ask(leftMs, connection => awaitPromotion(connection, paths.dataDirectory, timeline, leftMs));
+    await requestPromotion(account, paths.dataDirectory, this.#requirePostmaster().pid, { current: report.timeline, wanted: timeline });
+    await this.waitUntilReady(timeoutMs);
+    this.#isLoginBlocked = false;
+    const remainingMs = Math.max(1, end - monotonicMs());
+    const done = await this.#withConnection(remainingMs, connection => awaitPromotion(connection, paths.dataDirectory, timeline, remainingMs));
     return { ...done, xidBoundary: null };
   }
 
   /** Advances all sequences past the values that the old primary may have handed out, as soon as `promoted`, the promotion in progress, resolves. */
-  async skipNumbers(promoted: Promise<unknown>, deadlineMs: number): Promise<void> {
-    await skipNumbers(this.endpoint, promoted, deadlineMs);
+  async advanceSequences(promoted: Promise<unknown>, timeoutMs: number): Promise<void> {
+    await advanceSequences(this.endpoint, promoted, timeoutMs);
   }
 
   /** Makes the replica stream from `upstream`, and waits until the setting is loaded. A closed replica is only reloaded, because it cannot be queried. */
-  async follow(upstream: Upstream, deadlineMs: number): Promise<void> {
-    this.#closed.endIsolation();
-    if (await this.isClosed()) return await requestUpstream(this.spec, this.#handle(), upstream);
-    await followUpstream(this.spec, this.#handle(), upstream, deadlineMs);
+  async follow(upstream: Upstream, timeoutMs: number): Promise<void> {
+    this.#closedReplica.endIsolation();
+    if (await this.isClosed()) return await requestUpstream(this.spec, this.#asRunningServer(), upstream);
+    await followUpstream(this.spec, this.#asRunningServer(), upstream, timeoutMs);
   }
 
   /** Stops the server from receiving WAL, and resolves when that is certain. Throws `isolate-timeout`. */
-  async isolate(deadlineMs: number): Promise<void> {
-    await isolateServer(this.spec, this.#handle(), deadlineMs);
+  async isolate(timeoutMs: number): Promise<void> {
+    await isolateServer(this.spec, this.#asRunningServer(), timeoutMs);
   }
 
   /** Resumes replay if a user has paused it. A pause by PostgreSQL itself, for insufficient settings, is left alone, because resuming would shut the server down. */
-  async resumeReplay(deadlineMs: number): Promise<void> {
+  async resumeReplay(timeoutMs: number): Promise<void> {
     const { dataDirectory } = this.spec.paths;
-    await this.#ask(deadlineMs, async connection => {
+    await this.#withConnection(timeoutMs, async connection => {
       const [rows] = await connection.query('SELECT pg_catalog.pg_is_wal_replay_paused() AS paused WHERE pg_catalog.pg_is_in_recovery()');
-      if (rows?.[0]?.['paused'] !== 't' || (await lackingSettings(connection, dataDirectory)).length > 0) return;
+      if (rows?.[0]?.['paused'] !== 't' || (await findInsufficientSettings(connection, dataDirectory)).length > 0) return;
       await connection.query('SELECT pg_catalog.pg_wal_replay_resume()');
     });
   }
 
   /** Sets the standbys that commits wait for, and resolves when the change is in effect. Throws `settings-not-in-force`. */
-  async setSynchronousNames(names: SynchronousNames, deadlineMs: number): Promise<void> {
-    await setSynchronousNames(this.spec, this.#handle(), names, deadlineMs);
+  async setSynchronousNames(names: SynchronousNames, timeoutMs: number): Promise<void> {
+    await setSynchronousNames(this.spec, this.#asRunningServer(), names, timeoutMs);
   }
 
   /** Durably sets the standbys that commits wait for and reloads, without waiting for the change to take effect. */
   async requestSynchronousNames(names: SynchronousNames): Promise<void> {
-    await requestSynchronousNames(this.spec, this.#handle(), names);
+    await requestSynchronousNames(this.spec, this.#asRunningServer(), names);
   }
 
   /** Returns the replication settings that were last written, whether or not they are in effect. Throws `data-directory-corrupt`. */
@@ -344,99 +344,99 @@ export class PostgresServer {
   }
 
   /** Turns the running server's configuration into that of a plain server, without a restart. Throws `release-failed`. */
-  async release(deadlineMs: number): Promise<void> {
-    await releaseServer(this.#spec, this.#handle(), deadlineMs);
+  async release(timeoutMs: number): Promise<void> {
+    await releaseServer(this.#spec, this.#asRunningServer(), timeoutMs);
   }
 
   /** Completes a release: removes Understudy's files and closes its connections. The server keeps running, unmanaged. */
-  async forget(): Promise<void> {
-    await forgetServer(this.#spec);
+  async detach(): Promise<void> {
+    await removeManagedFiles(this.#spec);
     if (this.#postmaster) this.reload();
-    this.#connection.drop();
-    this.#keeper.drop();
+    this.#connections.closeAll();
+    this.#maintenanceConnections.closeAll();
   }
 
   /** Makes the postmaster reload its configuration files and certificates. */
   reload(): void {
-    kill(this.#running().pid, 'SIGHUP');
+    trySignal(this.#requirePostmaster().pid, 'SIGHUP');
   }
 
   /** Forces a checkpoint. Used after a promotion, so that a restart sees the new timeline. */
-  async checkpoint(deadlineMs: number): Promise<void> {
-    await this.#ask(deadlineMs, connection => connection.query('CHECKPOINT'));
+  async checkpoint(timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => connection.query('CHECKPOINT'));
   }
 
   /** Returns the first transaction ID that this primary assigned after it was started, or null if there has been another checkpoint since. */
-  async xidBoundaryOfStart(deadlineMs: number): Promise<string | null> {
-    return await this.#ask(deadlineMs, async connection => (await connection.query(NEXT_XID_AT_START))[0]?.[0]?.['xid'] ?? null);
+  async readStartXidBoundary(timeoutMs: number): Promise<string | null> {
+    return await this.#withConnection(timeoutMs, async connection => (await connection.query(NEXT_XID_AT_START_SQL))[0]?.[0]?.['xid'] ?? null);
   }
 
   /** Returns the settings that await a restart, and the running and configured standby limits. */
-  async readPending(deadlineMs: number): Promise<PendingSettings> {
-    return await this.#ask(deadlineMs, readPending);
+  async readPending(timeoutMs: number): Promise<PendingSettings> {
+    return await this.#withConnection(timeoutMs, readPending);
   }
 
   /** True if this replica's WAL ends with the checkpoint of a clean shutdown. Null while it has not replayed everything. */
-  async endsWithShutdown(deadlineMs: number): Promise<boolean | null> {
-    this.#running();
-    return await withConnection(this.endpoint, { deadlineMs }, endsWithShutdown);
+  async endsWithShutdown(timeoutMs: number): Promise<boolean | null> {
+    this.#requirePostmaster();
+    return await withConnection(this.endpoint, { timeoutMs }, endsWithShutdown);
   }
 
   /** Repairs Understudy's roles, database and functions on a primary. Returns descriptions of what was restored. */
-  async keepOwnObjects(deadlineMs: number): Promise<readonly string[]> {
-    this.#running();
+  async reconcileManagedObjects(timeoutMs: number): Promise<readonly string[]> {
+    this.#requirePostmaster();
     const { credentials } = this.#spec;
     const { endpoint } = this;
     // If the agent role cannot log in, the replication role can still call restore_agent().
-    const other = { user: REPLICATION_ROLE, password: credentials.replication };
-    const ways: Endpoint = { ...endpoint, instead: [...(endpoint.instead ?? []), other] };
-    const keep = (connection: Connection): ReturnType<OwnObjects['keep']> => this.#ownObjects.keep(connection);
-    const { restored, isElsewhere } = await this.#keeper.use(ways, 'kept', deadlineMs, keep).catch((error: unknown) => {
+    const replicationLogin = { user: REPLICATION_ROLE, password: credentials.replication };
+    const withFallback: Endpoint = { ...endpoint, fallbacks: [...(endpoint.fallbacks ?? []), replicationLogin] };
+    const reconcile = (connection: Connection): ReturnType<ManagedObjects['reconcile']> => this.#managedObjects.reconcile(connection);
+    const { restored, needsReconnect } = await this.#maintenanceConnections.use(withFallback, 'kept', timeoutMs, reconcile).catch((error: unknown) => {
       // All passwords were changed before this server became the primary. A connection that is still open can repair that.
-      if (!(error instanceof PostgresError && error.code === 'authentication-failed' && this.#connection.isOpen)) throw error;
-      return this.#connection.use(this.endpoint, 'kept', deadlineMs, keep);
+      if (!(error instanceof PostgresError && error.code === 'authentication-failed' && this.#connections.isOpen)) throw error;
+      return this.#connections.use(this.endpoint, 'kept', timeoutMs, reconcile);
     });
-    if (isElsewhere) this.#keeper.drop();
+    if (needsReconnect) this.#maintenanceConnections.closeAll();
     return restored;
   }
 
   /** Returns a message naming the databases whose collation version differs on this machine, or null if there are none. */
-  async changedCollations(deadlineMs: number): Promise<string | null> {
-    return await this.#ask(deadlineMs, connection => changedCollations(connection, this.spec.provider.version.major));
+  async findCollationMismatch(timeoutMs: number): Promise<string | null> {
+    return await this.#withConnection(timeoutMs, connection => findCollationMismatch(connection, this.spec.provider.version.major));
   }
 
   /** Creates a physical replication slot unless it exists. A slot that has lost its WAL is recreated. */
-  async ensureSlot(name: string, deadlineMs: number): Promise<void> {
-    await this.#ask(deadlineMs, connection => ensureSlot(connection, name));
+  async ensureSlot(name: string, timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => ensureSlot(connection, name));
   }
 
-  async advanceSlot(name: string, to: Lsn, deadlineMs: number): Promise<void> {
-    await this.#ask(deadlineMs, connection => advanceSlot(connection, name, to));
+  async advanceSlot(name: string, to: Lsn, timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => advanceSlot(connection, name, to));
   }
 
-  async dropSlot(name: string, deadlineMs: number): Promise<void> {
-    await this.#ask(deadlineMs, connection => dropSlot(connection, name));
+  async dropSlot(name: string, timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => dropSlot(connection, name));
   }
 
-  async listSlots(deadlineMs: number): Promise<readonly Slot[]> {
-    return await this.#ask(deadlineMs, connection => listSlots(connection, this.spec.provider.version.major));
+  async listSlots(timeoutMs: number): Promise<readonly ReplicationSlot[]> {
+    return await this.#withConnection(timeoutMs, connection => listSlots(connection, this.spec.provider.version.major));
   }
 
   /** Checks whether the disk under the data directory accepts writes. Returns within `timeoutMs`. */
-  async probeDisk(deadlineMs: number): Promise<DiskReport> {
-    return await this.#disk.probe(deadlineMs);
+  async probeDisk(timeoutMs: number): Promise<DiskReport> {
+    return await this.#disk.probe(timeoutMs);
   }
 
   /** Frees a little space on a full disk, for a write that must not fail. */
-  yieldReserve(): void {
-    this.#disk.yieldReserve();
+  releaseDiskReserve(): void {
+    this.#disk.releaseReserve();
   }
 
   /** Rotates the log if it exceeds its size limit. Call this periodically. */
-  async limitLog(): Promise<void> {
+  async rotateLog(): Promise<void> {
     const { logFile } = this.spec.paths;
-    if (this.pid !== null) await keepLogInSight(logFile, this.pid);
-    await limitLog(logFile);
+    if (this.pid !== null) await relinkLog(logFile, this.pid);
+    await rotateLog(logFile);
   }
 
   /** Returns the end of what was logged since the last start. */
@@ -447,29 +447,29 @@ export class PostgresServer {
   #attach(postmaster: Postmaster, isIsolated: boolean): void {
     this.#postmaster = postmaster;
     const closed = new ClosedReplica(this.spec.paths, this.#logOffset, isIsolated);
-    this.#closed = closed;
-    this.#isBarred = false;
+    this.#closedReplica = closed;
+    this.#isLoginBlocked = false;
     void postmaster.exited.then(exit => {
       closed.endIsolation();
       if (this.#postmaster === postmaster) this.#postmaster = null;
-      this.#connection.drop();
-      this.#keeper.drop();
+      this.#connections.closeAll();
+      this.#maintenanceConnections.closeAll();
       this.#onExit(exit);
     });
   }
 
-  #running(): Postmaster {
+  #requirePostmaster(): Postmaster {
     if (!this.#postmaster) throw new PostgresError('not-running', `no postmaster is running in ${this.spec.paths.dataDirectory}`);
     return this.#postmaster;
   }
 
-  #handle(): RunningServer {
-    this.#running();
-    return { ask: (deadlineMs, use) => this.#ask(deadlineMs, use), reload: () => this.reload() };
+  #asRunningServer(): RunningServer {
+    this.#requirePostmaster();
+    return { withConnection: (timeoutMs, use) => this.#withConnection(timeoutMs, use), reload: () => this.reload() };
   }
 
-  async #ask<T>(deadlineMs: number, use: (connection: Connection) => Promise<T>): Promise<T> {
-    return await this.#connection.use(this.endpoint, 'kept', deadlineMs, use);
+  async #withConnection<T>(timeoutMs: number, use: (connection: Connection) => Promise<T>): Promise<T> {
+    return await this.#connections.use(this.endpoint, 'kept', timeoutMs, use);
   }
 
   /** Returns an error that explains, from the log, why the postmaster exited during startup. */
@@ -478,7 +478,7 @@ export class PostgresServer {
   }
 }
 
-function kill(pid: number, signal: NodeJS.Signals): void {
+function trySignal(pid: number, signal: NodeJS.Signals): void {
   try {
     process.kill(pid, signal);
   } catch {

@@ -3,11 +3,11 @@
 import { readFileSync } from 'node:fs';
 import { appendFile, copyFile, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type Account, giveTo } from './account.ts';
+import { type Account, chownToAccount } from './account.ts';
 import { errnoOf, PostgresError } from './errors.ts';
 import { exists, replaceFile, syncDirectory, syncFile, writeFileAtomically } from './files.ts';
 import {
-  ownedSettings,
+  managedSettingNames,
   REPLICATION_ROLE,
   type ReplicationSettings,
   readReplicationSettings,
@@ -16,7 +16,7 @@ import {
   type ServerSettings,
 } from './settings.ts';
 
-export const INCLUDES = `
+export const CONFIG_INCLUDE_LINES = `
 # Added by Understudy: the last one that sets a value wins.
 include = 'understudy-defaults.conf'
 include_if_exists = 'user.conf'
@@ -29,20 +29,20 @@ export async function installSettingsFiles(
   dataDirectory: string,
   streaming: 'password' | 'certificate',
 ): Promise<void> {
-  await appendFile(join(dataDirectory, 'postgresql.conf'), INCLUDES);
+  await appendFile(join(dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(streaming));
   await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
 }
 
 /** The configuration files in a data directory that users may have edited. */
-export const OPERATORS_FILES: readonly string[] = ['postgresql.conf', 'postgresql.auto.conf', 'user.conf', 'pg_hba.conf', 'pg_ident.conf'];
+export const USER_CONFIG_FILES: readonly string[] = ['postgresql.conf', 'postgresql.auto.conf', 'user.conf', 'pg_hba.conf', 'pg_ident.conf'];
 
 /** Copies the user-editable configuration, including the HBA rules, from one data directory to another. */
 export async function copySettingsFiles(account: Account | null, from: string, to: string): Promise<void> {
-  for (const name of OPERATORS_FILES) {
+  for (const name of USER_CONFIG_FILES) {
     if (!(await exists(join(from, name)))) continue;
     await copyFile(join(from, name), join(to, name));
-    await giveTo(account, join(to, name));
+    await chownToAccount(account, join(to, name));
   }
 }
 
@@ -55,10 +55,10 @@ export async function adoptSettingsFiles(
   streaming: 'password' | 'certificate',
 ): Promise<void> {
   const path = join(dataDirectory, 'postgresql.conf');
-  const text = readIfThere(path);
-  const isHooked = text.includes("include = 'understudy.conf'");
-  if (!isHooked) {
-    await writeFileAtomically(account, path, `${text}${INCLUDES}`);
+  const text = readIfExists(path);
+  const hasIncludes = text.includes("include = 'understudy.conf'");
+  if (!hasIncludes) {
+    await writeFileAtomically(account, path, `${text}${CONFIG_INCLUDE_LINES}`);
     await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
   }
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(streaming));
@@ -72,7 +72,7 @@ export async function completeSettingsFiles(
 ): Promise<void> {
   const config = join(dataDirectory, 'postgresql.conf');
   if (!(await exists(config))) await writeFileAtomically(account, config, '');
-  if (!readIfThere(config).includes("'understudy.conf'")) await appendFile(config, INCLUDES);
+  if (!readIfExists(config).includes("'understudy.conf'")) await appendFile(config, CONFIG_INCLUDE_LINES);
   for (const [name, text] of [
     ['pg_hba.conf', renderHba(streaming)],
     ['pg_ident.conf', ''],
@@ -99,7 +99,7 @@ export function renderHba(streaming: 'password' | 'certificate'): string {
 }
 
 /** The inputs from which Understudy's configuration files are generated. */
-export interface OwnedFiles {
+export interface ManagedConfigInputs {
   readonly account: Account | null;
   readonly dataDirectory: string;
   /** PostgreSQL's major version. */
@@ -110,15 +110,15 @@ export interface OwnedFiles {
 }
 
 /** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
-export function ownHbaLines(needs: {
+export function managedHbaLines(options: {
   readonly streaming: 'password' | 'certificate';
   readonly roles: readonly string[];
 }): readonly string[] {
   const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
     `${kind}  all,replication  ${roles.join(',')}  ${address}  ${method}`;
-  const local = `local  all  ${needs.roles.join(',')}  scram-sha-256`;
-  if (needs.streaming === 'password') return [local, line('host', needs.roles, 'all', 'scram-sha-256')];
-  const others = needs.roles.filter(role => role !== REPLICATION_ROLE);
+  const local = `local  all  ${options.roles.join(',')}  scram-sha-256`;
+  if (options.streaming === 'password') return [local, line('host', options.roles, 'all', 'scram-sha-256')];
+  const others = options.roles.filter(role => role !== REPLICATION_ROLE);
   return [
     local,
     line('hostssl', [REPLICATION_ROLE], 'all', 'scram-sha-256 clientcert=verify-ca'),
@@ -129,12 +129,12 @@ export function ownHbaLines(needs: {
 }
 
 /** Durably writes all of Understudy's configuration files. They take effect at the next start or reload. */
-export async function writeSettings(files: OwnedFiles): Promise<void> {
+export async function writeSettings(files: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major, settings } = files;
   await Promise.all([
     writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaults(settings)),
     removeOverrides(account, dataDirectory, major),
-    writeFileAtomically(account, ownedPath(dataDirectory), renderOwned(files)),
+    writeFileAtomically(account, managedConfigPath(dataDirectory), renderManagedConfig(files)),
   ]);
 }
 
@@ -142,53 +142,53 @@ export async function writeSettings(files: OwnedFiles): Promise<void> {
 export async function writeDefaults(account: Account | null, dataDirectory: string, settings: ServerSettings): Promise<'written' | 'same'> {
   const path = join(dataDirectory, 'understudy-defaults.conf');
   const text = renderDefaults(settings);
-  if (readIfThere(path) === text) return 'same';
+  if (readIfExists(path) === text) return 'same';
   await writeFileAtomically(account, path, text);
   return 'written';
 }
 
 /** Rewrites understudy.conf for a running server, without fsync (see replaceFile). That is safe because every start rewrites the file, except for a primary's synchronous names, which need syncSettings. */
-export async function changeSettings(files: OwnedFiles): Promise<void> {
+export async function changeSettings(files: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major } = files;
   await removeOverrides(account, dataDirectory, major);
-  replaceFile(account, ownedPath(dataDirectory), renderOwned(files));
+  replaceFile(account, managedConfigPath(dataDirectory), renderManagedConfig(files));
 }
 
 /** Makes the changes of changeSettings durable. */
 export async function syncSettings(dataDirectory: string): Promise<void> {
-  await syncFile(ownedPath(dataDirectory));
+  await syncFile(managedConfigPath(dataDirectory));
   await syncDirectory(dataDirectory);
 }
 
-function renderOwned({ major, settings, replication, passfile }: OwnedFiles): string {
+function renderManagedConfig({ major, settings, replication, passfile }: ManagedConfigInputs): string {
   return renderConfig(major, settings, replication, passfile);
 }
 
-function ownedPath(dataDirectory: string): string {
+function managedConfigPath(dataDirectory: string): string {
   return join(dataDirectory, 'understudy.conf');
 }
 
 /** Returns the replication settings that were last written to a data directory. Throws `data-directory-corrupt`. */
 export async function loadReplicationSettings(dataDirectory: string): Promise<ReplicationSettings> {
-  const replication = readReplicationSettings(await readFile(ownedPath(dataDirectory), 'utf8'));
-  if (!replication) throw new PostgresError('data-directory-corrupt', `${ownedPath(dataDirectory)} was not written by Understudy`);
+  const replication = readReplicationSettings(await readFile(managedConfigPath(dataDirectory), 'utf8'));
+  if (!replication) throw new PostgresError('data-directory-corrupt', `${managedConfigPath(dataDirectory)} was not written by Understudy`);
   return replication;
 }
 
 /** Removes the settings that failover depends on from postgresql.auto.conf, which ALTER SYSTEM writes and which overrides all other files. Returns the names that were removed. */
 export async function removeOverrides(account: Account | null, dataDirectory: string, major: number): Promise<readonly string[]> {
   const path = join(dataDirectory, 'postgresql.auto.conf');
-  const text = readIfThere(path);
-  const owned = ownedSettings(major);
+  const text = readIfExists(path);
+  const managed = managedSettingNames(major);
   const names = text
     .split('\n')
-    .map(nameIn)
-    .filter(name => owned.has(name));
-  if (names.length > 0) await writeFileAtomically(account, path, withoutSettings(text, owned));
+    .map(parseSettingName)
+    .filter(name => managed.has(name));
+  if (names.length > 0) await writeFileAtomically(account, path, withoutSettings(text, managed));
   return names;
 }
 
-function readIfThere(path: string): string {
+function readIfExists(path: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {
@@ -201,10 +201,10 @@ function readIfThere(path: string): string {
 export function withoutSettings(config: string, names: ReadonlySet<string>): string {
   return config
     .split('\n')
-    .filter(line => !names.has(nameIn(line)))
+    .filter(line => !names.has(parseSettingName(line)))
     .join('\n');
 }
 
-function nameIn(line: string): string {
+function parseSettingName(line: string): string {
   return (/^\s*([\w.]+)\s*[= ]/.exec(line)?.[1] ?? '').toLowerCase();
 }

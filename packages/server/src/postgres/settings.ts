@@ -2,18 +2,18 @@
 
 import {
   type HOT_STANDBY_SETTINGS,
-  parseFollowName,
+  parseReplicationName,
   parseStreamName,
   type PostgresSettings,
   REPLICATION_ROLE,
   type SourceSpec,
   type SourceTls,
 } from '@understudy/core/cluster';
-import { slotName } from '@understudy/core/failover';
+import { memberSlotName } from '@understudy/core/failover';
 import { formatConninfo } from './conninfo.ts';
-import { OWN_DATABASE } from './credentials.ts';
+import { AGENT_DATABASE } from './credentials.ts';
 import { renderSynchronousNames, type SynchronousNames } from './synchronous-names.ts';
-import { tlsPaths, type TlsSources } from './tls-files.ts';
+import { tlsPaths, type TlsFilePaths } from './tls-files.ts';
 
 /** The server that a replica streams from. */
 export interface Upstream {
@@ -35,7 +35,7 @@ export interface ReplicationSettings {
 }
 
 /** No upstream and blocked synchronous names: the server neither receives WAL nor acknowledges commits. */
-export const ISOLATED: ReplicationSettings = { synchronousNames: { kind: 'blocked' }, upstream: null };
+export const ISOLATED_REPLICATION: ReplicationSettings = { synchronousNames: { kind: 'blocked' }, upstream: null };
 
 /** The settings of a server that do not depend on its role. */
 export interface ServerSettings {
@@ -56,11 +56,11 @@ export interface ServerSettings {
   /** The directory with this machine's certificate, readable by the server's account (see installTls). Null if members do not use TLS. */
   readonly tlsDirectory: string | null;
   /** The settings that an adopted server retains. Null if Understudy created the server. */
-  readonly adopted: KeptSettings | null;
+  readonly adopted: AdoptedSettings | null;
 }
 
 /** Settings of an adopted server that Understudy's configuration must preserve, because existing clients depend on them. */
-export interface KeptSettings {
+export interface AdoptedSettings {
   /** listen_addresses. */
   readonly listenAddresses: string;
   /** unix_socket_directories. */
@@ -70,7 +70,7 @@ export interface KeptSettings {
 }
 
 /** The minimum for max_replication_slots. */
-const STREAMS = 32;
+const MIN_REPLICATION_SLOTS = 32;
 
 export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   listenAddress: '127.0.0.1',
@@ -85,9 +85,9 @@ export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
 };
 
 /** Returns the WAL size limits for a disk of this size. They are the defaults, or a fraction of a small disk, so that WAL alone cannot fill it. */
-export function walLimits(diskSizeBytes: number): Pick<ServerSettings, 'maxWalMb' | 'slotWalKeepMb' | 'walKeepMb'> {
-  const share = (part: number, leastMb: number, mostMb: number): number =>
-    Math.min(mostMb, Math.max(leastMb, Math.floor((diskSizeBytes * part) / 1024 ** 2)));
+export function computeWalLimits(diskSizeBytes: number): Pick<ServerSettings, 'maxWalMb' | 'slotWalKeepMb' | 'walKeepMb'> {
+  const share = (fraction: number, minMb: number, maxMb: number): number =>
+    Math.min(maxMb, Math.max(minMb, Math.floor((diskSizeBytes * fraction) / 1024 ** 2)));
   return {
     maxWalMb: share(0.1, 96, DEFAULT_SETTINGS.maxWalMb),
     slotWalKeepMb: share(0.25, 96, DEFAULT_SETTINGS.slotWalKeepMb),
@@ -96,7 +96,7 @@ export function walLimits(diskSizeBytes: number): Pick<ServerSettings, 'maxWalMb
 }
 
 /** Returns the TLS files that this member presents to others, or null if members do not use TLS. */
-export function tlsOfMember({ tlsDirectory }: ServerSettings): TlsSources | null {
+export function memberTlsFiles({ tlsDirectory }: ServerSettings): TlsFilePaths | null {
   return tlsDirectory === null ? null : tlsPaths(tlsDirectory);
 }
 
@@ -115,7 +115,7 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
     user: upstream.source?.user ?? REPLICATION_ROLE,
     passfile,
     // Needed by sync_replication_slots, ignored by a walreceiver.
-    dbname: upstream.source ? 'postgres' : OWN_DATABASE,
+    dbname: upstream.source ? 'postgres' : AGENT_DATABASE,
     application_name: upstream.applicationName,
     connect_timeout: '2',
     keepalives: '1',
@@ -123,19 +123,19 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
     keepalives_interval: '1',
     keepalives_count: '2',
     tcp_user_timeout: '2500',
-    ...(upstream.source?.tls ? sourceTls(upstream.source.tls) : streamTls(tlsDirectory)),
+    ...(upstream.source?.tls ? sourceTlsConninfo(upstream.source.tls) : memberTlsConninfo(tlsDirectory)),
   });
 }
 
 /** Returns the libpq TLS options for connections between members. The CA is private to the cluster, so any certificate that it signed identifies a cluster machine, and the host name need not be verified. (libpq supports IP addresses in certificates only since version 15.) */
-export function streamTls(directory: string | null): Record<string, string> {
+export function memberTlsConninfo(directory: string | null): Record<string, string> {
   if (directory === null) return { sslmode: 'prefer' };
   const { ca, cert, key } = tlsPaths(directory);
   return { sslmode: 'verify-ca', sslrootcert: ca, sslcert: cert, sslkey: key };
 }
 
 /** Returns the libpq TLS options for connections to the source of a standby cluster or an import. */
-export function sourceTls({ mode, rootCert, cert, key }: SourceTls): Record<string, string> {
+export function sourceTlsConninfo({ mode, rootCert, cert, key }: SourceTls): Record<string, string> {
   const files = { sslrootcert: rootCert, sslcert: cert, sslkey: key };
   const named = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
   return { sslmode: mode, ...Object.fromEntries(named) };
@@ -192,7 +192,7 @@ export function renderConfig(major: number, settings: ServerSettings, replicatio
     ['wal_log_hints', 'on'],
     ['hot_standby', 'on'],
     ['max_wal_senders', String(Math.max(Number(HOT_STANDBY_DEFAULTS.max_wal_senders), settings.adopted?.maxWalSenders ?? 0))],
-    ['max_replication_slots', String(Math.max(STREAMS, settings.adopted?.maxReplicationSlots ?? 0))],
+    ['max_replication_slots', String(Math.max(MIN_REPLICATION_SLOTS, settings.adopted?.maxReplicationSlots ?? 0))],
     ['wal_keep_size', `${settings.walKeepMb}MB`],
     ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
     // With the default of 5 s, a restarted primary would wait that long for its replicas.
@@ -220,9 +220,9 @@ export function renderConfig(major: number, settings: ServerSettings, replicatio
   }
   if (major >= 17) {
     // Slots can only be synchronized from a primary. With a cascading upstream, PostgreSQL would retry forever.
-    const fromPrimary = upstream?.slotName && parseFollowName(upstream.applicationName)?.upstream === null;
+    const fromPrimary = upstream?.slotName && parseReplicationName(upstream.applicationName)?.upstream === null;
     lines.push(['sync_replication_slots', fromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
-    lines.push(['synchronized_standby_slots', slotsOf(replication.synchronousNames).join(', ')]);
+    lines.push(['synchronized_standby_slots', cohortSlotNames(replication.synchronousNames).join(', ')]);
   }
   // The archive's slots are advanced manually, so PostgreSQL always sees them as idle. It would invalidate them, and lose their WAL, while the archive is unreachable.
   if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
@@ -231,9 +231,9 @@ export function renderConfig(major: number, settings: ServerSettings, replicatio
 }
 
 /** Returns the physical slots of the cohort (the synchronous standbys). A consumer of a logical failover slot only gets changes that all of them have, so any elected primary has everything that the consumer has seen. Otherwise the consumer could be ahead of the new primary, and would miss what that primary writes at those positions. */
-function slotsOf(names: SynchronousNames): readonly string[] {
+function cohortSlotNames(names: SynchronousNames): readonly string[] {
   if (names.kind !== 'quorum') return [];
-  return names.names.flatMap(name => parseStreamName(name)?.id ?? []).map(slotName);
+  return names.names.flatMap(name => parseStreamName(name)?.id ?? []).map(memberSlotName);
 }
 
 /** Backup tools leave these settings in postgresql.auto.conf. A primary ignores them, but a replica would stop replay at such a target, keep acknowledging commits, and be promoted without them. */
@@ -250,8 +250,8 @@ const RECOVERY_SETTINGS = [
 ];
 
 /** Returns the names of the settings that ALTER SYSTEM must not override: those in understudy.conf, and those that end recovery. */
-export function ownedSettings(major: number): ReadonlySet<string> {
-  const text = renderConfig(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED, '');
+export function managedSettingNames(major: number): ReadonlySet<string> {
+  const text = renderConfig(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED_REPLICATION, '');
   return new Set([...[...text.matchAll(/^(\w+) = /gm)].map(match => match[1] as string), ...RECOVERY_SETTINGS]);
 }
 

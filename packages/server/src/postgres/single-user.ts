@@ -3,19 +3,19 @@
 import type { Account } from './account.ts';
 import { runCommand } from './command.ts';
 import { PostgresError } from './errors.ts';
-import { OWN_DATABASE } from './credentials.ts';
-import type { Provider } from './provider.ts';
+import { AGENT_DATABASE } from './credentials.ts';
+import type { PostgresProvider } from './provider.ts';
 
-const DATABASES = [OWN_DATABASE, 'postgres', 'template1'];
+const DEFAULT_DATABASES = [AGENT_DATABASE, 'postgres', 'template1'];
 
 /** This includes recovery, which runs before the first statement and can be long for a large backup. */
 const TIMEOUT_MS = 3_600_000;
 
 /** Overrides role and database defaults, which may make the session read-only or write passwords to the log. */
-const SESSION = ['SET log_statement = none', 'SET default_transaction_read_only = off', 'SET statement_timeout = 0'];
+const SESSION_STATEMENTS = ['SET log_statement = none', 'SET default_transaction_read_only = off', 'SET statement_timeout = 0'];
 
 export interface SingleUserOptions {
-  readonly provider: Provider;
+  readonly provider: PostgresProvider;
   readonly account: Account | null;
   readonly directory: string;
   readonly statements: readonly string[];
@@ -35,7 +35,7 @@ export interface SingleUserResult {
 
 /** Runs SQL in single-user mode, where no port is open. Statements are kept out of the log, because they contain passwords. exit_on_error is set, because this mode otherwise continues after an error and exits with 0. Commits do not wait for replicas. Throws `initdb-failed`, with the end of the server's log as detail. */
 export async function runSingleUser(options: SingleUserOptions): Promise<SingleUserResult> {
-  const { account, provider, directory, statements, databases = DATABASES, signal } = options;
+  const { account, provider, directory, statements, databases = DEFAULT_DATABASES, signal } = options;
   const settings = [
     'exit_on_error=true',
     'log_min_error_statement=panic',
@@ -47,7 +47,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
     'synchronous_standby_names=',
     ...(options.settings ?? []),
   ];
-  const input = [...SESSION, ...statements].join(';\n\n').concat(';\n\n');
+  const input = [...SESSION_STATEMENTS, ...statements].join(';\n\n').concat(';\n\n');
   let log = '';
   for (const database of databases) {
     const { exitCode, stdout, stderr } = await runCommand(

@@ -4,7 +4,7 @@ import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { Connection, Row } from './connection.ts';
 
 /** A replication slot (pg_replication_slots). */
-export interface Slot {
+export interface ReplicationSlot {
   readonly name: string;
   readonly kind: 'physical' | 'logical';
   readonly active: boolean;
@@ -18,14 +18,14 @@ export interface Slot {
 }
 
 /** The function behind pg_replication_slots, which avoids the view's join with pg_database. */
-const SLOTS = 'pg_catalog.pg_get_replication_slots()';
+const SLOTS_FUNCTION = 'pg_catalog.pg_get_replication_slots()';
 
 export function slotsQuery(major: number): string {
   const failover = major >= 17 ? 'failover, synced' : 'false AS failover, false AS synced';
-  return `SELECT slot_name, slot_type, active, restart_lsn, wal_status, ${failover} FROM ${SLOTS} WHERE NOT temporary ORDER BY slot_name LIMIT 200`;
+  return `SELECT slot_name, slot_type, active, restart_lsn, wal_status, ${failover} FROM ${SLOTS_FUNCTION} WHERE NOT temporary ORDER BY slot_name LIMIT 200`;
 }
 
-export function readSlots(rows: readonly Row[]): readonly Slot[] {
+export function parseSlotRows(rows: readonly Row[]): readonly ReplicationSlot[] {
   return rows.map(row => ({
     name: row['slot_name'] ?? '',
     kind: row['slot_type'] === 'logical' ? 'logical' : 'physical',
@@ -39,42 +39,42 @@ export function readSlots(rows: readonly Row[]): readonly Slot[] {
 
 const SLOT_NAME = /^[a-z0-9_]{1,63}$/;
 
-function literal(name: string): string {
+function quoteSlotName(name: string): string {
   if (!SLOT_NAME.test(name)) throw new RangeError(`not a slot name: ${JSON.stringify(name)}`);
   return `'${name}'`;
 }
 
 /** Creates a physical slot that reserves WAL immediately. Succeeds if the slot exists or is created concurrently, as when a cloning replica and the primary's agent both create it. A slot that has lost its WAL is recreated. */
 export async function ensureSlot(connection: Connection, name: string): Promise<void> {
-  const slot = literal(name);
-  const isThere = `SELECT FROM ${SLOTS} WHERE slot_name = ${slot}`;
+  const slot = quoteSlotName(name);
+  const existsSql = `SELECT FROM ${SLOTS_FUNCTION} WHERE slot_name = ${slot}`;
   try {
     await connection.query(
-      `SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM ${SLOTS} WHERE slot_name = ${slot} AND wal_status = 'lost' AND NOT active;
-       SELECT pg_catalog.pg_create_physical_replication_slot(${slot}, true) WHERE NOT EXISTS (${isThere})`,
+      `SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM ${SLOTS_FUNCTION} WHERE slot_name = ${slot} AND wal_status = 'lost' AND NOT active;
+       SELECT pg_catalog.pg_create_physical_replication_slot(${slot}, true) WHERE NOT EXISTS (${existsSql})`,
     );
   } catch (error) {
-    const [rows] = await connection.query(isThere);
+    const [rows] = await connection.query(existsSql);
     if (rows?.length !== 1) throw error;
   }
 }
 
 /** Advances an inactive physical slot, so that it does not retain WAL that its member already has. Never moves a slot backwards. */
 export async function advanceSlot(connection: Connection, name: string, to: Lsn): Promise<void> {
-  const slot = literal(name);
+  const slot = quoteSlotName(name);
   const lsn = `'${formatLsn(to)}'::pg_catalog.pg_lsn`;
   await connection.query(
-    `SELECT pg_catalog.pg_replication_slot_advance(slot_name, ${lsn}) FROM ${SLOTS} WHERE slot_name = ${slot} AND NOT active AND restart_lsn < ${lsn}`,
+    `SELECT pg_catalog.pg_replication_slot_advance(slot_name, ${lsn}) FROM ${SLOTS_FUNCTION} WHERE slot_name = ${slot} AND NOT active AND restart_lsn < ${lsn}`,
   );
 }
 
 /** Drops a slot if it exists. Throws `query-failed` if it is active. */
 export async function dropSlot(connection: Connection, name: string): Promise<void> {
-  await connection.query(`SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM ${SLOTS} WHERE slot_name = ${literal(name)}`);
+  await connection.query(`SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM ${SLOTS_FUNCTION} WHERE slot_name = ${quoteSlotName(name)}`);
 }
 
 /** Returns all slots except temporary ones. */
-export async function listSlots(connection: Connection, major: number): Promise<readonly Slot[]> {
+export async function listSlots(connection: Connection, major: number): Promise<readonly ReplicationSlot[]> {
   const [slots] = await connection.query(slotsQuery(major));
-  return readSlots(slots ?? []);
+  return parseSlotRows(slots ?? []);
 }

@@ -2,7 +2,7 @@ import { Socket } from 'node:net';
 import type { Account } from './account.ts';
 
 /** Returns a socket that connects as this account, for `peer` authentication. The kernel records the effective user at the time of connect(2), which Node.js calls synchronously. Only root can switch users; otherwise, or with null, the socket connects as the current user. */
-export function socketAs(account: Account | null): Socket {
+export function createSocketAsAccount(account: Account | null): Socket {
   const socket = new Socket();
   if (account === null || process.geteuid?.() !== 0) return socket;
   const connect = socket.connect.bind(socket) as (...args: unknown[]) => Socket;

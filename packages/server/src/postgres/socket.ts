@@ -27,6 +27,6 @@ export function isSocketFile(name: string): boolean {
 }
 
 /** Formats a value for `unix_socket_directories`. Each directory is quoted, so that it may contain commas and spaces. */
-export function socketSetting(directories: readonly string[]): string {
+export function formatSocketDirectories(directories: readonly string[]): string {
   return directories.map(directory => `"${directory.replaceAll('"', '""')}"`).join(', ');
 }

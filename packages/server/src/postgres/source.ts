@@ -10,12 +10,12 @@ import {
   type SourceSpec,
   type TimelineHistory,
 } from '@understudy/core/cluster';
-import type { SeenSource } from '@understudy/core/failover';
+import type { ObservedSourceServer } from '@understudy/core/failover';
 import type { Connection, Endpoint } from './connection.ts';
 import { PostgresError } from './errors.ts';
 import { advanceSlot, ensureSlot } from './slots.ts';
 import type { ServerSpec } from './replication.ts';
-import { REPLICATION_ROLE, tlsOfMember } from './settings.ts';
+import { REPLICATION_ROLE, memberTlsFiles } from './settings.ts';
 import { parseTimelineHistory } from './timeline-files.ts';
 
 /** Returns the endpoint for a source server, using the role that streams from it. */
@@ -25,12 +25,12 @@ export function sourceEndpoint({ credentials, settings }: ServerSpec, source: So
     port,
     user: source.user ?? REPLICATION_ROLE,
     password: credentials.source ?? credentials.replication,
-    tls: source.tls ?? tlsOfMember(settings),
+    tls: source.tls ?? memberTlsFiles(settings),
   };
 }
 
 /** The conditions that a source server must meet to be followed. */
-export interface SourceNeeds {
+export interface SourceRequirements {
   /** The system identifier in decimal, or null to accept any. */
   readonly systemId: string | null;
   readonly major: number;
@@ -39,39 +39,39 @@ export interface SourceNeeds {
   readonly slot: string;
 }
 
-export interface SourceLook {
+export interface SourceObservation {
   readonly systemId: string;
-  readonly server: SeenSource;
+  readonly server: ObservedSourceServer;
 }
 
 /** Timeline histories never change, so each is fetched only once. */
-type Histories = Map<number, TimelineHistory>;
+type HistoryCache = Map<number, TimelineHistory>;
 
-const LOOK = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery,
+const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery,
     pg_catalog.current_setting('server_version_num') AS version;
   SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')});
   SELECT restart_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND wal_status IS DISTINCT FROM 'lost'`;
 
 /** Returns the role, timeline and WAL position of one source server. Throws {@link IncompatibleSourceError} if it cannot be followed, and connection errors. */
-export async function lookAtSource(
+export async function observeSource(
   connection: Connection,
   address: SourceAddress,
-  needs: SourceNeeds,
-  histories: Histories,
-): Promise<SourceLook> {
+  requirements: SourceRequirements,
+  histories: HistoryCache,
+): Promise<SourceObservation> {
   const [identity] = await connection.query('IDENTIFY_SYSTEM');
   const row = identity?.[0];
   const systemId = row?.['systemid'] ?? '';
   const timeline = Number(row?.['timeline']);
-  if (needs.systemId !== null && systemId !== needs.systemId)
-    throw new UnfitSource('other-cluster', `it belongs to another cluster (system identifier ${systemId}, ours is ${needs.systemId})`);
-  const [server, settings, slots] = await connection.query(LOOK(needs.slot));
+  if (requirements.systemId !== null && systemId !== requirements.systemId)
+    throw new IncompatibleSourceError('other-cluster', `it belongs to another cluster (system identifier ${systemId}, ours is ${requirements.systemId})`);
+  const [server, settings, slots] = await connection.query(observeSql(requirements.slot));
   const major = Math.floor(Number(server?.[0]?.['version']) / 10_000);
-  if (major !== needs.major)
-    throw new UnfitSource('other-version', `it is PostgreSQL ${major}, the programs here are PostgreSQL ${needs.major}`);
-  const higher = (settings ?? []).find(({ name, setting }) => Number(setting) > (needs.limits?.[name ?? ''] ?? Number.POSITIVE_INFINITY));
-  if (higher)
-    throw new UnfitSource('settings', `its ${higher['name']} is ${higher['setting']}; set at least that under \`postgres:\` here`);
+  if (major !== requirements.major)
+    throw new IncompatibleSourceError('other-version', `it is PostgreSQL ${major}, the programs here are PostgreSQL ${requirements.major}`);
+  const exceeded = (settings ?? []).find(({ name, setting }) => Number(setting) > (requirements.limits?.[name ?? ''] ?? Number.POSITIVE_INFINITY));
+  if (exceeded)
+    throw new IncompatibleSourceError('settings', `its ${exceeded['name']} is ${exceeded['setting']}; set at least that under \`postgres:\` here`);
   const slotLsn = slots?.[0]?.['restart_lsn'];
   return {
     systemId,
@@ -81,13 +81,13 @@ export async function lookAtSource(
       role: server?.[0]?.['in_recovery'] === 'f' ? 'primary' : 'replica',
       timeline,
       lsn: parseLsn(row?.['xlogpos'] ?? ''),
-      history: await historyOf(connection, timeline, histories),
+      history: await fetchHistory(connection, timeline, histories),
       slotLsn: slotLsn ? parseLsn(slotLsn) : null,
     },
   };
 }
 
-async function historyOf(connection: Connection, timeline: number, histories: Histories): Promise<TimelineHistory> {
+async function fetchHistory(connection: Connection, timeline: number, histories: HistoryCache): Promise<TimelineHistory> {
   const known = timeline === 1 ? [] : histories.get(timeline);
   if (known) return known;
   const [rows] = await connection.query(`TIMELINE_HISTORY ${timeline}`);
@@ -97,7 +97,7 @@ async function historyOf(connection: Connection, timeline: number, histories: Hi
 }
 
 /** The source responds, but cannot be followed. Retrying does not help. */
-export class UnfitSource extends Error {
+export class IncompatibleSourceError extends Error {
   override readonly name = 'UnfitSource';
   readonly code: SourceFaultCode;
 
@@ -108,17 +108,17 @@ export class UnfitSource extends Error {
 }
 
 /** Classifies an error from observing a source server, for the member report. */
-export function sourceFault({ host, port }: SourceAddress, error: unknown): SourceFault {
+export function toSourceFault({ host, port }: SourceAddress, error: unknown): SourceFault {
   const why = error instanceof Error ? error.message : String(error);
-  if (error instanceof UnfitSource) return { host, port, code: error.code, why };
+  if (error instanceof IncompatibleSourceError) return { host, port, code: error.code, why };
   const isLogin = error instanceof PostgresError && error.code === 'authentication-failed';
   return { host, port, code: isLogin ? 'login' : 'unreachable', why };
 }
 
 /** Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to `flushedLsn`, the WAL that is held locally. */
-export async function keepSourceSlot(connection: Connection, slot: string, heldLsn: Lsn | null): Promise<void> {
+export async function maintainSourceSlot(connection: Connection, slot: string, flushedLsn: Lsn | null): Promise<void> {
   await ensureSlot(connection, slot);
-  if (heldLsn !== null) await advanceSlot(connection, slot, heldLsn);
+  if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
 }
 
 /** A shutdown checkpoint is 120 bytes long, or 128 from PostgreSQL 19 on. With any further record, the WAL would extend beyond this size. */

@@ -6,30 +6,30 @@ import { readControlFile } from './control-file.ts';
 import { errnoOf, PostgresError } from './errors.ts';
 import { fenceServer } from './fence.ts';
 import { exists, writeFileAtomically } from './files.ts';
-import { keepIncludes, keepOwnRules } from './own-lines.ts';
+import { reconcileIncludes, reconcileHbaRules } from './own-lines.ts';
 import { readPostmasterFile } from './postmaster-file.ts';
 import { type ServerSpec, writeReplicationSettings } from './replication.ts';
 import type { Upstream } from './settings.ts';
-import { argumentsForData, argumentsForStandby } from './standby-needs.ts';
+import { computeDataArgs, computeStandbyArgs } from './standby-needs.ts';
 import type { SynchronousNames } from './synchronous-names.ts';
 import { dropUnusedTimelines } from './timeline-files.ts';
 
 /** The role that a server starts in. A replica always has blocked synchronous names. */
-export type StartAs =
+export type StartRole =
   | { readonly role: 'primary'; readonly synchronousNames: SynchronousNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
 
 /** Long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
-export const FENCE_DEADLINE_MS = 10_000;
+export const FENCE_TIMEOUT_MS = 10_000;
 
 /** Prepares a data directory for a postmaster in this role. Returns the command-line arguments that the start needs. Throws `standby-data-directory`. */
-export async function prepareStart(spec: ServerSpec, as: StartAs): Promise<readonly string[]> {
+export async function prepareStart(spec: ServerSpec, as: StartRole): Promise<readonly string[]> {
   const { account, paths } = spec;
   const { dataDirectory } = paths;
-  if (as.role === 'primary') await refuseStandbyAsPrimary(dataDirectory);
-  await clearRemains(dataDirectory);
+  if (as.role === 'primary') await assertNotStandby(dataDirectory);
+  await clearLeftovers(dataDirectory);
   await dropUnusedTimelines(dataDirectory);
-  await Promise.all([keepOwnRules(spec), keepIncludes(spec)]);
+  await Promise.all([reconcileHbaRules(spec), reconcileIncludes(spec)]);
   await writeReplicationSettings(spec, {
     synchronousNames: as.role === 'primary' ? as.synchronousNames : { kind: 'blocked' },
     upstream: as.role === 'primary' ? null : as.upstream,
@@ -38,11 +38,11 @@ export async function prepareStart(spec: ServerSpec, as: StartAs): Promise<reado
   const standbySignal = join(dataDirectory, 'standby.signal');
   if (as.role === 'replica') await writeFileAtomically(account, standbySignal, '');
   else await rm(standbySignal, { force: true });
-  return [...(as.role === 'replica' ? await argumentsForStandby(spec) : []), ...(await argumentsForData(spec))];
+  return [...(as.role === 'replica' ? await computeStandbyArgs(spec) : []), ...(await computeDataArgs(spec))];
 }
 
 /** A standby's data directory, or a base backup, would recover without starting a new timeline and then write on its primary's. Only a promotion may make it a primary. */
-async function refuseStandbyAsPrimary(dataDirectory: string): Promise<void> {
+async function assertNotStandby(dataDirectory: string): Promise<void> {
   const { state } = await readControlFile(dataDirectory);
   const standby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
   if (standby || (await exists(join(dataDirectory, 'backup_label'))))
@@ -50,14 +50,14 @@ async function refuseStandbyAsPrimary(dataDirectory: string): Promise<void> {
 }
 
 /** Kills the children of a dead postmaster, which hold its shared memory and would block the start. Also removes a postmaster.pid whose PID now belongs to an unrelated process or a zombie, which would block it too. PostgreSQL clears all other leftovers itself. */
-async function clearRemains(dataDirectory: string): Promise<void> {
-  await fenceServer(dataDirectory, FENCE_DEADLINE_MS);
+async function clearLeftovers(dataDirectory: string): Promise<void> {
+  await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
   const file = await readPostmasterFile(dataDirectory);
-  if (file && isTaken(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });
+  if (file && isPidInUse(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });
 }
 
 /** Applies PostgreSQL's test (CreateLockFile in miscinit.c), in which zombies and other accounts' processes count. */
-function isTaken(pid: number): boolean {
+function isPidInUse(pid: number): boolean {
   try {
     return process.kill(pid, 0);
   } catch (error) {

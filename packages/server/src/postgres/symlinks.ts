@@ -23,7 +23,7 @@ async function readEntries(packageDirectory: string): Promise<readonly SymlinkEn
 }
 
 /** Returns the links of the embedded package that do not exist yet. */
-export async function missingSymlinks(packageDirectory: string): Promise<readonly SymlinkEntry[]> {
+export async function findMissingSymlinks(packageDirectory: string): Promise<readonly SymlinkEntry[]> {
   const missing: SymlinkEntry[] = [];
   for (const entry of await readEntries(packageDirectory)) {
     const found = await lstat(join(packageDirectory, entry.target)).catch(() => null);
@@ -33,8 +33,8 @@ export async function missingSymlinks(packageDirectory: string): Promise<readonl
 }
 
 /** Creates the missing links. Safe to run in two processes at once. Throws the system error if the package is not writable. */
-export async function hydrateSymlinks(packageDirectory: string): Promise<void> {
-  for (const { source, target } of await missingSymlinks(packageDirectory)) {
+export async function createMissingSymlinks(packageDirectory: string): Promise<void> {
+  for (const { source, target } of await findMissingSymlinks(packageDirectory)) {
     const link = join(packageDirectory, target);
     try {
       await symlink(relative(dirname(link), join(packageDirectory, source)), link);

@@ -12,7 +12,7 @@ export type SynchronousNames =
   /** Commits do not wait. Used only under a rule with `acks` 0. */
   | { readonly kind: 'none' };
 
-const NOBODY = 'understudy_nobody';
+const NONEXISTENT_STANDBY = 'understudy_nobody';
 
 const APPLICATION_NAME = /^[a-z][a-z0-9_]{0,62}$/;
 
@@ -20,15 +20,15 @@ const APPLICATION_NAME = /^[a-z][a-z0-9_]{0,62}$/;
 export function renderSynchronousNames(names: SynchronousNames): string {
   switch (names.kind) {
     case 'blocked':
-      return `ANY 1 (${NOBODY})`;
+      return `ANY 1 (${NONEXISTENT_STANDBY})`;
     case 'none':
       return '';
     case 'quorum': {
       if (!Number.isInteger(names.acks) || names.acks < 1 || names.acks > names.names.length) {
         throw new RangeError(`acks ${names.acks} with ${names.names.length} names`);
       }
-      const bad = names.names.find(name => !APPLICATION_NAME.test(name));
-      if (bad !== undefined) throw new RangeError(`not an application_name of ours: ${JSON.stringify(bad)}`);
+      const invalid = names.names.find(name => !APPLICATION_NAME.test(name));
+      if (invalid !== undefined) throw new RangeError(`not an application_name of ours: ${JSON.stringify(invalid)}`);
       return `ANY ${names.acks} (${names.names.join(', ')})`;
     }
     default:
@@ -44,14 +44,14 @@ export function parseSynchronousNames(value: string): readonly string[] | null {
 }
 
 /** The columns of pg_stat_replication that concern synchronous replication, for one walsender. */
-export interface SenderPriority {
+export interface WalSenderPriority {
   readonly applicationName: string;
   readonly state: string;
   readonly syncPriority: number;
 }
 
 /** True if every walsender that could release a commit has loaded this value. Each process reloads its configuration separately, and until then a walsender releases commits by the old names. Its sync_priority shows which value it has. */
-export function sendersAgree(value: string, senders: readonly SenderPriority[]): boolean {
+export function haveWalSendersReloaded(value: string, senders: readonly WalSenderPriority[]): boolean {
   const names = parseSynchronousNames(value);
   if (names === null) return false;
   return senders

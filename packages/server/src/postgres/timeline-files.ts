@@ -37,7 +37,7 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
 }
 
 /** The content of a placeholder history file. A promotion takes the first timeline number after its own that has no history file (findNewestTimeLine in timeline.c), so placeholders make it skip numbers. They must not be deleted afterwards, because replicas fetch every history file in between from the new primary. */
-const SKIPPED = '# understudy: this timeline was never written\n';
+const SKIPPED_TIMELINE_TEXT = '# understudy: this timeline was never written\n';
 
 interface HistoryFiles {
   /** The newest timeline with a real history file, or 1 if there is none. */
@@ -50,16 +50,16 @@ export async function listHistoryFiles(dataDirectory: string, after = 0): Promis
   const directory = join(dataDirectory, 'pg_wal');
   const names = (await readdir(directory)).filter(name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > after);
   const files = await Promise.all(
-    names.map(async name => ({ timeline: Number.parseInt(name, 16), text: await readIfThere(join(directory, name)) })),
+    names.map(async name => ({ timeline: Number.parseInt(name, 16), text: await readIfExists(join(directory, name)) })),
   );
-  const skipped = files.filter(({ text }) => text === SKIPPED).map(({ timeline }) => timeline);
-  const written = files.filter(({ text }) => text !== null && text !== SKIPPED).map(({ timeline }) => timeline);
+  const skipped = files.filter(({ text }) => text === SKIPPED_TIMELINE_TEXT).map(({ timeline }) => timeline);
+  const written = files.filter(({ text }) => text !== null && text !== SKIPPED_TIMELINE_TEXT).map(({ timeline }) => timeline);
   return { newest: Math.max(1, ...written), skipped };
 }
 
 const HISTORY_FILE = /^[0-9A-F]{8}\.history$/;
 
-async function readIfThere(path: string): Promise<string | null> {
+async function readIfExists(path: string): Promise<string | null> {
   return await readFile(path, 'utf8').catch((error: unknown) => {
     if (errnoOf(error) === 'ENOENT') return null;
     throw error;
@@ -67,7 +67,7 @@ async function readIfThere(path: string): Promise<string | null> {
 }
 
 /** Returns the timeline that a stopped primary was writing. After a fast promotion, pg_control shows the old timeline until the next checkpoint, but the new history file is written before any WAL. A primary only has the histories of its own promotions and their ancestors. */
-export async function promotedTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
+export async function readPrimaryTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
   const { newest } = await listHistoryFiles(dataDirectory, checkpointTimeline);
   if (newest <= checkpointTimeline) return checkpointTimeline;
   const ancestors = await readTimelineHistory(dataDirectory, newest);
@@ -75,9 +75,9 @@ export async function promotedTimeline(dataDirectory: string, checkpointTimeline
 }
 
 /** Returns the newest timeline whose changes may be in a stopped server's data files. Its last checkpoint may be on an older one. */
-export async function timelineOfData(dataDirectory: string, { state, timeline, recovery }: ControlFile): Promise<number> {
+export async function readDataTimeline(dataDirectory: string, { state, timeline, recovery }: ControlFile): Promise<number> {
   const isStandby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
-  return isStandby ? Math.max(timeline, recovery?.minimumTimeline ?? 0) : await promotedTimeline(dataDirectory, timeline);
+  return isStandby ? Math.max(timeline, recovery?.minimumTimeline ?? 0) : await readPrimaryTimeline(dataDirectory, timeline);
 }
 
 /** Writes placeholder histories, so that the next promotion of a server on `current` takes timeline `wanted`. Throws `timeline-unavailable` unless that number is above all known timelines. */
@@ -86,7 +86,7 @@ export async function reserveTimeline(account: Account | null, dataDirectory: st
   const after = Math.max(current, newest);
   if (wanted <= after) throw new PostgresError('timeline-unavailable', `timeline ${wanted} cannot follow timeline ${after}`);
   for (let timeline = after + 1; timeline < wanted; timeline += 1) {
-    await writeFileAtomically(account, join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`), SKIPPED);
+    await writeFileAtomically(account, join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`), SKIPPED_TIMELINE_TEXT);
   }
 }
 

@@ -7,34 +7,34 @@ import { dirname, join, normalize } from 'node:path';
 import type { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { type Extract, extract, type Header } from 'tar-stream';
-import { type Account, giveTo } from './account.ts';
-import { directoryOf } from './archive-digests.ts';
+import { type Account, chownToAccount } from './account.ts';
+import { tablespacePath } from './archive-digests.ts';
 import type { FileDigest } from './backup-manifest.ts';
 import { BlockWriter } from './block-writer.ts';
 import { PostgresError } from './errors.ts';
 
 /** An iterator over the entries of a tar stream. Obtain it before the first byte is written, because entries without a listener are lost. */
-export type Entries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
+export type TarEntries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
 
 /** Nearly all of a database's thousand files are smaller than this. */
 const SMALL_FILE_BYTES = 256 * 1024;
 
 /** Unpacks a tar stream into `directory` without syncing, and returns the digest of every file by path. `tablespacePaths` maps tablespace OIDs to the targets of their links, or to null for in-place tablespaces. Throws `clone-failed` on any other link, or on a path that leads outside the directory. */
 export async function unpackArchive(
-  archive: Extract | Entries,
+  archive: Extract | TarEntries,
   directory: string,
   account: Account | null,
-  places: ReadonlyMap<string, string | null> = new Map(),
+  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
 ): Promise<Map<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
   const blocks = new BlockWriter();
   const entries = 'next' in archive ? archive : archive[Symbol.asyncIterator]();
   for await (const entry of { [Symbol.asyncIterator]: () => entries }) {
     const oid = entry.header.type === 'symlink' ? (/^(?:\.\/)?pg_tblspc\/(\d+)\/?$/.exec(entry.header.name)?.[1] ?? '') : '';
-    const place = places.get(oid);
-    if (place !== undefined) {
+    const linkTarget = tablespacePaths.get(oid);
+    if (linkTarget !== undefined) {
       await mkdir(join(directory, 'pg_tblspc'), { recursive: true, mode: 0o700 });
-      if (place !== null) await symlink(place, join(directory, 'pg_tblspc', oid));
+      if (linkTarget !== null) await symlink(linkTarget, join(directory, 'pg_tblspc', oid));
       entry.resume();
       continue;
     }
@@ -49,7 +49,7 @@ export async function unpackArchive(
     const small = entry.header.size <= SMALL_FILE_BYTES;
     digests.set(
       path,
-      small ? writeSmallFile(account, target, await gather(content)) : await writeLargeFile(account, target, content, blocks),
+      small ? writeSmallFile(account, target, await readAll(content)) : await writeLargeFile(account, target, content, blocks),
     );
   }
   return digests;
@@ -60,26 +60,26 @@ export async function unpackStream(
   source: Readable,
   directory: string,
   account: Account | null,
-  places: ReadonlyMap<string, string | null> = new Map(),
+  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
 ): Promise<Map<string, FileDigest>> {
   const archive = extract();
-  const flowing = pipeline(source, archive);
-  const unpacked = unpackArchive(archive, directory, account, places);
-  const [flow, digests] = await Promise.allSettled([flowing, unpacked]);
+  const piping = pipeline(source, archive);
+  const unpacked = unpackArchive(archive, directory, account, tablespacePaths);
+  const [piped, digests] = await Promise.allSettled([piping, unpacked]);
   // Prefer the unpacking error. It includes any error of the source, whereas the pipeline only reports that its consumer went away.
   if (digests.status === 'rejected') throw digests.reason;
-  if (flow.status === 'rejected') throw flow.reason;
+  if (piped.status === 'rejected') throw piped.reason;
   return digests.value;
 }
 
 /** Unpacks a tablespace's archive into pg_tblspc of the data directory, where PostgreSQL finds it without a link. Returns digests under the paths that the manifest uses. */
-export async function unpackTablespaceInside(
+export async function unpackInPlaceTablespace(
   source: Readable,
   directory: string,
   oid: string,
   account: Account | null,
 ): Promise<Map<string, FileDigest>> {
-  const name = directoryOf(oid);
+  const name = tablespacePath(oid);
   for (const path of [dirname(name), name]) await makeDirectory(account, join(directory, path));
   const digests = await unpackStream(source, join(directory, name), account);
   return new Map([...digests].map(([path, digest]) => [`${name}/${path}`, digest]));
@@ -100,10 +100,10 @@ function safePath(header: Header): string {
 
 async function makeDirectory(account: Account | null, path: string): Promise<void> {
   await mkdir(path, { recursive: true, mode: 0o700 });
-  await giveTo(account, path);
+  await chownToAccount(account, path);
 }
 
-async function gather(content: AsyncIterable<Buffer>): Promise<Buffer> {
+async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
   const chunks: Buffer[] = [];
   for await (const chunk of content) chunks.push(chunk);
   return Buffer.concat(chunks);

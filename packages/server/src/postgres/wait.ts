@@ -10,9 +10,9 @@ export function monotonicMs(): number {
 /** Calls `probe` every `intervalMs` until it returns a non-null value, and returns that value. Returns null after `timeoutMs`. The probe runs at least once. An abort rejects with the signal's reason. */
 export async function pollUntil<T>(
   probe: () => Promise<T | null>,
-  options: { readonly intervalMs: number; readonly deadlineMs: number; readonly signal?: AbortSignal },
+  options: { readonly intervalMs: number; readonly timeoutMs: number; readonly signal?: AbortSignal },
 ): Promise<T | null> {
-  const end = monotonicMs() + options.deadlineMs;
+  const end = monotonicMs() + options.timeoutMs;
   for (;;) {
     options.signal?.throwIfAborted();
     const found = await probe();
@@ -23,10 +23,10 @@ export async function pollUntil<T>(
 }
 
 /** Returns the promise's value, or null if it takes longer than `timeoutMs`. */
-export async function within<T>(promise: Promise<T>, deadlineMs: number): Promise<T | null> {
+export async function raceTimeout<T>(promise: Promise<T>, timeoutMs: number): Promise<T | null> {
   let timer: NodeJS.Timeout | undefined;
-  const late = new Promise<null>(resolve => {
-    timer = setTimeout(() => resolve(null), deadlineMs);
+  const timedOut = new Promise<null>(resolve => {
+    timer = setTimeout(() => resolve(null), timeoutMs);
   });
-  return await Promise.race([promise, late]).finally(() => clearTimeout(timer));
+  return await Promise.race([promise, timedOut]).finally(() => clearTimeout(timer));
 }

@@ -30,7 +30,7 @@ export interface WalEnd {
  *
  * Received WAL may be on a newer timeline than replayed WAL. Without a walreceiver to report its timeline, the end is known only if no newer history was fetched, or once everything has been replayed.
  */
-export function walEnd(inputs: WalEndInputs): WalEnd | null {
+export function computeWalEnd(inputs: WalEndInputs): WalEnd | null {
   const { receiveLsn, replayLsn, replayTimeline, receivedTimeline } = inputs;
   if (replayLsn === null || (receiveLsn === null && !inputs.startupWaitsForWal)) return null;
   if (receiveLsn === null || receiveLsn <= replayLsn) return { timeline: replayTimeline, lsn: replayLsn };

@@ -2,11 +2,11 @@
 
 import { open, readdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { segmentName } from '@understudy/core/archive';
+import { walSegmentName } from '@understudy/core/archive';
 import type { Lsn } from '@understudy/core/cluster';
 import { readControlFile } from './control-file.ts';
 import { crc32c } from './crc32c.ts';
-import { segmentBytesOf } from './diverged-wal.ts';
+import { readWalSegmentBytes } from './diverged-wal.ts';
 import { errnoOf } from './errors.ts';
 import { listHistoryFiles, readTimelineHistory } from './timeline-files.ts';
 import type { WalEnd } from './wal-end.ts';
@@ -19,7 +19,7 @@ const FIRST_PAGE_HEADER_BYTES = 40;
 const MAGIC = 0xd1;
 /** Flags in xlp_info: the page starts with the continuation of a record, or it overwrites the continuation of an aborted record. */
 const CONTINUES = 0x01;
-const GIVEN_UP = 0x08;
+const OVERWRITES_RECORD = 0x08;
 
 const RECORD_HEADER_BYTES = 24;
 const CRC_OFFSET = 20;
@@ -32,27 +32,27 @@ export async function readWalEnd(dataDirectory: string): Promise<WalEnd | null> 
   const { newest } = await listHistoryFiles(dataDirectory);
   const lineage = [...(await readTimelineHistory(dataDirectory, newest)), { timeline: newest, endLsn: null }];
   const directory = join(dataDirectory, 'pg_wal');
-  const segmentBytes = await segmentBytesOf(directory, await readdir(directory));
-  const end = await endOfRecords(new WalPages(directory, lineage, systemId, segmentBytes), redoLsn);
+  const segmentBytes = await readWalSegmentBytes(directory, await readdir(directory));
+  const end = await findEndOfRecords(new WalPageReader(directory, lineage, systemId, segmentBytes), redoLsn);
   // A concurrent restartpoint may have removed segments that had not been read yet.
-  const isWhole = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
-  return end !== null && isWhole && isOn(lineage, end) ? end : null;
+  const isUnchanged = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
+  return end !== null && isUnchanged && isOnLineage(lineage, end) ? end : null;
 }
 
 /** A timeline and its ancestors, oldest first. The newest has no end. */
 type Lineage = readonly { readonly timeline: number; readonly endLsn: Lsn | null }[];
 
 /** True if the end position is within the range of the timeline whose file contains it: after that timeline's start, and not past the point where the cluster left it. */
-function isOn(lineage: Lineage, { timeline, lsn }: WalEnd): boolean {
+function isOnLineage(lineage: Lineage, { timeline, lsn }: WalEnd): boolean {
   const index = lineage.findIndex(one => one.timeline === timeline);
   const [begin, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
   return lsn > begin && (end === null || lsn <= end);
 }
 
 /** Returns null if there is no valid record at `from`. */
-async function endOfRecords(pages: WalPages, from: Lsn): Promise<WalEnd | null> {
+async function findEndOfRecords(pages: WalPageReader, from: Lsn): Promise<WalEnd | null> {
   let end: WalEnd | null = null;
-  for await (const { next } of readRecords(pages, from)) end = { timeline: pages.timeline, lsn: next };
+  for await (const { next } of readWalRecords(pages, from)) end = { timeline: pages.timeline, lsn: next };
   return end;
 }
 
@@ -63,9 +63,9 @@ export interface WalRecord {
   readonly previous: Lsn;
   /** The end of this record. */
   readonly next: Lsn;
-  readonly transaction: number;
+  readonly xid: number;
   /** xl_rmid and xl_info. */
-  readonly manager: number;
+  readonly resourceManager: number;
   readonly info: number;
   /** The bytes after the header. A long body is truncated, but not below {@link BODY_BYTES}. */
   readonly body: Buffer;
@@ -76,7 +76,7 @@ export interface WalRecord {
 const BODY_BYTES = 1024;
 
 /** Yields the records from this position on, as long as they are complete and correctly linked. */
-export async function* readRecords(pages: WalPages, from: Lsn): AsyncGenerator<WalRecord, void> {
+export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGenerator<WalRecord, void> {
   let previous: Lsn | null = null;
   for (let at = from; ; ) {
     const record = await readRecord(pages, at, previous);
@@ -89,10 +89,10 @@ export async function* readRecords(pages: WalPages, from: Lsn): AsyncGenerator<W
 }
 
 /** A record, or the position to resume at after an aborted record. */
-type RecordPlace = WalRecord | { readonly lsn: null; readonly next: Lsn };
+type RecordOrGap = WalRecord | { readonly lsn: null; readonly next: Lsn };
 
 /** Returns the record at `at`, or null if there is no complete record that links back to `previous`. */
-async function readRecord(pages: WalPages, at: Lsn, previous: Lsn | null): Promise<RecordPlace | null> {
+async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): Promise<RecordOrGap | null> {
   let pageLsn = at - (at % BigInt(PAGE_BYTES));
   let page = await pages.read(pageLsn);
   if (page === null) return null;
@@ -106,18 +106,18 @@ async function readRecord(pages: WalPages, at: Lsn, previous: Lsn | null): Promi
   let done = 0;
   for (;;) {
     const part = page.subarray(offset, Math.min(PAGE_BYTES, offset + length - done));
-    const ofHeader = Math.min(part.length, Math.max(0, RECORD_HEADER_BYTES - done));
-    part.copy(header, done, 0, ofHeader);
-    const ofBody = part.subarray(ofHeader);
-    crc = crc32c(ofBody, crc);
-    if (done < RECORD_HEADER_BYTES + BODY_BYTES) body.push(ofBody);
+    const headerPartBytes = Math.min(part.length, Math.max(0, RECORD_HEADER_BYTES - done));
+    part.copy(header, done, 0, headerPartBytes);
+    const bodyPart = part.subarray(headerPartBytes);
+    crc = crc32c(bodyPart, crc);
+    if (done < RECORD_HEADER_BYTES + BODY_BYTES) body.push(bodyPart);
     done += part.length;
     offset += part.length;
     if (done === length) break;
     pageLsn += BigInt(PAGE_BYTES);
     page = await pages.read(pageLsn);
     if (page === null) return null;
-    if (page.readUInt16LE(2) & GIVEN_UP) return { lsn: null, next: pageLsn };
+    if (page.readUInt16LE(2) & OVERWRITES_RECORD) return { lsn: null, next: pageLsn };
     if (!(page.readUInt16LE(2) & CONTINUES) || page.readUInt32LE(16) !== length - done) return null;
     offset = pages.headerBytes(pageLsn);
   }
@@ -129,8 +129,8 @@ async function readRecord(pages: WalPages, at: Lsn, previous: Lsn | null): Promi
     lsn,
     previous: header.readBigUInt64LE(8),
     next: isSwitch ? pages.segmentEnd(end) : end,
-    transaction: header.readUInt32LE(4),
-    manager: header[17]!,
+    xid: header.readUInt32LE(4),
+    resourceManager: header[17]!,
     info: header[16]!,
     body: body.length === 1 ? body[0]! : Buffer.concat(body),
     bodyBytes: length - RECORD_HEADER_BYTES,
@@ -147,7 +147,7 @@ interface Chunk {
 }
 
 /** Reads WAL pages along the history that leads to the newest timeline. */
-export class WalPages {
+export class WalPageReader {
   readonly #directory: string;
   readonly #lineage: Lineage;
   readonly #systemId: string;
@@ -189,7 +189,7 @@ export class WalPages {
       const begin = this.#lineage[index - 1]?.endLsn ?? 0n;
       if (segment < begin / this.#segmentBytes) continue;
       const bytes = await readPart(
-        join(this.#directory, segmentName(timeline, lsn, Number(this.#segmentBytes))),
+        join(this.#directory, walSegmentName(timeline, lsn, Number(this.#segmentBytes))),
         Number(lsn % this.#segmentBytes),
       );
       if (bytes !== null) return { lsn, timeline, bytes };

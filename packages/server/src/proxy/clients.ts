@@ -6,16 +6,16 @@ import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
 import type { RouterTraffic } from '@understudy/core/routing';
 import type { BackendKey } from '@understudy/wire';
-import type { ClientFacts } from './telling/admin-tables.ts';
+import type { ClientTableRow } from './telling/admin-tables.ts';
 import type { RouterFailure } from '@understudy/router/errors';
 import type { Session } from '@understudy/router/session/session';
-import type { Place } from './workers/place.ts';
+import type { WorkerContext } from './workers/place.ts';
 
 /** The largest PID on Linux (PID_MAX_LIMIT). Clients get higher numbers, so that none mistakes itself for the sender of another's notification. */
 const MAX_REAL_PROCESS_ID = 4_194_304;
 
 /** A client that has logged in. */
-export interface Client {
+export interface ConnectedClient {
   readonly key: BackendKey;
   readonly user: string;
   readonly database: string;
@@ -28,12 +28,12 @@ export interface Client {
 }
 
 /** The clients of one worker, indexed by the process ID in their cancel key. That ID also identifies the worker that issued it. */
-export class Clients {
-  readonly #clients = new Map<number, Client>();
-  readonly #place: Place;
+export class ClientRegistry {
+  readonly #clients = new Map<number, ConnectedClient>();
+  readonly #worker: WorkerContext;
 
-  constructor(place: Place) {
-    this.#place = place;
+  constructor(workerContext: WorkerContext) {
+    this.#worker = workerContext;
   }
 
   get size(): number {
@@ -42,17 +42,17 @@ export class Clients {
 
   /** Number of clients across all workers. */
   get total(): number {
-    return this.#place.clients.total;
+    return this.#worker.clients.total;
   }
 
-  add(client: Client): void {
+  add(client: ConnectedClient): void {
     this.#clients.set(client.key.processId, client);
-    this.#place.clients.set(this.#place.slot, this.#clients.size);
+    this.#worker.clients.set(this.#worker.slot, this.#clients.size);
   }
 
   remove(key: BackendKey): void {
     this.#clients.delete(key.processId);
-    this.#place.clients.set(this.#place.slot, this.#clients.size);
+    this.#worker.clients.set(this.#worker.slot, this.#clients.size);
   }
 
   endAll(failure: RouterFailure): void {
@@ -60,7 +60,7 @@ export class Clients {
   }
 
   /** Disconnects the clients that have no running or waiting statement and no open transaction. */
-  endResting(failure: RouterFailure): void {
+  endIdle(failure: RouterFailure): void {
     for (const client of this.#clients.values()) if (client.session?.activity === 'idle') client.end(failure);
   }
 
@@ -69,21 +69,21 @@ export class Clients {
   }
 
   /** Counts this worker's clients of a role. */
-  countOfRole(user: string): number {
+  countLocalByRole(user: string): number {
     let count = 0;
     for (const client of this.#clients.values()) if (client.user === user) count += 1;
     return count;
   }
 
   /** Counts the clients of a role across all workers. */
-  async totalOfRole(user: string): Promise<number> {
-    const answers = await this.#place.ask({ kind: 'role', user });
-    return answers.reduce((sum, answer) => sum + (answer.kind === 'role' ? answer.clients : 0), this.countOfRole(user));
+  async countByRole(user: string): Promise<number> {
+    const responses = await this.#worker.request({ kind: 'role', user });
+    return responses.reduce((sum, response) => sum + (response.kind === 'role' ? response.clients : 0), this.countLocalByRole(user));
   }
 
   /** Creates a cancel key. Protocol 3.2 allows a secret that is long enough to be unguessable; 3.0 allows only four bytes. */
   newKey(minor: number): BackendKey {
-    const { slot, slots } = this.#place;
+    const { slot, slots } = this.#worker;
     const draw = (): number => randomInt(Math.ceil(MAX_REAL_PROCESS_ID / slots), Math.floor(0x7fffffff / slots)) * slots + slot;
     let processId = draw();
     while (this.#clients.has(processId)) processId = draw();
@@ -92,19 +92,19 @@ export class Clients {
 
   /** Cancels the running statement of the client with this key, on whichever worker serves it. */
   async cancel(key: BackendKey): Promise<void> {
-    const owner = key.processId % this.#place.slots;
-    if (owner === this.#place.slot) return this.cancelOwn(key);
-    await this.#place.ask({ kind: 'cancel', key }, owner);
+    const owner = key.processId % this.#worker.slots;
+    if (owner === this.#worker.slot) return this.cancelLocal(key);
+    await this.#worker.request({ kind: 'cancel', key }, owner);
   }
 
-  async cancelOwn({ processId, secret }: BackendKey): Promise<void> {
+  async cancelLocal({ processId, secret }: BackendKey): Promise<void> {
     const client = this.#clients.get(processId);
     if (client === undefined || client.key.secret.length !== secret.length) return;
     if (timingSafeEqual(client.key.secret, secret)) await client.session?.cancel();
   }
 
   /** Counts this worker's clients by activity. A replication connection counts as active. */
-  activities(): RouterTraffic['sessions'] {
+  countByActivity(): RouterTraffic['sessions'] {
     const count = { active: 0, idle: 0, inTransaction: 0, pinned: 0 };
     for (const { session } of this.#clients.values()) {
       const activity = session?.activity ?? 'active';
@@ -114,8 +114,8 @@ export class Clients {
     return count;
   }
 
-  *facts(): IterableIterator<ClientFacts> {
-    const worker = this.#place.slot + 1;
+  *tableRows(): IterableIterator<ClientTableRow> {
+    const worker = this.#worker.slot + 1;
     for (const { user, database, applicationName, socket, connectedAtMs, session } of this.#clients.values()) {
       const connectedMs = performance.now() - connectedAtMs;
       const from = `${socket.remoteAddress}:${socket.remotePort}`;

@@ -1,24 +1,24 @@
 // Entry point of the proxy process. It serves clients itself, or runs a hub of worker threads if there are several workers. It exits when its supervisor does.
 
-import { channel } from '../store/link.ts';
-import { parentLink } from '../store/process-link.ts';
-import type { ToProxy } from './messages.ts';
-import { workersFor } from './options.ts';
-import { threadProgram, WorkerHub } from './workers/hub.ts';
-import { onlyPlace } from './workers/place.ts';
+import { openChannel } from '../store/link.ts';
+import { linkToParent } from '../store/process-link.ts';
+import type { MessageToProxy } from './messages.ts';
+import { resolveWorkerCount } from './options.ts';
+import { workerThreadUrl, WorkerHub } from './workers/hub.ts';
+import { singleWorkerContext } from './workers/place.ts';
 import { serveProxy } from './workers/serve.ts';
 
 function main(): void {
-  const link = parentLink();
+  const link = linkToParent();
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(signal, () => undefined);
-  let begun = false;
-  channel(link, 'control').onMessage(message => {
-    const said = message as ToProxy;
-    if (begun || (said.kind !== 'begin' && said.kind !== 'begin-asking')) return;
-    begun = true;
-    const workers = workersFor(said.options);
-    if (workers === 1) serveProxy(said, link, onlyPlace(said.listenFd));
-    else void new WorkerHub({ begin: said, link, slots: workers, program: threadProgram(), exit: process.exit }).start();
+  let started = false;
+  openChannel(link, 'control').onMessage(message => {
+    const received = message as MessageToProxy;
+    if (started || (received.kind !== 'begin' && received.kind !== 'begin-polling')) return;
+    started = true;
+    const workers = resolveWorkerCount(received.options);
+    if (workers === 1) serveProxy(received, link, singleWorkerContext(received.listenFd));
+    else void new WorkerHub({ begin: received, link, slots: workers, program: workerThreadUrl(), exit: process.exit }).start();
   });
 }
 

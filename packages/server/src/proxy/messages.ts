@@ -7,7 +7,7 @@ import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 
 /** The first message to a proxy: its options, its topology source and the socket to listen on. */
-export type Begin = {
+export type ProxyStartMessage = {
   readonly options: ProxyOptions;
   /** Descriptor, in the proxy's process, of a bound socket to listen on. If null, the proxy binds the address in its options. */
   readonly listenFd: number | null;
@@ -21,11 +21,11 @@ export type Begin = {
       readonly membersDirectory: string | null;
     }
   /** The topology comes from polling the servers. */
-  | { readonly kind: 'begin-asking'; readonly source: ServerSource }
+  | { readonly kind: 'begin-polling'; readonly source: ServerSource }
 );
 
-export type ToProxy =
-  | Begin
+export type MessageToProxy =
+  | ProxyStartMessage
   /** New options for a running proxy. The listen address, the number of workers and the router's role do not change. */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
   /** All store updates up to `atNs` have been delivered. The time is on this machine's monotonic clock (`process.hrtime`). */
@@ -35,7 +35,7 @@ export type ToProxy =
   /** Stop accepting clients, disconnect each one as soon as it is idle and the rest after `drainMs`, then exit. */
   | { readonly kind: 'stop'; readonly drainMs: number };
 
-export type FromProxy =
+export type MessageFromProxy =
   | { readonly kind: 'listening'; readonly host: string; readonly port: number }
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }

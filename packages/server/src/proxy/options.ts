@@ -1,8 +1,8 @@
 // The proxy's options and their defaults.
 
-import type { ConsistencyWish } from '@understudy/core/sql';
+import type { ConsistencyLevelName } from '@understudy/core/sql';
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
-import type { TlsMaterial } from './door/client-tls.ts';
+import type { ClientTlsOptions } from './door/client-tls.ts';
 
 /** The source of the SCRAM verifiers for client logins. They must match the servers' verifiers, because the proxy logs in to the servers with the keys from the client's login. */
 export type SecretSource =
@@ -22,11 +22,11 @@ export interface ProxyOptions extends RouterOptions {
   readonly workers: number | null;
   readonly secrets: SecretSource;
   /** If null, SSLRequest is declined with 'N'. */
-  readonly tls: TlsMaterial | null;
+  readonly tls: ClientTlsOptions | null;
   /** Default consistency levels by role and by database. A role's level takes precedence. */
   readonly levels: {
-    readonly roles: Readonly<Record<string, ConsistencyWish>>;
-    readonly databases: Readonly<Record<string, ConsistencyWish>>;
+    readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
+    readonly databases: Readonly<Record<string, ConsistencyLevelName>>;
   };
   /** Time limit from the first byte to the end of authentication. */
   readonly loginTimeoutMs: number;
@@ -52,12 +52,12 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
 };
 
 /** Returns the number of workers. The default is one, because on a machine with few cores another thread would take CPU time from the servers. */
-export function workersFor({ workers }: Pick<ProxyOptions, 'workers'>): number {
+export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): number {
   return workers ?? 1;
 }
 
 /** Returns the options for one of several workers. Limits on backend connections and queues are divided among the workers. The client limit is enforced across all of them. */
-export function shareOf(options: ProxyOptions, workers: number): ProxyOptions {
+export function divideLimitsAmongWorkers(options: ProxyOptions, workers: number): ProxyOptions {
   const share = (total: number): number => Math.ceil(total / workers);
   return {
     ...options,

@@ -2,30 +2,30 @@
 
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import { addPools, observed, type RoutableServer } from '@understudy/core/routing';
+import { mergePoolUsage, histogramCount, type RoutableServer } from '@understudy/core/routing';
 import { backend } from '@understudy/wire';
-import type { ServerFacts, TableSources } from './telling/admin-tables.ts';
-import { type Admitted, Door } from './door/admission.ts';
+import type { ServerTableRow, AdminTableSources } from './telling/admin-tables.ts';
+import { type AuthenticatedClient, ClientAcceptor } from './door/admission.ts';
 import { ClientTls } from './door/client-tls.ts';
-import { type Client, Clients } from './clients.ts';
-import { noServer, shuttingDown } from '@understudy/router/errors';
+import { type ConnectedClient, ClientRegistry } from './clients.ts';
+import { noServerError, shutdownError } from '@understudy/router/errors';
 import type { ProxyOptions } from './options.ts';
-import { joinToPrimary } from './door/passthrough.ts';
+import { pipeToPrimary } from './door/passthrough.ts';
 import type { RouterEvent, TopologySource } from '@understudy/router/topology/ports';
 import type { ProxyStats } from './proxy-stats.ts';
-import { Secrets } from './door/secrets.ts';
-import { refusalOf } from '@understudy/router/session/session-start';
-import { SharedCommits } from '@understudy/router/freshness/shared-commits';
+import { VerifierStore } from './door/secrets.ts';
+import { encodeStartupError } from '@understudy/router/session/session-start';
+import { SharedCommitCounter } from '@understudy/router/freshness/shared-commits';
 import type { SessionContext } from '@understudy/router/session/session-context';
-import { sqlParser } from '@understudy/router/statements/sql-parser';
-import { forLogin, startupSettings } from '@understudy/router/session/startup-settings';
+import { loadSqlParser } from '@understudy/router/statements/sql-parser';
+import { adjustForLogin, parseStartupSettings } from '@understudy/router/session/startup-settings';
 import { Router } from '@understudy/router/router';
-import { StatementWatch } from '@understudy/router/telling/statement-watch';
-import { StatsCounter } from '@understudy/router/telling/stats';
-import { pause } from '../waiting.ts';
-import { Tables } from './telling/tables.ts';
-import { Desk } from './workers/desk.ts';
-import { onlyPlace, type Place } from './workers/place.ts';
+import { StatementSampler } from '@understudy/router/telling/statement-watch';
+import { RouterCounters } from '@understudy/router/telling/stats';
+import { sleep } from '../waiting.ts';
+import { AdminConsole } from './telling/tables.ts';
+import { WorkerPeerHandler } from './workers/desk.ts';
+import { singleWorkerContext, type WorkerContext } from './workers/place.ts';
 
 const DRAIN_POLL_MS = 20;
 
@@ -35,64 +35,64 @@ export class ProxyServer {
   readonly #options: ProxyOptions;
   readonly #source: TopologySource;
   readonly #onEvent: (event: RouterEvent) => void;
-  readonly #stats: StatsCounter = new StatsCounter();
+  readonly #stats: RouterCounters = new RouterCounters();
   /** Samples routed statements while a viewer is watching. */
-  readonly statements: StatementWatch = new StatementWatch();
-  readonly #place: Place;
-  readonly #clients: Clients;
+  readonly statements: StatementSampler = new StatementSampler();
+  readonly #worker: WorkerContext;
+  readonly #clients: ClientRegistry;
   readonly #sockets = new Set<Socket>();
-  #running: { readonly server: Server; readonly router: Router; readonly secrets: Secrets; readonly door: Door } | null = null;
+  #running: { readonly server: Server; readonly router: Router; readonly verifiers: VerifierStore; readonly acceptor: ClientAcceptor } | null = null;
 
   constructor(
     options: ProxyOptions,
     source: TopologySource,
     onEvent: (event: RouterEvent) => void = () => undefined,
-    place: Place = onlyPlace(),
+    workerContext: WorkerContext = singleWorkerContext(),
   ) {
     this.#options = { ...options };
     this.#source = source;
     this.#onEvent = onEvent;
-    this.#place = place;
-    this.#clients = new Clients(place);
+    this.#worker = workerContext;
+    this.#clients = new ClientRegistry(workerContext);
   }
 
   /** Starts listening and resolves with the bound address. Rejects if the port is in use or the certificate is invalid. */
   async start(): Promise<{ readonly host: string; readonly port: number }> {
-    const tables = new Tables(
-      this.#sources(() => router.context),
-      this.#place,
+    const adminConsole = new AdminConsole(
+      this.#tableSources(() => router.context),
+      this.#worker,
     );
     const router = new Router({
       options: this.#options,
       source: this.#source,
-      parser: await sqlParser(),
+      parser: await loadSqlParser(),
       onEvent: this.#onEvent,
-      onTopology: () => secrets.onTerm(router.context.watch.topology.term),
+      onTopology: () => verifiers.onTerm(router.context.watch.topology.term),
       stats: this.#stats,
       statements: this.statements,
-      commits: new SharedCommits(this.#place.commits),
-      peers: this.#place,
-      tables,
+      commits: new SharedCommitCounter(this.#worker.commits),
+      peers: this.#worker,
+      tables: adminConsole,
     });
-    const secrets = new Secrets(this.#options, () => router.addresses);
-    const door = new Door({
+    const verifiers = new VerifierStore(this.#options, () => router.addresses);
+    const acceptor = new ClientAcceptor({
       options: this.#options,
       tls: this.#options.tls === null ? null : await ClientTls.create(this.#options.tls),
-      secrets,
+      verifiers,
       clients: this.#clients,
       onRefusedLogin: (address, user) => {
         this.#stats.refusedLogins += 1;
-        this.#place.tell({ kind: 'login-failed', address, user });
+        this.#worker.broadcast({ kind: 'login-failed', address, user });
       },
     });
     const server = createServer({ noDelay: true, keepAlive: true, pauseOnConnect: true }, socket => void this.#serve(socket));
-    this.#running = { server, router, secrets, door };
-    this.#place.join(new Desk(this.#clients, router.context, tables, door));
-    const { listenFd } = this.#place;
-    const where = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
+    this.#running = { server, router, verifiers, acceptor };
+    this.#worker.setPeerHandler(new WorkerPeerHandler(this.#clients, router.context, adminConsole, acceptor));
+    const { listenFd } = this.#worker;
+    const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
     await new Promise<void>((resolve, reject) => {
       server.once('error', reject);
-      server.listen({ ...where, backlog: 1024 }, () => resolve());
+      server.listen({ ...listenTarget, backlog: 1024 }, () => resolve());
     });
     await router.start();
     return this.#address(server);
@@ -105,17 +105,17 @@ export class ProxyServer {
     Object.assign(this.#options, next, { host, port, workers } satisfies Partial<ProxyOptions>);
     const running = this.#running;
     if (running === null) return;
-    running.door.useTls(tls);
+    running.acceptor.useTls(tls);
     running.router.onOptions();
   }
 
   /** Stops accepting clients and disconnects each one as soon as it is idle. Resolves when none is left, or after `timeoutMs`. */
-  async drain(limitMs: number): Promise<void> {
+  async drain(timeoutMs: number): Promise<void> {
     this.#running?.server.close();
-    const endMs = performance.now() + limitMs;
+    const endMs = performance.now() + timeoutMs;
     while (this.#clients.size > 0 && performance.now() < endMs) {
-      this.#clients.endResting(shuttingDown());
-      await pause(DRAIN_POLL_MS);
+      this.#clients.endIdle(shutdownError());
+      await sleep(DRAIN_POLL_MS);
     }
   }
 
@@ -125,9 +125,9 @@ export class ProxyServer {
     if (running === null) return;
     this.#running = null;
     const closed = new Promise<void>(resolve => running.server.close(() => resolve()));
-    this.#clients.endAll(shuttingDown());
+    this.#clients.endAll(shutdownError());
     for (const socket of this.#sockets) socket.destroySoon();
-    running.secrets.end();
+    running.verifiers.end();
     running.router.stop();
     await closed;
   }
@@ -152,10 +152,10 @@ export class ProxyServer {
       retries: Object.fromEntries(this.#stats.retries),
       refusedLogins: this.#stats.refusedLogins,
       cancels: this.#stats.cancels,
-      sessions: this.#clients.activities(),
-      pools: addPools(context?.pools.uses() ?? []),
+      sessions: this.#clients.countByActivity(),
+      pools: mergePoolUsage(context?.pools.usage() ?? []),
       prepared: context?.databases.prepared ?? { sent: 0, reused: 0 },
-      answers: Object.fromEntries(this.#stats.answers),
+      answers: Object.fromEntries(this.#stats.responseTimes),
       waits: Object.fromEntries(context?.freshness.waits ?? []),
       holds: this.#stats.holds,
       holdFailures: this.#stats.holdFailures,
@@ -163,27 +163,27 @@ export class ProxyServer {
     };
   }
 
-  #sources(context: () => SessionContext): TableSources {
+  #tableSources(context: () => SessionContext): AdminTableSources {
     const stats = this.#stats;
     return {
-      clients: () => this.#clients.facts(),
+      clients: () => this.#clients.tableRows(),
       *servers() {
         const { primary, replicas } = context().watch.topology;
-        const facts = (role: 'primary' | 'replica', { id, host, port, timeline }: RoutableServer): ServerFacts => ({
+        const toRow = (role: 'primary' | 'replica', { id, host, port, timeline }: RoutableServer): ServerTableRow => ({
           member: id,
           role,
           address: `${host}:${port}`,
           timeline,
           reads: stats.reads.get(id) ?? 0,
         });
-        if (primary.kind !== 'absent') yield facts('primary', primary.server);
-        for (const replica of replicas) yield facts('replica', replica);
+        if (primary.kind !== 'absent') yield toRow('primary', primary.server);
+        for (const replica of replicas) yield toRow('replica', replica);
       },
       pools: () => context().pools.report(),
       *stats() {
         yield* stats.counts();
-        for (const [how, count] of Object.entries(context().freshness.floors)) yield [`floors.${how}`, count];
-        for (const [reason, waits] of context().freshness.waits) yield [`waits.${reason}`, observed(waits)];
+        for (const [method, count] of Object.entries(context().freshness.floors)) yield [`floors.${method}`, count];
+        for (const [reason, waits] of context().freshness.waits) yield [`waits.${reason}`, histogramCount(waits)];
       },
     };
   }
@@ -206,21 +206,21 @@ export class ProxyServer {
     socket.on('close', () => this.#sockets.delete(socket));
     socket.on('error', () => socket.destroy());
     try {
-      const admission = await running.door.admit(socket);
-      switch (admission.kind) {
+      const result = await running.acceptor.accept(socket);
+      switch (result.kind) {
         case 'session':
-          return await this.#begin(admission).catch((error: unknown) => void admission.socket.end(refusalOf(error as Error)));
+          return await this.#startSession(result).catch((error: unknown) => void result.socket.end(encodeStartupError(error as Error)));
         case 'replication':
-          return await this.#replicate(admission).catch((error: unknown) => void admission.socket.end(refusalOf(error as Error)));
+          return await this.#startReplication(result).catch((error: unknown) => void result.socket.end(encodeStartupError(error as Error)));
         case 'cancel':
-          await this.#clients.cancel(admission.key);
+          await this.#clients.cancel(result.key);
           // Like PostgreSQL, close the connection without a response once the cancel has been sent.
-          admission.socket.end();
+          result.socket.end();
           return;
         case 'closed':
           return;
         default:
-          admission satisfies never;
+          result satisfies never;
       }
     } catch (error) {
       this.#onEvent({ kind: 'warning', message: `a client could not be served: ${(error as Error).message}` });
@@ -228,22 +228,22 @@ export class ProxyServer {
     }
   }
 
-  async #begin(admitted: Admitted): Promise<void> {
-    const { socket, identity, login, minor, parameters, asked, rest } = admitted;
+  async #startSession(authenticated: AuthenticatedClient): Promise<void> {
+    const { socket, identity, login, minor, parameters, requested, rest } = authenticated;
     const running = this.#running;
-    if (running === null) throw shuttingDown();
+    if (running === null) throw shutdownError();
     const key = this.#clients.newKey(minor);
-    const { settings, fixed } = forLogin(startupSettings(parameters), login);
-    const session = running.router.session({
+    const { settings, fixed: fixedParameters } = adjustForLogin(parseStartupSettings(parameters), login);
+    const session = running.router.createSession({
       socket,
-      user: running.router.users.of(identity, parameters.get('database') ?? identity.user, fixed, login),
+      user: running.router.users.resolve(identity, parameters.get('database') ?? identity.user, fixedParameters, login),
       settings,
       // The effects of a login trigger exist on only one connection, so the session stays on the primary.
-      wishes: login.hasLoginTrigger ? { ...asked.wishes, route: 'primary' } : asked.wishes,
-      token: asked.token,
+      routerSettings: login.hasLoginTrigger ? { ...requested.routerSettings, route: 'primary' } : requested.routerSettings,
+      token: requested.token,
       onEnd: () => this.#clients.remove(key),
     });
-    this.#clients.add({ ...client(admitted, key), session, end: failure => session.fail(failure) });
+    this.#clients.add({ ...toClientInfo(authenticated, key), session, end: failure => session.fail(failure) });
     try {
       await session.begin(backend.backendKeyData(key), rest);
     } catch (error) {
@@ -253,16 +253,16 @@ export class ProxyServer {
   }
 
   /** Connects a replication client directly to the primary. */
-  async #replicate(admitted: Admitted): Promise<void> {
-    const { socket, identity, parameters, rest } = admitted;
+  async #startReplication(authenticated: AuthenticatedClient): Promise<void> {
+    const { socket, identity, parameters, rest } = authenticated;
     const running = this.#running;
-    if (running === null) throw shuttingDown();
+    if (running === null) throw shutdownError();
     const { watch } = running.router.context;
     const { primary } = watch.topology;
-    if (primary.kind !== 'open') throw noServer(watch.reason);
-    const server = await joinToPrimary({
+    if (primary.kind !== 'open') throw noServerError(watch.reason);
+    const server = await pipeToPrimary({
       client: socket,
-      early: rest,
+      buffered: rest,
       server: primary.server,
       parameters,
       credential: { kind: 'keys', keys: identity.keys },
@@ -270,12 +270,12 @@ export class ProxyServer {
       timeoutMs: this.#options.connectTimeoutMs,
     });
     const key = this.#clients.newKey(0);
-    this.#clients.add({ ...client(admitted, key), session: null, end: () => socket.destroy() });
+    this.#clients.add({ ...toClientInfo(authenticated, key), session: null, end: () => socket.destroy() });
     server.once('close', () => this.#clients.remove(key));
   }
 }
 
-function client({ socket, identity, parameters }: Admitted, key: Client['key']): Omit<Client, 'session' | 'end'> {
+function toClientInfo({ socket, identity, parameters }: AuthenticatedClient, key: ConnectedClient['key']): Omit<ConnectedClient, 'session' | 'end'> {
   return {
     key,
     user: identity.user,

@@ -1,66 +1,66 @@
 // Adopts a running PostgreSQL server as the primary of a new single-machine cluster. The cluster state goes into the supervisor's state file instead of etcd.
 
 import { existsSync } from 'node:fs';
-import { adoptedState, type FoundServer, inheritedSettings, judgeLocalAdoption } from '@understudy/core/adoption';
+import { createAdoptedState, type InspectedServer, selectInheritedSettings, checkLocalAdoption } from '@understudy/core/adoption';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { prepareServer } from '../agent/server-spec.ts';
-import { programsOfServer, readCopyFacts } from '../postgres/adoption/copy-facts.ts';
-import { lookAtServer } from '../postgres/adoption/look.ts';
-import { type AdoptionRecord, readAdoption, writeAdoption } from '../postgres/adoption/record.ts';
-import { recordOf } from '../postgres/adoption/take-over.ts';
+import { prepareServerSpec } from '../agent/server-spec.ts';
+import { findServerBinDirectory, readCopyFacts } from '../postgres/adoption/copy-facts.ts';
+import { inspectServer } from '../postgres/adoption/look.ts';
+import { type AdoptionRecord, readAdoptionRecord, writeAdoptionRecord } from '../postgres/adoption/record.ts';
+import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
 import { type Connection, withConnection } from '../postgres/connection.ts';
 import { readPostmasterFile } from '../postgres/postmaster-file.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { type AdoptedServer, writeAdoptedServer } from '../supervisor/adopted-server.ts';
-import { inspectDirectory, makeFolder, requireSpace, writeMarker } from '../supervisor/directory.ts';
+import { inspectDirectory, ensureDirectory, requireDiskSpace, writeMarker } from '../supervisor/directory.ts';
 import { lockDirectory } from '../supervisor/lock.ts';
 import { type ClusterPaths, memberDirectory } from '../supervisor/paths.ts';
-import { choosePorts, firstState, type PreparedCluster, requireSettings } from '../supervisor/prepare-cluster.ts';
-import { findPrograms, type Programs } from '../supervisor/programs.ts';
+import { chooseClusterPorts, createLocalState, type PreparedCluster, requireValidPostgresSettings } from '../supervisor/prepare-cluster.ts';
+import { findInstallation, type PostgresInstallation } from '../supervisor/programs.ts';
 import { createSecrets, readSecrets } from '../supervisor/secrets.ts';
-import { ADOPTION_MS, type AdoptionReport, type AdoptRequest, directoryOf, endpointOf, refusalOf, wishOf } from './adopt.ts';
+import { ADOPTION_TIMEOUT_MS, type AdoptionReport, type AdoptRequest, resolveAdoptedDirectory, resolveAdoptionEndpoint, toAdoptionError, buildAdoptionTarget } from './adopt.ts';
 import { adoptPrimary, disableDebianStart } from './adoption-steps.ts';
-import { agentOptions, type MemberConfig } from './agent-options.ts';
-import { markerOf } from './marker.ts';
+import { buildAgentOptions, type MemberConfig } from './agent-options.ts';
+import { createMemberMarker } from './marker.ts';
 
 const MEMBER = 'n1';
 /** A new role, so that the server's own superuser keeps its password and its rules in pg_hba.conf. */
 const SUPERUSER_ROLE = 'understudy';
 const NO_SECRETS = { superuser: '', superuserRole: SUPERUSER_ROLE, replication: '', router: '' };
-const SIZE = 'SELECT sum(pg_catalog.pg_database_size(oid)) AS bytes FROM pg_catalog.pg_database';
+const TOTAL_SIZE_SQL = 'SELECT sum(pg_catalog.pg_database_size(oid)) AS bytes FROM pg_catalog.pg_database';
 
-interface Site extends Programs {
+interface LocalAdoption extends PostgresInstallation {
   readonly loaded: LoadedSettings;
   readonly config: MemberConfig;
   readonly paths: ClusterPaths;
   readonly request: AdoptRequest;
   readonly dataDirectory: string;
   /** The record left by an interrupted adoption, if any. */
-  readonly known: AdoptionRecord | null;
+  readonly existingRecord: AdoptionRecord | null;
   readonly connection: Connection;
 }
 
 /** Creates the directory of a single-machine cluster whose primary is an already running server; `up` then starts it like any other cluster. All checks run before the first write, and an interrupted adoption can be repeated. Throws UnderstudyError. */
 export async function adoptLocally(loaded: LoadedSettings, paths: ClusterPaths, request: AdoptRequest): Promise<AdoptionReport> {
   requireNoCluster(paths);
-  const known = await readAdoption(memberDirectory(paths, MEMBER));
-  const dataDirectory = await directoryOf(request, known);
+  const existingRecord = await readAdoptionRecord(memberDirectory(paths, MEMBER));
+  const dataDirectory = await resolveAdoptedDirectory(request, existingRecord);
   if (`${paths.root}/`.startsWith(`${dataDirectory}/`))
     throw refused(`${paths.root} is inside its data directory. Choose another directory with --data`);
-  if (known === null && existsSync(`${dataDirectory}/understudy.conf`))
+  if (existingRecord === null && existsSync(`${dataDirectory}/understudy.conf`))
     throw refused('it already belongs to an Understudy cluster. Release it there first');
-  const settings = await settingsOfServer(loaded.settings, dataDirectory);
-  const programs = await findPrograms(settings);
-  await requireSettings(programs, settings, loaded.configPath);
+  const settings = await settingsForServer(loaded.settings, dataDirectory);
+  const programs = await findInstallation(settings);
+  await requireValidPostgresSettings(programs, settings, loaded.configPath);
   const config = { name: MEMBER, settings, applyDelayMs: 0, machineTls: null };
-  const endpoint = await endpointOf(dataDirectory, programs.account, config, request);
+  const endpoint = await resolveAdoptionEndpoint(dataDirectory, programs.account, config, request);
   try {
-    return await withConnection(endpoint, { deadlineMs: ADOPTION_MS, applicationName: 'understudy_adopt' }, connection =>
-      judgeAndAdopt({ ...programs, loaded, config, paths, request, dataDirectory, known, connection }),
+    return await withConnection(endpoint, { timeoutMs: ADOPTION_TIMEOUT_MS, applicationName: 'understudy_adopt' }, connection =>
+      checkAndAdopt({ ...programs, loaded, config, paths, request, dataDirectory, existingRecord, connection }),
     );
   } catch (error) {
-    throw refusalOf(error, endpoint);
+    throw toAdoptionError(error, endpoint);
   }
 }
 
@@ -72,27 +72,27 @@ function requireNoCluster(paths: ClusterPaths): void {
     throw refused(`${paths.root} already contains a cluster. Start it with \`understudy up\`, or choose another directory with --data`);
 }
 
-async function settingsOfServer(settings: Settings, dataDirectory: string): Promise<Settings> {
-  const binDir = settings.binDir ?? (await programsOfServer(dataDirectory));
+async function settingsForServer(settings: Settings, dataDirectory: string): Promise<Settings> {
+  const binDir = settings.binDir ?? (await findServerBinDirectory(dataDirectory));
   const memberPort = (await readPostmasterFile(dataDirectory))?.port ?? settings.memberPort;
   return { ...settings, provider: 'system', binDir, memberPort };
 }
 
-async function judgeAndAdopt(site: Site): Promise<AdoptionReport> {
-  const { config, connection, dataDirectory, paths } = site;
+async function checkAndAdopt(adoption: LocalAdoption): Promise<AdoptionReport> {
+  const { config, connection, dataDirectory, paths } = adoption;
   const { host, memberPort: port, replicas } = config.settings;
   const secrets = existsSync(paths.secrets) ? readSecrets(paths.secrets) : NO_SECRETS;
-  const found = await lookAtServer(connection, { dataDirectory, credentials: secrets, host, port });
-  const record = site.known ?? (await recordOf(found));
+  const found = await inspectServer(connection, { dataDirectory, credentials: secrets, host, port });
+  const record = adoption.existingRecord ?? (await buildAdoptionRecord(found));
   const facts = await readCopyFacts(connection, record);
-  const findings = judgeLocalAdoption(found, await wishOf(config, { ...site, secrets }, found), facts);
-  const ports = await choosePorts(site.loaded, null);
-  const report = { member: MEMBER, role: found.standing.kind, findings, steps: stepsOf(site, record, ports.router) };
+  const findings = checkLocalAdoption(found, await buildAdoptionTarget(config, { ...adoption, secrets }, found), facts);
+  const ports = await chooseClusterPorts(adoption.loaded, null);
+  const report = { member: MEMBER, role: found.replication.kind, findings, steps: describeSteps(adoption, record, ports.router) };
   if (findings.some(({ level }) => level === 'stop')) return { ...report, outcome: 'refused' };
-  requireSpace(paths.root, replicas, Number((await connection.query(SIZE))[0]?.[0]?.['bytes']));
-  if (site.request.mode === 'look') return { ...report, outcome: 'possible' };
-  const server = { member: MEMBER, dataDirectory, settings: inheritedSettings(facts.configured) };
-  await perform(site, { record, server, ports, state: await stateOf(site, found, ports) });
+  requireDiskSpace(paths.root, replicas, Number((await connection.query(TOTAL_SIZE_SQL))[0]?.[0]?.['bytes']));
+  if (adoption.request.mode === 'dry-run') return { ...report, outcome: 'possible' };
+  const server = { member: MEMBER, dataDirectory, settings: selectInheritedSettings(facts.configured) };
+  await applyPlan(adoption, { record, server, ports, state: await buildInitialState(adoption, found, ports) });
   return { ...report, outcome: 'adopted' };
 }
 
@@ -103,23 +103,23 @@ interface Plan {
   readonly state: ClusterState;
 }
 
-async function perform(
-  { config, paths, provider, account, connection, request }: Site,
+async function applyPlan(
+  { config, paths, provider, account, connection, request }: LocalAdoption,
   { record, server, ports, state }: Plan,
 ): Promise<void> {
-  for (const folder of [paths.root, paths.run, paths.log]) makeFolder(folder);
+  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
     // Another command may have created a cluster before the lock was taken.
     requireNoCluster(paths);
-    writeMarker(paths, { ...markerOf(config.settings, provider), binDir: provider.binDirectory, port: ports.router, httpPort: ports.http });
+    writeMarker(paths, { ...createMemberMarker(config.settings, provider), binDir: provider.binDirectory, port: ports.router, httpPort: ports.http });
     writeAdoptedServer(paths, server);
-    makeFolder(paths.members);
+    ensureDirectory(paths.members);
     const secrets = existsSync(paths.secrets) ? readSecrets(paths.secrets) : createSecrets(paths.secrets, SUPERUSER_ROLE);
-    const options = agentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
-    const spec = await prepareServer(options, provider, account, record);
-    await writeAdoption(account, options.directory, record);
-    await adoptPrimary({ spec, record, connection, say: request.say });
+    const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
+    const spec = await prepareServerSpec(options, provider, account, record);
+    await writeAdoptionRecord(account, options.directory, record);
+    await adoptPrimary({ spec, record, connection, onProgress: request.onProgress });
     await disableDebianStart(record);
     // The state is written last, because `up` can start as soon as it exists.
     await EmbeddedStore.create(paths.state, state).close();
@@ -129,14 +129,14 @@ async function perform(
 }
 
 /** Builds the state with the members that `up` would create, with the running server as the first member. */
-async function stateOf({ loaded, config }: Site, { systemId, standing }: FoundServer, ports: Plan['ports']): Promise<ClusterState> {
-  const { name, members, durability } = await firstState(loaded.settings, ports);
+async function buildInitialState({ loaded, config }: LocalAdoption, { systemId, replication }: InspectedServer, ports: Plan['ports']): Promise<ClusterState> {
+  const { name, members, durability } = await createLocalState(loaded.settings, ports);
   const spec = { ...members[MEMBER]!, port: config.settings.memberPort };
-  const state = adoptedState(null, { name, spec, durability, systemId, timeline: standing.timeline, promisedTerm: 0, atMs: Date.now() });
+  const state = createAdoptedState(null, { name, spec, durability, systemId, timeline: replication.timeline, promisedTerm: 0, atMs: Date.now() });
   return { ...state, members: { ...members, [MEMBER]: spec } };
 }
 
-function stepsOf({ config: { settings }, paths }: Site, record: AdoptionRecord, routerPort: number): readonly string[] {
+function describeSteps({ config: { settings }, paths }: LocalAdoption, record: AdoptionRecord, routerPort: number): readonly string[] {
   return [
     `Create the superuser ${SUPERUSER_ROLE}, and the roles and the small database that Understudy uses itself.`,
     `Add marked lines to ${record.configFile} and ${record.hbaFile}, and reload. There is no restart.`,

@@ -3,44 +3,44 @@
 import { realpath } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import {
-  type AdoptionWish,
-  adoptedState,
-  type FoundServer,
-  type Finding,
-  judgeAdoption,
-  type LeaderAnswer,
+  type AdoptionOptions,
+  createAdoptedState,
+  type InspectedServer,
+  type AdoptionCheck,
+  checkAdoption,
+  type PrimaryIdentification,
 } from '@understudy/core/adoption';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
-import { prepareServer } from '../agent/server-spec.ts';
+import { prepareServerSpec } from '../agent/server-spec.ts';
 import { PromiseFile } from '../agent/promise-file.ts';
-import { canReach } from '../postgres/account.ts';
-import { type Account, PostgresError, type Provider, readAdoption } from '../postgres/index.ts';
-import { askLeader } from '../postgres/adoption/leader.ts';
-import { lookAtServer } from '../postgres/adoption/look.ts';
-import { type AdoptionRecord, writeAdoption } from '../postgres/adoption/record.ts';
-import { recordOf } from '../postgres/adoption/take-over.ts';
+import { canAccess } from '../postgres/account.ts';
+import { type Account, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
+import { probePrimary } from '../postgres/adoption/leader.ts';
+import { inspectServer } from '../postgres/adoption/look.ts';
+import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/adoption/record.ts';
+import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/connection.ts';
-import { refusalOfBuild } from '../postgres/settings-check.ts';
+import { validateCompressionSupport } from '../postgres/settings-check.ts';
 import { findPostmaster } from '../postgres/postmaster.ts';
 import { readPostmasterFile } from '../postgres/postmaster-file.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
-import { makeFolder, writeMarker } from '../supervisor/directory.ts';
+import { ensureDirectory, writeMarker } from '../supervisor/directory.ts';
 import { EventLog } from '../supervisor/event-log.ts';
 import { lockDirectory } from '../supervisor/lock.ts';
-import { durabilityOf } from '../supervisor/members.ts';
+import { durabilityFromSettings } from '../supervisor/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../supervisor/paths.ts';
-import { requireSettings } from '../supervisor/prepare-cluster.ts';
-import { findPrograms } from '../supervisor/programs.ts';
-import { readSecrets, type Secrets } from '../supervisor/secrets.ts';
-import { type AdoptionSite, adoptPrimary, adoptReplica, disableDebianStart } from './adoption-steps.ts';
-import { agentOptions, type MemberConfig } from './agent-options.ts';
-import { markerOf } from './marker.ts';
-import { specOf } from './membership.ts';
+import { requireValidPostgresSettings } from '../supervisor/prepare-cluster.ts';
+import { findInstallation } from '../supervisor/programs.ts';
+import { readSecrets, type ClusterSecrets } from '../supervisor/secrets.ts';
+import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianStart } from './adoption-steps.ts';
+import { buildAgentOptions, type MemberConfig } from './agent-options.ts';
+import { createMemberMarker } from './marker.ts';
+import { buildMemberSpec } from './membership.ts';
 import type { ServiceSettings } from './settings.ts';
 
 /** Timeout of a whole adoption, including the waits for replication. */
-export const ADOPTION_MS = 300_000;
+export const ADOPTION_TIMEOUT_MS = 300_000;
 
 export interface AdoptRequest {
   /** The data directory of the running server. Null resumes an interrupted adoption with its recorded directory. */
@@ -49,14 +49,14 @@ export interface AdoptRequest {
   readonly role: string | null;
   /** With a password, connects over TCP to the member's address. Null uses the Unix socket with `peer` authentication. */
   readonly password: string | null;
-  readonly mode: 'adopt' | 'look';
-  readonly say: (message: string) => void;
+  readonly mode: 'adopt' | 'dry-run';
+  readonly onProgress: (message: string) => void;
 }
 
 export interface AdoptionReport {
   readonly member: string;
   readonly role: 'primary' | 'replica';
-  readonly findings: readonly Finding[];
+  readonly findings: readonly AdoptionCheck[];
   readonly steps: readonly string[];
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }
@@ -65,29 +65,29 @@ export interface AdoptionReport {
 export async function adopt(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secrets);
-  const programs = await findPrograms(config.settings);
-  await requireSettings(programs, config.settings, config.file);
+  const programs = await findInstallation(config.settings);
+  await requireValidPostgresSettings(programs, config.settings, config.file);
   const directory = memberDirectory(paths, config.name);
-  const known = await readAdoption(directory);
-  const dataDirectory = await directoryOf(request, known);
-  const endpoint = await endpointOf(dataDirectory, programs.account, config, request);
+  const existingRecord = await readAdoptionRecord(directory);
+  const dataDirectory = await resolveAdoptedDirectory(request, existingRecord);
+  const endpoint = await resolveAdoptionEndpoint(dataDirectory, programs.account, config, request);
   try {
-    return await withConnection(endpoint, { deadlineMs: ADOPTION_MS, applicationName: 'understudy_adopt' }, connection =>
+    return await withConnection(endpoint, { timeoutMs: ADOPTION_TIMEOUT_MS, applicationName: 'understudy_adopt' }, connection =>
       withStore(config, state =>
-        new Adoption(config, request, { paths, secrets, ...programs, known, dataDirectory, connection }).run(state),
+        new Adoption(config, request, { paths, secrets, ...programs, existingRecord, dataDirectory, connection }).run(state),
       ),
     );
   } catch (error) {
-    throw refusalOf(error, endpoint);
+    throw toAdoptionError(error, endpoint);
   }
 }
 
-interface Parts {
+interface AdoptionInputs {
   readonly paths: ClusterPaths;
-  readonly secrets: Secrets;
-  readonly provider: Provider;
+  readonly secrets: ClusterSecrets;
+  readonly provider: PostgresProvider;
   readonly account: Account | null;
-  readonly known: AdoptionRecord | null;
+  readonly existingRecord: AdoptionRecord | null;
   readonly dataDirectory: string;
   readonly connection: Connection;
 }
@@ -95,45 +95,45 @@ interface Parts {
 class Adoption {
   readonly #config: ServiceSettings;
   readonly #request: AdoptRequest;
-  readonly #parts: Parts;
+  readonly #inputs: AdoptionInputs;
 
-  constructor(config: ServiceSettings, request: AdoptRequest, parts: Parts) {
+  constructor(config: ServiceSettings, request: AdoptRequest, inputs: AdoptionInputs) {
     this.#config = config;
     this.#request = request;
-    this.#parts = parts;
+    this.#inputs = inputs;
   }
 
   async run(state: ClusterState | null): Promise<AdoptionReport> {
     const { name, settings } = this.#config;
-    const { connection, dataDirectory, known } = this.#parts;
-    const { superuser, superuserRole, replication, router } = this.#parts.secrets;
+    const { connection, dataDirectory, existingRecord } = this.#inputs;
+    const { superuser, superuserRole, replication, router } = this.#inputs.secrets;
     const credentials = { superuser, superuserRole, replication, router };
-    const found = await lookAtServer(connection, { dataDirectory, credentials, host: settings.host, port: settings.memberPort });
-    const leader = found.standing.kind === 'replica' ? await this.#askLeader(state) : null;
-    const findings = judgeAdoption({ found, wish: await wishOf(this.#config, this.#parts, found), state, leader });
-    const report = { member: name, role: found.standing.kind, findings, steps: stepsOf(this.#config, found) };
+    const found = await inspectServer(connection, { dataDirectory, credentials, host: settings.host, port: settings.memberPort });
+    const leader = found.replication.kind === 'replica' ? await this.#queryPrimary(state) : null;
+    const findings = checkAdoption({ found, options: await buildAdoptionTarget(this.#config, this.#inputs, found), state, leader });
+    const report = { member: name, role: found.replication.kind, findings, steps: describeSteps(this.#config, found) };
     const refused = findings.some(({ level }) => level === 'stop');
-    if (refused || this.#request.mode === 'look') return { ...report, outcome: refused ? 'refused' : 'possible' };
-    await this.#perform(found, known ?? (await recordOf(found)), state);
+    if (refused || this.#request.mode === 'dry-run') return { ...report, outcome: refused ? 'refused' : 'possible' };
+    await this.#apply(found, existingRecord ?? (await buildAdoptionRecord(found)), state);
     return { ...report, outcome: 'adopted' };
   }
 
-  async #perform(found: FoundServer, record: AdoptionRecord, state: ClusterState | null): Promise<void> {
-    const { paths, secrets, provider, account, connection } = this.#parts;
+  async #apply(found: InspectedServer, record: AdoptionRecord, state: ClusterState | null): Promise<void> {
+    const { paths, secrets, provider, account, connection } = this.#inputs;
     const config = this.#config;
-    for (const folder of [paths.root, paths.run, paths.log, paths.members]) makeFolder(folder);
+    for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
     const lock = lockDirectory(paths.lock);
     try {
-      writeMarker(paths, markerOf(config.settings, provider));
-      const options = agentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
-      const spec = await prepareServer(options, provider, account, record);
-      await writeAdoption(account, options.directory, record);
-      const site: AdoptionSite = { config, spec, record, found, connection, say: this.#request.say };
-      if (found.standing.kind === 'replica') await adoptReplica(site, state!);
+      writeMarker(paths, createMemberMarker(config.settings, provider));
+      const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
+      const spec = await prepareServerSpec(options, provider, account, record);
+      await writeAdoptionRecord(account, options.directory, record);
+      const context: AdoptionContext = { config, spec, record, found, connection, onProgress: this.#request.onProgress };
+      if (found.replication.kind === 'replica') await adoptReplica(context, state!);
       // If the cluster already exists, do not reset the settings that the primary's agent has made since: commit acknowledgements depend on them.
-      else if (!hasBegun(state)) {
-        await adoptPrimary(site);
-        await this.#begin(state, found.systemId, found.standing.timeline);
+      else if (!hasActiveCluster(state)) {
+        await adoptPrimary(context);
+        await this.#createCluster(state, found.systemId, found.replication.timeline);
       }
       await disableDebianStart(record);
     } finally {
@@ -142,22 +142,22 @@ class Adoption {
   }
 
   /** Writes the cluster's initial state into etcd. */
-  async #begin(seen: ClusterState | null, systemId: string, timeline: number): Promise<void> {
-    const { paths } = this.#parts;
+  async #createCluster(expected: ClusterState | null, systemId: string, timeline: number): Promise<void> {
+    const { paths } = this.#inputs;
     const { settings, etcd, name } = this.#config;
     const primary = {
       name: settings.cluster,
-      spec: specOf(this.#config),
-      durability: durabilityOf(settings),
+      spec: buildMemberSpec(this.#config),
+      durability: durabilityFromSettings(settings),
       systemId,
       timeline,
       promisedTerm: this.#promisedTerm,
       atMs: Date.now(),
     };
-    const next = adoptedState(seen, primary);
+    const next = createAdoptedState(expected, primary);
     const store = await EtcdStore.open(etcd, () => next);
     try {
-      if (!(await isPut(store, seen, next)))
+      if (!(await compareAndSwap(store, expected, next)))
         throw new UnderstudyError('adoption-failed', { why: 'somebody else has changed the cluster in the store meanwhile' });
     } finally {
       await store.close();
@@ -167,28 +167,28 @@ class Adoption {
   }
 
   get #promisedTerm(): number {
-    return new PromiseFile(memberDirectory(this.#parts.paths, this.#config.name)).term;
+    return new PromiseFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
   }
 
-  async #askLeader(state: ClusterState | null): Promise<LeaderAnswer | null> {
+  async #queryPrimary(state: ClusterState | null): Promise<PrimaryIdentification | null> {
     const primary = state?.rule ? state.members[state.rule.primary] : undefined;
     if (!primary || primary.id === this.#config.name) return null;
     const { host, port } = primary;
-    return await askLeader({ host, port, password: this.#parts.secrets.replication, tls: this.#config.machineTls });
+    return await probePrimary({ host, port, password: this.#inputs.secrets.replication, tls: this.#config.machineTls });
   }
 }
 
 /** Describes how Understudy would run the server, for comparison with how it runs now. */
-export async function wishOf(
+export async function buildAdoptionTarget(
   { name, settings, machineTls, applyDelayMs }: MemberConfig,
   {
     provider,
     account,
     secrets,
     paths,
-  }: Pick<Parts, 'provider' | 'account' | 'paths'> & { readonly secrets: Pick<Secrets, 'superuserRole'> },
-  found: FoundServer,
-): Promise<AdoptionWish> {
+  }: Pick<AdoptionInputs, 'provider' | 'account' | 'paths'> & { readonly secrets: Pick<ClusterSecrets, 'superuserRole'> },
+  found: InspectedServer,
+): Promise<AdoptionOptions> {
   const directory = memberDirectory(paths, name);
   return {
     member: name,
@@ -200,11 +200,11 @@ export async function wishOf(
       major: provider.version.major,
       version: provider.version.text,
       directory: provider.binDirectory,
-      refusal: await refusalOfBuild(provider, account, found.settings),
+      refusal: await validateCompressionSupport(provider, account, found.settings),
     },
     directory,
     // The member's directory will be owned by the account, so only the directories above it need checking.
-    canEnterDirectory: await canReach(account, paths.members, 'enter'),
+    canEnterDirectory: await canAccess(account, paths.members, 'enter'),
     hasTls: machineTls !== null,
     isDelayed: applyDelayMs > 0,
     promisedTerm: new PromiseFile(directory).term,
@@ -212,34 +212,34 @@ export async function wishOf(
 }
 
 /** True if the store has an unreleased cluster with a primary. The adoption checks have already verified that the primary is this member. */
-function hasBegun(state: ClusterState | null): boolean {
+function hasActiveCluster(state: ClusterState | null): boolean {
   return state !== null && state.rule !== null && state.released === undefined;
 }
 
 /** Writes `next` only if the store still holds `expected`. Returns true if the store holds `next` afterwards. */
-async function isPut(store: EtcdStore, seen: ClusterState | null, next: ClusterState): Promise<boolean> {
+async function compareAndSwap(store: EtcdStore, expected: ClusterState | null, next: ClusterState): Promise<boolean> {
   const { revision, state } = await store.read();
   if (JSON.stringify(state) === JSON.stringify(next)) return true;
-  return JSON.stringify(state) === JSON.stringify(seen) && (await store.change(revision, next)).kind === 'done';
+  return JSON.stringify(state) === JSON.stringify(expected) && (await store.change(revision, next)).kind === 'done';
 }
 
 /** Returns the real path of the running server's data directory. Throws `bad-usage` or `adoption-refused`. */
-export async function directoryOf({ dataDirectory }: AdoptRequest, known: AdoptionRecord | null): Promise<string> {
-  const named = dataDirectory ?? known?.dataDirectory;
-  if (named === undefined)
+export async function resolveAdoptedDirectory({ dataDirectory }: AdoptRequest, existingRecord: AdoptionRecord | null): Promise<string> {
+  const configured = dataDirectory ?? existingRecord?.dataDirectory;
+  if (configured === undefined)
     throw new UnderstudyError('bad-usage', {
       why: '--pgdata is missing (SHOW data_directory tells you the path)',
       help: 'understudy adopt --help',
     });
-  const real = await realpath(named).catch(() => named);
-  if (known && known.dataDirectory !== real)
-    throw new UnderstudyError('adoption-refused', { why: `this member has adopted ${known.dataDirectory} already` });
+  const real = await realpath(configured).catch(() => configured);
+  if (existingRecord && existingRecord.dataDirectory !== real)
+    throw new UnderstudyError('adoption-refused', { why: `this member has adopted ${existingRecord.dataDirectory} already` });
   if (!(await findPostmaster(real))) throw new UnderstudyError('adoption-refused', { why: `no PostgreSQL runs in ${real}` });
   return real;
 }
 
 /** Returns the endpoint for logging in to the server before it has Understudy's roles. Throws `adoption-refused`. */
-export async function endpointOf(
+export async function resolveAdoptionEndpoint(
   dataDirectory: string,
   account: Account | null,
   { settings }: MemberConfig,
@@ -266,17 +266,17 @@ async function withStore<T>({ etcd }: ServiceSettings, use: (state: ClusterState
 }
 
 /** Describes the steps of the adoption, in order, for the user. */
-function stepsOf({ name, settings }: ServiceSettings, { standing, settings: { hba_file, config_file } }: FoundServer): readonly string[] {
+function describeSteps({ name, settings }: ServiceSettings, { replication, settings: { hba_file, config_file } }: InspectedServer): readonly string[] {
   const files = [
     `Lines at the end of ${config_file} include the settings of ${name}; the file itself stays as it is.`,
     `Lines at the top of ${hba_file} admit Understudy's own roles; existing rules are kept.`,
     'A reload applies them. Settings that need a restart wait for `understudy restart`.',
   ];
-  if (standing.kind === 'primary')
+  if (replication.kind === 'primary')
     return [
       'The Understudy roles are created, or their passwords are set.',
       ...files,
-      `The cluster ${settings.cluster} is created in the store with ${name} as its primary, on timeline ${standing.timeline}. Commits wait for no replica yet.`,
+      `The cluster ${settings.cluster} is created in the store with ${name} as its primary, on timeline ${replication.timeline}. Commits wait for no replica yet.`,
     ];
   return [
     `A slot for ${name} is created on the primary.`,
@@ -286,7 +286,7 @@ function stepsOf({ name, settings }: ServiceSettings, { standing, settings: { hb
 }
 
 /** Converts an etcd or PostgreSQL error during adoption into an UnderstudyError. Other errors are returned unchanged. */
-export function refusalOf(error: unknown, { host, user }: Endpoint): unknown {
+export function toAdoptionError(error: unknown, { host, user }: Endpoint): unknown {
   if (error instanceof EtcdError) return new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
   if (!(error instanceof PostgresError)) return error;
   if (error.code === 'authentication-failed')

@@ -1,79 +1,79 @@
 // The changes that adoption makes to a running primary or replica. The configuration files are rolled back if the server does not work with them.
 
 import { readFile } from 'node:fs/promises';
-import type { FoundServer } from '@understudy/core/adoption';
-import { type ClusterState, streamName, UnderstudyError } from '@understudy/core/cluster';
-import { slotName } from '@understudy/core/failover';
+import type { InspectedServer } from '@understudy/core/adoption';
+import { type ClusterState, formatStreamName, UnderstudyError } from '@understudy/core/cluster';
+import { memberSlotName } from '@understudy/core/failover';
 import { rewriteFile } from '../postgres/adoption/rewrite.ts';
 import { ensureRoles } from '../postgres/adoption/roles.ts';
 import type { AdoptionRecord } from '../postgres/adoption/record.ts';
-import { takeOverFiles } from '../postgres/adoption/take-over.ts';
+import { takeOverConfigFiles } from '../postgres/adoption/take-over.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/connection.ts';
-import { asSuperuser } from '../postgres/credentials.ts';
+import { superuserLogin } from '../postgres/credentials.ts';
 import type { ServerSpec } from '../postgres/index.ts';
-import { REPLICATION_ROLE, tlsOfMember } from '../postgres/settings.ts';
+import { REPLICATION_ROLE, memberTlsFiles } from '../postgres/settings.ts';
 import { dropSlot, ensureSlot, listSlots } from '../postgres/slots.ts';
 import { pollUntil } from '../postgres/wait.ts';
 import type { ServiceSettings } from './settings.ts';
 
 /** The inputs of the adoption steps. */
-export interface AdoptionSite {
+export interface AdoptionContext {
   readonly config: ServiceSettings;
   readonly spec: ServerSpec;
   readonly record: AdoptionRecord;
-  readonly found: FoundServer;
+  readonly found: InspectedServer;
   readonly connection: Connection;
-  readonly say: (message: string) => void;
+  readonly onProgress: (message: string) => void;
 }
 
 const POLL_MS = 50;
-const LOGIN_MS = 30_000;
-const TRY_MS = 3000;
-const STREAM_MS = 60_000;
+const LOGIN_TIMEOUT_MS = 30_000;
+const ATTEMPT_TIMEOUT_MS = 3000;
+const STREAM_TIMEOUT_MS = 60_000;
 
 /** Prepares a running primary for its agent: creates the roles, edits the configuration files and verifies that the agent can log in. */
-export async function adoptPrimary({ spec, record, connection, say }: Omit<AdoptionSite, 'config' | 'found'>): Promise<void> {
-  say('Creating the roles.');
+export async function adoptPrimary({ spec, record, connection, onProgress }: Omit<AdoptionContext, 'config' | 'found'>): Promise<void> {
+  onProgress('Creating the roles.');
   await ensureRoles(connection, spec.credentials);
-  say('Adding settings and rules, and reloading.');
-  const undo = await takeOverFiles(spec, record, { synchronousNames: { kind: 'none' }, upstream: null }, connection);
-  await orElse(undo, () => requireLogin(memberEndpoint(spec)));
+  onProgress('Adding settings and rules, and reloading.');
+  const undo = await takeOverConfigFiles(spec, record, { synchronousNames: { kind: 'none' }, upstream: null }, connection);
+  await withRollback(undo, () => requireLogin(memberEndpoint(spec)));
 }
 
 /** Makes a running replica stream from the cluster's primary under its member name. The new slot is created first, so that no needed WAL is removed, and the previous slot is dropped last. If streaming does not start in time, the files are restored. */
-export async function adoptReplica({ config, spec, record, found, connection, say }: AdoptionSite, state: ClusterState): Promise<void> {
+export async function adoptReplica({ config, spec, record, found, connection, onProgress }: AdoptionContext, state: ClusterState): Promise<void> {
   const rule = state.rule!;
   const { host, port } = state.members[rule.primary]!;
-  const tls = tlsOfMember(spec.settings);
-  const leader: Endpoint = { host, port, user: REPLICATION_ROLE, password: spec.credentials.replication, tls };
-  const slot = slotName(config.name);
-  say(`Making the slot ${slot} on ${rule.primary}.`);
-  const makeSlot = (): Promise<void> => withConnection(leader, { deadlineMs: LOGIN_MS }, primary => ensureSlot(primary, slot));
+  const tls = memberTlsFiles(spec.settings);
+  const primaryEndpoint: Endpoint = { host, port, user: REPLICATION_ROLE, password: spec.credentials.replication, tls };
+  const slot = memberSlotName(config.name);
+  onProgress(`Making the slot ${slot} on ${rule.primary}.`);
+  const makeSlot = (): Promise<void> => withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, primary => ensureSlot(primary, slot));
   await makeSlot();
-  say('Adding settings and rules, and reloading.');
-  const applicationName = streamName(config.name, rule.term);
+  onProgress('Adding settings and rules, and reloading.');
+  const applicationName = formatStreamName(config.name, rule.term);
   const upstream = { host, port, applicationName, slotName: slot };
-  const undo = await takeOverFiles(spec, record, { synchronousNames: { kind: 'blocked' }, upstream }, connection);
-  await orElse(undo, async () => {
+  const undo = await takeOverConfigFiles(spec, record, { synchronousNames: { kind: 'blocked' }, upstream }, connection);
+  await withRollback(undo, async () => {
     await requireLogin(memberEndpoint(spec));
-    say(`Waiting until it streams from ${rule.primary}.`);
+    onProgress(`Waiting until it streams from ${rule.primary}.`);
     await requireStream(connection, slot, rule.primary, makeSlot);
   });
   const former = record.formerSlot;
   if (former === null || former === slot) return;
-  say(`Dropping the slot ${former} on ${rule.primary}.`);
+  onProgress(`Dropping the slot ${former} on ${rule.primary}.`);
   const drop = async (primary: Connection): Promise<true | null> => {
-    const there = (await listSlots(primary, found.major)).find(({ name, kind }) => name === former && kind === 'physical');
-    if (there?.active) return null;
-    if (there) await dropSlot(primary, former);
+    const existing = (await listSlots(primary, found.major)).find(({ name, kind }) => name === former && kind === 'physical');
+    if (existing?.active) return null;
+    if (existing) await dropSlot(primary, former);
     return true;
   };
   // The previous walsender takes a moment to exit. A slot that stays active now belongs to another server and is not dropped.
-  await pollUntil(() => withConnection(leader, { deadlineMs: LOGIN_MS }, drop), { intervalMs: POLL_MS, deadlineMs: LOGIN_MS });
+  await pollUntil(() => withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, drop), { intervalMs: POLL_MS, timeoutMs: LOGIN_TIMEOUT_MS });
 }
 
 /** Runs `work`, and calls `undo` if it fails, so that the server continues as before. */
-async function orElse(undo: () => Promise<void>, work: () => Promise<void>): Promise<void> {
+async function withRollback(undo: () => Promise<void>, work: () => Promise<void>): Promise<void> {
   try {
     await work();
   } catch (error) {
@@ -92,31 +92,31 @@ async function requireStream(connection: Connection, slot: string, primary: stri
       await makeSlot();
       return null;
     },
-    { intervalMs: POLL_MS, deadlineMs: STREAM_MS },
+    { intervalMs: POLL_MS, timeoutMs: STREAM_TIMEOUT_MS },
   );
   if (streams !== null) return;
   throw new UnderstudyError('adoption-failed', {
-    why: `it did not stream from ${primary} within ${STREAM_MS} ms; its files were put back`,
+    why: `it did not stream from ${primary} within ${STREAM_TIMEOUT_MS} ms; its files were put back`,
   });
 }
 
 /** Returns the endpoint that the member's agent will connect to. */
-function memberEndpoint({ settings, credentials }: AdoptionSite['spec']): Endpoint {
-  return { host: settings.listenAddress, port: settings.port, ...asSuperuser(credentials) };
+function memberEndpoint({ settings, credentials }: AdoptionContext['spec']): Endpoint {
+  return { host: settings.listenAddress, port: settings.port, ...superuserLogin(credentials) };
 }
 
 /** Retries the login, because a reload takes a moment and a replica must first replay the role's creation. Throws `adoption-failed` on timeout. */
 async function requireLogin(endpoint: Endpoint): Promise<void> {
   let why = '';
   const login = (): Promise<true | null> =>
-    withConnection(endpoint, { deadlineMs: TRY_MS }, connection => connection.query('SELECT 1')).then(
+    withConnection(endpoint, { timeoutMs: ATTEMPT_TIMEOUT_MS }, connection => connection.query('SELECT 1')).then(
       () => true as const,
       (error: Error) => {
         why = error.message;
         return null;
       },
     );
-  const done = await pollUntil(login, { intervalMs: POLL_MS, deadlineMs: LOGIN_MS });
+  const done = await pollUntil(login, { intervalMs: POLL_MS, timeoutMs: LOGIN_TIMEOUT_MS });
   if (done === null)
     throw new UnderstudyError('adoption-failed', { why: `${endpoint.user} cannot log in: ${why}; its files were put back` });
 }

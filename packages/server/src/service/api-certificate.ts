@@ -3,12 +3,12 @@
 import { createSecureContext } from 'node:tls';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { ApiServer, ApiTls } from '../api/index.ts';
-import { followFiles } from './follow-files.ts';
-import { readTls, type TlsFiles } from './settings.ts';
+import { watchFiles } from './follow-files.ts';
+import { readTlsFiles, type TlsFiles } from './settings.ts';
 
 /** Reads and validates the API's certificate and key. Throws `bad-config`. */
-export function apiTls(files: TlsFiles): ApiTls {
-  const { cert, key } = readTls(files);
+export function loadApiTls(files: TlsFiles): ApiTls {
+  const { cert, key } = readTlsFiles(files);
   try {
     createSecureContext({ cert, key });
   } catch (error) {
@@ -18,15 +18,15 @@ export function apiTls(files: TlsFiles): ApiTls {
 }
 
 /** Watches the certificate files and uses a renewed certificate for new connections. An unreadable or invalid certificate is reported to `warn`. Returns a function that stops watching. */
-export function followApiCertificate(
+export function watchApiCertificate(
   api: Pick<ApiServer, 'useTls'>,
   files: TlsFiles,
-  shown: ApiTls,
+  current: ApiTls,
   warn: (message: string) => void,
 ): () => void {
-  return followFiles(shown, {
-    read: () => apiTls(files),
-    take: tls => api.useTls(tls),
+  return watchFiles(current, {
+    read: () => loadApiTls(files),
+    apply: tls => api.useTls(tls),
     warn: why => warn(`The API goes on with its certificate as it was: ${why}`),
   });
 }

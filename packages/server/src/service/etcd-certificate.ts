@@ -2,13 +2,13 @@
 
 import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
-import { followFiles } from './follow-files.ts';
+import { watchFiles } from './follow-files.ts';
 import { readEtcdTls, type ServiceSettings } from './settings.ts';
 
 type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
 
 /** Returns the etcd options with the current content of the certificate files. If they cannot be read, the content from when the settings were loaded is used. */
-export function etcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
+export function currentEtcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
   if (etcdTls === null) return etcd;
   try {
     return { ...etcd, tls: readEtcdTls(etcdTls) };
@@ -18,16 +18,16 @@ export function etcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
 }
 
 /** Watches the certificate and CA files and uses renewed ones for new connections. If etcd rejects them, `warn` is called and the previous ones stay in use. Returns a function that stops watching. */
-export function followEtcdCertificate(
+export function watchEtcdCertificate(
   store: Pick<EtcdStore, 'useTls'>,
   { etcd, etcdTls }: EtcdSettings,
   warn: (message: string) => void,
   intervalMs?: number,
 ): () => void {
   if (etcdTls === null || etcd.tls === null) return () => undefined;
-  return followFiles<EtcdTls>(etcd.tls, {
+  return watchFiles<EtcdTls>(etcd.tls, {
     read: () => readEtcdTls(etcdTls),
-    take: tls => store.useTls(tls),
+    apply: tls => store.useTls(tls),
     warn: why => warn(`etcd is shown the certificate as it was: ${why}`),
     ...(intervalMs === undefined ? {} : { intervalMs }),
   });

@@ -5,8 +5,8 @@ import { describeSettings, type SettingDescription } from '@understudy/core/sche
 type Kind = 'up' | 'member' | 'proxy';
 
 /** Settings of `up` that do not apply to a member or a proxy. */
-const NOT_MEMBER = /^(port|replicas|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
-const NOT_PROXY =
+const UNUSED_BY_MEMBER = /^(port|replicas|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
+const UNUSED_BY_PROXY =
   /^(httpHost|httpPort|memberPort|replicas|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
 
 const API_TLS = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
@@ -63,14 +63,14 @@ const PROXY = `# A view of the cluster that nobody has confirmed for this long s
 `;
 
 /** Returns an example file with the required settings first, then every other setting with its default, commented out. */
-export function exampleFile(kind: Kind): string {
+export function exampleConfigFile(kind: Kind): string {
   const all = describeSettings();
-  if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${commented(all)}`;
-  const unused = kind === 'member' ? NOT_MEMBER : NOT_PROXY;
-  return `${SERVICE(kind)}${kind === 'member' ? MEMBER : PROXY}${commented(all.filter(({ key }) => !unused.test(key)))}`;
+  if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
+  const unused = kind === 'member' ? UNUSED_BY_MEMBER : UNUSED_BY_PROXY;
+  return `${SERVICE(kind)}${kind === 'member' ? MEMBER : PROXY}${formatAsComments(all.filter(({ key }) => !unused.test(key)))}`;
 }
 
-function commented(settings: readonly SettingDescription[]): string {
+function formatAsComments(settings: readonly SettingDescription[]): string {
   const lines: string[] = [];
   let group: string | null = null;
   for (const { key, description, default: value, values } of settings) {

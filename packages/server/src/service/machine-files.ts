@@ -2,10 +2,10 @@
 
 import { isIP } from 'node:net';
 import { stringify } from 'yaml';
-import { authority } from '../supervisor/ports.ts';
+import { formatHostPort } from '../supervisor/ports.ts';
 
 /** The address of each etcd node, member and proxy. One machine may run several of them. */
-export interface Layout {
+export interface ClusterLayout {
   readonly cluster: string;
   readonly etcd: readonly string[];
   readonly members: readonly string[];
@@ -18,7 +18,7 @@ export interface Layout {
 }
 
 /** Returns the configuration files for one address, by file name. They expect the certificates, the CA and the secrets in the same directory. */
-export function filesOf(layout: Layout, address: string): ReadonlyMap<string, string> {
+export function generateConfigFiles(layout: ClusterLayout, address: string): ReadonlyMap<string, string> {
   const files = new Map<string, string>();
   const etcd = layout.etcd.indexOf(address);
   const member = layout.members.indexOf(address);
@@ -30,22 +30,22 @@ export function filesOf(layout: Layout, address: string): ReadonlyMap<string, st
 }
 
 /** Returns the distinct addresses of the layout. */
-export function addressesOf({ etcd, members, proxies }: Layout): readonly string[] {
+export function listAddresses({ etcd, members, proxies }: ClusterLayout): readonly string[] {
   return [...new Set([...etcd, ...members, ...proxies])];
 }
 
-function etcdFile(layout: Layout, address: string, name: string): string {
+function etcdFile(layout: ClusterLayout, address: string, name: string): string {
   // etcd can only listen on IP addresses, and a machine's own name may resolve to loopback.
-  const own = isIP(address) === 0 ? '0.0.0.0' : address;
-  const trust = { 'cert-file': 'machine.crt', 'key-file': 'machine.key', 'trusted-ca-file': 'ca.crt', 'client-cert-auth': true };
-  return headed(`etcd node ${name}; run it in this directory: etcd --config-file etcd.yaml`, {
+  const listenHost = isIP(address) === 0 ? '0.0.0.0' : address;
+  const tlsConfig = { 'cert-file': 'machine.crt', 'key-file': 'machine.key', 'trusted-ca-file': 'ca.crt', 'client-cert-auth': true };
+  return toYamlWithHeader(`etcd node ${name}; run it in this directory: etcd --config-file etcd.yaml`, {
     name,
     'data-dir': `${layout.dataDirectory}/${name}`,
-    'listen-client-urls': `https://${authority(own, 2379)}`,
-    'advertise-client-urls': `https://${authority(address, 2379)}`,
-    'listen-peer-urls': `https://${authority(own, 2380)}`,
-    'initial-advertise-peer-urls': `https://${authority(address, 2380)}`,
-    'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${authority(each, 2380)}`).join(','),
+    'listen-client-urls': `https://${formatHostPort(listenHost, 2379)}`,
+    'advertise-client-urls': `https://${formatHostPort(address, 2379)}`,
+    'listen-peer-urls': `https://${formatHostPort(listenHost, 2380)}`,
+    'initial-advertise-peer-urls': `https://${formatHostPort(address, 2380)}`,
+    'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${formatHostPort(each, 2380)}`).join(','),
     'initial-cluster-state': 'new',
     'initial-cluster-token': `understudy-${layout.cluster}`,
     // If the lost machine also ran etcd's leader, a failover must wait for etcd's election, so the timeouts are short. A spurious election is harmless, because losing the store demotes no primary. Machines with 10 ms or more of latency between them need higher values.
@@ -58,14 +58,14 @@ function etcdFile(layout: Layout, address: string, name: string): string {
     'enable-grpc-gateway': true,
     logger: 'zap',
     'log-level': 'warn',
-    'client-transport-security': trust,
-    'peer-transport-security': trust,
+    'client-transport-security': tlsConfig,
+    'peer-transport-security': tlsConfig,
   });
 }
 
-function memberFile(layout: Layout, address: string, name: string): string {
-  return headed(`member ${name}; run it with: understudy member --config member.yaml`, {
-    ...commonOf(layout, address, name),
+function memberFile(layout: ClusterLayout, address: string, name: string): string {
+  return toYamlWithHeader(`member ${name}; run it with: understudy member --config member.yaml`, {
+    ...commonSettings(layout, address, name),
     memberPort: 5433,
     httpHost: address,
     httpPort: 8008,
@@ -75,14 +75,14 @@ function memberFile(layout: Layout, address: string, name: string): string {
   });
 }
 
-function proxyFile(layout: Layout, address: string, name: string): string {
-  return headed(`proxy ${name}; run it with: understudy proxy --config proxy.yaml`, {
-    ...commonOf(layout, address, name),
+function proxyFile(layout: ClusterLayout, address: string, name: string): string {
+  return toYamlWithHeader(`proxy ${name}; run it with: understudy proxy --config proxy.yaml`, {
+    ...commonSettings(layout, address, name),
     port: 5432,
   });
 }
 
-function commonOf(layout: Layout, address: string, name: string): Record<string, unknown> {
+function commonSettings(layout: ClusterLayout, address: string, name: string): Record<string, unknown> {
   return {
     cluster: layout.cluster,
     name,
@@ -91,7 +91,7 @@ function commonOf(layout: Layout, address: string, name: string): Record<string,
     secrets: 'secrets.json',
     machineTls: { ca: 'ca.crt', cert: 'machine.crt', key: 'machine.key' },
     etcd: {
-      endpoints: layout.etcd.map(each => `https://${authority(each, 2379)}`),
+      endpoints: layout.etcd.map(each => `https://${formatHostPort(each, 2379)}`),
       ca: 'ca.crt',
       cert: 'machine.crt',
       key: 'machine.key',
@@ -99,6 +99,6 @@ function commonOf(layout: Layout, address: string, name: string): Record<string,
   };
 }
 
-function headed(comment: string, content: object): string {
+function toYamlWithHeader(comment: string, content: object): string {
   return `# ${comment}\n${stringify(content)}`;
 }

@@ -1,36 +1,36 @@
 // Tracks the secrets of a running member or proxy during secret rotation.
 
-import type { Log } from '../log/log.ts';
+import type { Logger } from '../log/log.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
-import { type Generations, readGenerations, type Secrets, secretsInForce } from '../supervisor/secrets.ts';
-import { followFiles } from './follow-files.ts';
+import { type SecretGenerations, readSecretGenerations, type ClusterSecrets, selectActiveSecrets } from '../supervisor/secrets.ts';
+import { watchFiles } from './follow-files.ts';
 
-const LOOK_INTERVAL_MS = 2000;
+const POLL_INTERVAL_MS = 2000;
 
 /** The secrets of a running service. Its secrets file may get a new generation at any time; the cluster state determines which generation is in use. */
 export class MachineSecrets {
   readonly #path: string;
   readonly #store: EtcdStore;
-  #file: Generations;
+  #file: SecretGenerations;
 
   /** Throws `state-corrupt` if the file cannot be read. */
   constructor(path: string, store: EtcdStore) {
     this.#path = path;
     this.#store = store;
-    this.#file = readGenerations(path);
+    this.#file = readSecretGenerations(path);
   }
 
-  get current(): Secrets {
-    return secretsInForce(this.#file, this.#store.current.state);
+  get current(): ClusterSecrets {
+    return selectActiveSecrets(this.#file, this.#store.current.state);
   }
 
   /** The file's generations other than the current one, newest first. */
-  get others(): readonly Secrets[] {
+  get others(): readonly ClusterSecrets[] {
     return [this.#file.newest, ...this.#file.earlier].filter(secrets => secrets !== this.current);
   }
 
   /** The generations older than the current one. */
-  get retired(): readonly Secrets[] {
+  get retired(): readonly ClusterSecrets[] {
     return this.#file.earlier.slice(this.#file.earlier.indexOf(this.current) + 1);
   }
 
@@ -40,7 +40,7 @@ export class MachineSecrets {
   }
 
   /** Calls `onChange` now, and whenever the file or the generation in use changes. Returns a function that stops watching. */
-  follow(log: Log, onChange: () => void): () => void {
+  watch(log: Logger, onChange: () => void): () => void {
     let inUse: number | null = null;
     const unwatch = this.#store.watch({
       state: ({ state: { secretsGeneration = 0 } }) => {
@@ -51,24 +51,24 @@ export class MachineSecrets {
       },
       report: () => undefined,
     });
-    const unfollow = followFiles(this.#file, {
+    const unwatchFile = watchFiles(this.#file, {
       read: () => {
-        const file = readGenerations(this.#path);
+        const file = readSecretGenerations(this.#path);
         // An older file, or that of another cluster, would lock this machine out. On the primary it would lock out all the others.
         if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
           throw new Error(`${this.#path} does not follow from the secrets that are in use`);
         return file;
       },
-      take: file => {
+      apply: file => {
         this.#file = file;
         onChange();
       },
       warn: why => log.warn(`The secrets stay as they were: ${why}`),
-      intervalMs: LOOK_INTERVAL_MS,
+      intervalMs: POLL_INTERVAL_MS,
     });
     return () => {
       unwatch();
-      unfollow();
+      unwatchFile();
     };
   }
 }

@@ -1,9 +1,9 @@
 import type { Settings } from '@understudy/core/cluster';
-import type { Provider } from '../postgres/provider.ts';
+import type { PostgresProvider } from '../postgres/provider.ts';
 import type { writeMarker } from '../supervisor/directory.ts';
 
 /** Builds the marker for the directory of a member of a multi-machine cluster. */
-export function markerOf(settings: Settings, provider: Provider): Parameters<typeof writeMarker>[1] {
+export function createMemberMarker(settings: Settings, provider: PostgresProvider): Parameters<typeof writeMarker>[1] {
   return {
     schema: 1,
     cluster: settings.cluster,

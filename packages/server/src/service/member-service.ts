@@ -4,52 +4,52 @@ import { rmSync } from 'node:fs';
 import {
   type ClusterState,
   type EventDraft,
-  eventsOfChange,
+  deriveStateChangeEvents,
   type Settings,
   type SourceSpec,
   type StoreListener,
 } from '@understudy/core/cluster';
-import { drainingIntent } from '@understudy/core/routing';
+import { findDrainingIntent } from '@understudy/core/routing';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
-import type { Log } from '../log/log.ts';
-import { onReload } from '../settings/reloads.ts';
+import type { Logger } from '../log/log.ts';
+import { watchForReload } from '../settings/reloads.ts';
 import { agentLogin } from '../postgres/credentials.ts';
-import { type Provider } from '../postgres/index.ts';
-import { nodesStatus } from '../store/etcd/nodes.ts';
+import { type PostgresProvider } from '../postgres/index.ts';
+import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { dashboardDirectory } from '../supervisor/index.ts';
-import { archivedServers, archiverOptions } from '../supervisor/archive.ts';
+import { selectArchivedServers, buildArchiverOptions } from '../supervisor/archive.ts';
 import { ArchiverProcess } from '../supervisor/archiver-process.ts';
 import { EventLog } from '../supervisor/event-log.ts';
-import { Hearing } from '../supervisor/hearing.ts';
-import { draft, MemberProcess } from '../supervisor/member-process.ts';
+import { ClusterView } from '../supervisor/hearing.ts';
+import { createEventDraft, MemberProcess } from '../supervisor/member-process.ts';
 import { Operator } from '../supervisor/operator.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../supervisor/paths.ts';
-import { authority } from '../supervisor/ports.ts';
-import { writeRuntime } from '../supervisor/runtime-file.ts';
-import { ServerSettings } from '../supervisor/server-settings.ts';
-import { standbyState } from '../supervisor/standby-source.ts';
+import { formatHostPort } from '../supervisor/ports.ts';
+import { writeRuntimeFile } from '../supervisor/runtime-file.ts';
+import { PostgresReloader } from '../supervisor/server-settings.ts';
+import { initialStandbyState } from '../supervisor/standby-source.ts';
 import { isWildcard } from '../supervisor/tls.ts';
-import { traceSettings } from '../telemetry/settings.ts';
-import { agentOptions } from './agent-options.ts';
-import { apiTls, followApiCertificate } from './api-certificate.ts';
-import { etcdOptions } from './etcd-certificate.ts';
-import { listenAddress } from './listen-address.ts';
+import { readTraceSettings } from '../telemetry/settings.ts';
+import { buildAgentOptions } from './agent-options.ts';
+import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
+import { currentEtcdOptions } from './etcd-certificate.ts';
+import { resolveListenAddress } from './listen-address.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
-import { takePartInRotations } from './rotation.ts';
-import { keepStateCopy, readRemembered } from './state-copy.ts';
-import { join as joinCluster, specOf } from './membership.ts';
-import { pause } from '../waiting.ts';
-import { NEWS, Routers, ROUTERS } from './routers.ts';
+import { runSecretRotation } from './rotation.ts';
+import { keepStateCopy, readPersistedState } from './state-copy.ts';
+import { joinCluster, buildMemberSpec } from './membership.ts';
+import { sleep } from '../waiting.ts';
+import { EVENTS_TOPIC, RouterRegistry, ROUTERS_TOPIC } from './routers.ts';
 import type { ServiceSettings, TlsFiles } from './settings.ts';
 
 /** How long PostgreSQL gets to shut down cleanly when the service stops. */
-const SHUTDOWN_DEADLINE_MS = 20_000;
+const SHUTDOWN_TIMEOUT_MS = 20_000;
 
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
-const HAND_OVER_MS = 15_000;
+const SWITCHOVER_TIMEOUT_MS = 15_000;
 
 /** A released member keeps its API up for at most this long while the other members are released, plus a short grace period. */
 const RELEASE_WAIT_MS = 60_000;
@@ -67,16 +67,16 @@ export interface ServiceContext {
   readonly version: string;
   /** Aborting this signal stops the service. */
   readonly stop: AbortSignal;
-  readonly log: Log;
+  readonly log: Logger;
   /** Writes a message to the log at info level. */
-  readonly say: (message: string) => void;
+  readonly info: (message: string) => void;
 }
 
 /** The resources of a member's service, after the startup checks have passed. */
-export interface MemberParts {
+export interface MemberServiceDeps {
   readonly paths: ClusterPaths;
   readonly secrets: MachineSecrets;
-  readonly provider: Provider;
+  readonly provider: PostgresProvider;
   /** The address that PostgreSQL listens on. */
   readonly listenHost: string;
   readonly store: EtcdStore;
@@ -90,31 +90,31 @@ export interface MemberParts {
 export class MemberService {
   readonly #config: ServiceSettings;
   readonly #context: ServiceContext;
-  readonly #parts: MemberParts;
+  readonly #deps: MemberServiceDeps;
   readonly #events: EventLog;
-  readonly #hearing: Hearing;
-  readonly #routers = new Routers();
+  readonly #view: ClusterView;
+  readonly #routers = new RouterRegistry();
   readonly #operator: Operator;
-  readonly #postgres: ServerSettings;
+  readonly #postgres: PostgresReloader;
   #member: MemberProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
   /** The ID of the switchover for which the agent was last notified that all routers have drained. */
-  #toldDrained: string | null = null;
+  #drainedIntentId: string | null = null;
   #isReleased = false;
   /** Makes `run` shut down and return. */
-  #end: () => void = () => undefined;
+  #requestStop: () => void = () => undefined;
 
-  constructor(config: ServiceSettings, context: ServiceContext, parts: MemberParts) {
+  constructor(config: ServiceSettings, context: ServiceContext, deps: MemberServiceDeps) {
     this.#config = config;
     this.#context = context;
-    this.#parts = parts;
-    const { store, secrets, paths } = parts;
-    this.#hearing = new Hearing(store, config.settings);
-    this.#events = new EventLog(paths.events, event => store.tell(config.name, event));
+    this.#deps = deps;
+    const { store, secrets, paths } = deps;
+    this.#view = new ClusterView(store, config.settings);
+    this.#events = new EventLog(paths.events, event => store.broadcast(config.name, event));
     this.#events.subscribe(event => context.log.event(event));
-    this.#postgres = new ServerSettings(config.settings.postgres, {
-      check: parts.check,
+    this.#postgres = new PostgresReloader(config.settings.postgres, {
+      check: deps.check,
       members: () => (this.#member ? [this.#member] : []),
       onEvent: event => void this.#events.append(event),
     });
@@ -123,7 +123,7 @@ export class MemberService {
       events: this.#events,
       secrets: () => secrets.current,
       settings: config.settings,
-      major: parts.provider.version.major,
+      major: deps.provider.version.major,
       directory: clusterPaths(config.settings.data).root,
       machineTls: config.machineTls,
       dependencies: {
@@ -131,145 +131,145 @@ export class MemberService {
           [config.machineTls, config.etcdTls]
             .flatMap(files => (files === null ? [] : [files.ca, files.cert]))
             .filter(file => file !== null),
-        etcd: () => nodesStatus(config.etcd.endpoints, etcdOptions(config).tls),
+        etcd: () => fetchEtcdNodeStatus(config.etcd.endpoints, currentEtcdOptions(config).tls),
       },
       router: () => this.#routers.address ?? config.settings,
       newMembers: { where: 'elsewhere' },
       status: () => this.#status(),
-      heard: () => this.#hearing.recent(),
-      topology: () => this.#hearing.topology(),
-      stop: () => this.#end(),
+      reports: () => this.#view.recentReports(),
+      topology: () => this.#view.topology(),
+      stop: () => this.#requestStop(),
       watchStatements: () => () => undefined,
     });
   }
 
   async run(): Promise<void> {
-    const { store, paths } = this.#parts;
+    const { store, paths } = this.#deps;
     const { name } = this.#config;
     const { stop, log } = this.#context;
     const ended = new Promise<void>(resolve => {
-      this.#end = resolve;
+      this.#requestStop = resolve;
       if (stop.aborted) resolve();
       else stop.addEventListener('abort', () => resolve(), { once: true });
     });
-    const change = await joinCluster(store, this.#config, this.#sourceOfFile, readRemembered(paths, name), stop);
-    this.#warnOfSource(store.current.state);
-    if (change) this.#tellJoin(change.before, change.after);
-    const unwatch = [store.watch(this.#listener()), store.watchNotices(notice => this.#hearNotice(notice.topic, notice.from, notice))];
+    const change = await joinCluster(store, this.#config, this.#configuredSource, readPersistedState(paths, name), stop);
+    this.#warnIfSourceIgnored(store.current.state);
+    if (change) this.#emitJoinEvents(change.before, change.after);
+    const unwatch = [store.watch(this.#createStoreListener()), store.watchNotices(notice => this.#onNotice(notice.topic, notice.from, notice))];
     const api = await this.#startApi();
     this.#member = this.#startMember();
-    this.#tellArchiver();
-    unwatch.push(this.#followSecrets(api.port), keepStateCopy(paths, store, log));
-    onReload(this.#config.file, stop, () => void this.#postgres.reload(() => this.#parts.load().settings));
-    const endTraces = await this.#trace();
-    this.#context.say(`Member ${name} runs; its API listens on port ${api.port}.`);
+    this.#updateArchiver();
+    unwatch.push(this.#watchSecrets(api.port), keepStateCopy(paths, store, log));
+    watchForReload(this.#config.file, stop, () => void this.#postgres.reload(() => this.#deps.load().settings));
+    const endTraces = await this.#startTracing();
+    this.#context.info(`Member ${name} runs; its API listens on port ${api.port}.`);
     await ended;
     if (this.#isReleased) {
-      this.#context.say('The cluster was released: PostgreSQL keeps running, and this service exits.');
+      this.#context.info('The cluster was released: PostgreSQL keeps running, and this service exits.');
       await this.#member.abandon();
     } else {
-      this.#context.say('Stopping…');
-      await this.#handOver();
-      this.#events.append(draft('cluster-stopping', name, `The service of ${name} is stopped.`));
-      await this.#member.stop(SHUTDOWN_DEADLINE_MS);
+      this.#context.info('Stopping…');
+      await this.#switchOverIfPrimary();
+      this.#events.append(createEventDraft('cluster-stopping', name, `The service of ${name} is stopped.`));
+      await this.#member.stop(SHUTDOWN_TIMEOUT_MS);
     }
     await this.#archiver?.stop();
     for (const end of unwatch) end();
     await api.close();
     await endTraces();
-    if (this.#hasLeft) rmSync(memberDirectory(this.#parts.paths, name), { recursive: true, force: true });
+    if (this.#hasLeft) rmSync(memberDirectory(this.#deps.paths, name), { recursive: true, force: true });
   }
 
-  get #sourceOfFile(): SourceSpec | null {
-    return standbyState(this.#config.settings).standby?.source ?? null;
+  get #configuredSource(): SourceSpec | null {
+    return initialStandbyState(this.#config.settings).standby?.source ?? null;
   }
 
   /** The configuration file may still name a source after the cluster was promoted. The setting is then ignored. */
-  #warnOfSource({ standby, rule }: ClusterState): void {
-    if (this.#sourceOfFile === null || standby || rule === null) return;
-    this.#context.say(
+  #warnIfSourceIgnored({ standby, rule }: ClusterState): void {
+    if (this.#configuredSource === null || standby || rule === null) return;
+    this.#context.info(
       'The file names a source (standby.of), but this cluster takes writes itself, so the setting is ignored. See `understudy demote`.',
     );
   }
 
   /** Keeps the API up until all members are released, so that a client that requested the release here gets its response. */
-  async #whenAllReleased(): Promise<void> {
-    const { store } = this.#parts;
+  async #waitUntilAllReleased(): Promise<void> {
+    const { store } = this.#deps;
     const end = monotonicMs() + RELEASE_WAIT_MS;
     while (monotonicMs() < end && !isReleasedBy(store.current.state, Object.keys(store.current.state.members)))
-      await pause(RELEASE_POLL_MS, this.#context.stop);
-    await pause(RELEASE_GRACE_MS, this.#context.stop);
+      await sleep(RELEASE_POLL_MS, this.#context.stop);
+    await sleep(RELEASE_GRACE_MS, this.#context.stop);
   }
 
   /** A primary that is stopped deliberately switches over first, so that clients see a short pause instead of an election. The agents decide whether a replica is eligible (with async durability no replica is a synchronous standby). If none is, the primary just stops. */
-  async #handOver(): Promise<void> {
+  async #switchOverIfPrimary(): Promise<void> {
     const { primary, members } = this.#status();
     const hasSuccessor = members.some(({ role, state }) => role === 'replica' && state === 'running');
     if (primary !== this.#config.name || !hasSuccessor) return;
     await this.#operator
-      .perform({ kind: 'switchover', to: null }, HAND_OVER_MS)
-      .catch((error: Error) => this.#context.say(`No other member could take over: ${error.message}`));
+      .perform({ kind: 'switchover', to: null }, SWITCHOVER_TIMEOUT_MS)
+      .catch((error: Error) => this.#context.info(`No other member could take over: ${error.message}`));
   }
 
   get #hasLeft(): boolean {
-    return !this.#parts.store.current.state.members[this.#config.name];
+    return !this.#deps.store.current.state.members[this.#config.name];
   }
 
-  #listener(): StoreListener {
+  #createStoreListener(): StoreListener {
     return {
       state: ({ state }) => {
-        if (this.#hasLeft) this.#end();
-        this.#noteDrained(state);
-        this.#tellArchiver();
+        if (this.#hasLeft) this.#requestStop();
+        this.#forwardDrained(state);
+        this.#updateArchiver();
       },
       report: report => {
-        this.#hearing.note(report);
-        this.#tellArchiver();
+        this.#view.recordReport(report);
+        this.#updateArchiver();
       },
     };
   }
 
-  #hearNotice(topic: string, from: string, notice: Parameters<Routers['hear']>[0]): void {
-    if (topic === ROUTERS) {
-      this.#routers.hear(notice);
-      this.#noteDrained(this.#parts.store.current.state);
-    } else if (topic === NEWS && from !== this.#config.name) this.#events.hear(notice.content as EventDraft);
+  #onNotice(topic: string, from: string, notice: Parameters<RouterRegistry['onNotice']>[0]): void {
+    if (topic === ROUTERS_TOPIC) {
+      this.#routers.onNotice(notice);
+      this.#forwardDrained(this.#deps.store.current.state);
+    } else if (topic === EVENTS_TOPIC && from !== this.#config.name) this.#events.appendRemote(notice.content as EventDraft);
   }
 
   /** Notifies the agent once every router has drained for the current switchover, or at once if there are no routers. */
-  #noteDrained(state: ClusterState): void {
-    const intent = drainingIntent(state);
-    if (intent === null || intent.id === this.#toldDrained || !this.#routers.haveDrained(intent.id)) return;
-    this.#toldDrained = intent.id;
-    this.#member?.drained(intent.id);
+  #forwardDrained(state: ClusterState): void {
+    const intent = findDrainingIntent(state);
+    if (intent === null || intent.id === this.#drainedIntentId || !this.#routers.haveDrained(intent.id)) return;
+    this.#drainedIntentId = intent.id;
+    this.#member?.notifyDrained(intent.id);
   }
 
-  #tellJoin(before: ClusterState, after: ClusterState): void {
+  #emitJoinEvents(before: ClusterState, after: ClusterState): void {
     const cause = { by: this.#config.name, atMs: Date.now(), reason: `${this.#config.name} has started and is joining.`, inputs: {} };
-    for (const event of eventsOfChange(before, after, cause)) this.#events.append(event);
+    for (const event of deriveStateChangeEvents(before, after, cause)) this.#events.append(event);
   }
 
   /** Takes part in secret rotation and passes new secrets to this machine's processes. Returns a function that stops both. */
-  #followSecrets(apiPort: number): () => void {
-    const { store, secrets } = this.#parts;
+  #watchSecrets(apiPort: number): () => void {
+    const { store, secrets } = this.#deps;
     const end = new AbortController();
     const onEvent = (event: EventDraft): void => void this.#events.append(event);
-    void takePartInRotations({ self: this.#config.name, store, secrets, routers: this.#routers, onEvent }, end.signal);
-    const unfollow = secrets.follow(this.#context.log, () => {
+    void runSecretRotation({ self: this.#config.name, store, secrets, routers: this.#routers, onEvent }, end.signal);
+    const stopWatching = secrets.watch(this.#context.log, () => {
       const { credentials } = this.#agentOptions;
-      this.#member?.useCredentials(credentials);
-      this.#archiver?.useCredentials(credentials);
+      this.#member?.setCredentials(credentials);
+      this.#archiver?.setCredentials(credentials);
       this.#writeRuntime(apiPort);
     });
     return () => {
       end.abort();
-      unfollow();
+      stopWatching();
     };
   }
 
   get #agentOptions(): AgentOptions {
-    const { current, others, retired } = this.#parts.secrets;
-    const options = agentOptions(this.#config, { ...this.#parts, secrets: current });
+    const { current, others, retired } = this.#deps.secrets;
+    const options = buildAgentOptions(this.#config, { ...this.#deps, secrets: current });
     const credentials = {
       ...options.credentials,
       otherAgentPasswords: others.map(other => agentLogin(other).password),
@@ -279,28 +279,28 @@ export class MemberService {
   }
 
   #startMember(): MemberProcess {
-    const { store, paths } = this.#parts;
+    const { store, paths } = this.#deps;
     const { name } = this.#config;
     return new MemberProcess({
-      spec: specOf(this.#config),
+      spec: buildMemberSpec(this.#config),
       store,
       logDirectory: paths.log,
       agent: { ...this.#agentOptions, postgres: this.#postgres.current },
       onEvent: event => void this.#events.append(event),
       onReleased: () => {
         this.#isReleased = true;
-        void this.#whenAllReleased().then(() => this.#end());
+        void this.#waitUntilAllReleased().then(() => this.#requestStop());
       },
-      onEnded: () => this.#hearing.noteEnd(name),
+      onAgentExit: () => this.#view.recordAgentExit(name),
     });
   }
 
   #startArchiver(): ArchiverProcess | null {
-    const { store, paths } = this.#parts;
+    const { store, paths } = this.#deps;
     const { settings, machineTls } = this.#config;
-    const archiver = archiverOptions(store.current.state, settings, {
-      ...this.#parts,
-      secrets: this.#parts.secrets.current,
+    const archiver = buildArchiverOptions(store.current.state, settings, {
+      ...this.#deps,
+      secrets: this.#deps.secrets.current,
       tls: machineTls,
     });
     if (archiver === null) return null;
@@ -308,10 +308,10 @@ export class MemberService {
   }
 
   /** Starts the archiver once the cluster has an archive, which any member's file may configure, and sends it the current servers. */
-  #tellArchiver(): void {
+  #updateArchiver(): void {
     if (this.#member !== null) this.#archiver ??= this.#startArchiver();
-    const { state } = this.#parts.store.current;
-    this.#archiver?.use({ ...archivedServers(state, this.#hearing.reports(), this.#config.name), state });
+    const { state } = this.#deps.store.current;
+    this.#archiver?.setServers({ ...selectArchivedServers(state, this.#view.reports(), this.#config.name), state });
   }
 
   /** The host name under which clients reach the API. A wildcard address would not match its certificate. */
@@ -331,20 +331,20 @@ export class MemberService {
     const options = { host: settings.httpHost, dashboardDirectory: dashboardDirectory(), version, member: this.#config.name };
     const app = createApi(this.#operator, options);
     const files = this.#apiFiles;
-    const tls = files && apiTls(files);
-    const api = await serveApi(app, { host: await listenAddress(settings.httpHost), port: settings.httpPort }, tls);
+    const tls = files && loadApiTls(files);
+    const api = await serveApi(app, { host: await resolveListenAddress(settings.httpHost), port: settings.httpPort }, tls);
     if (files && tls) {
-      const unfollow = followApiCertificate(api, files, tls, message => this.#context.log.warn(message));
-      this.#context.stop.addEventListener('abort', unfollow, { once: true });
+      const stopWatching = watchApiCertificate(api, files, tls, message => this.#context.log.warn(message));
+      this.#context.stop.addEventListener('abort', stopWatching, { once: true });
     }
     return api;
   }
 
   #writeRuntime(port: number): void {
-    const { paths, secrets } = this.#parts;
+    const { paths, secrets } = this.#deps;
     const { settings } = this.#config;
     const files = this.#apiFiles;
-    writeRuntime(paths.runtime, {
+    writeRuntimeFile(paths.runtime, {
       pid: process.pid,
       http: { host: this.#apiHost, port, ...(files ? { ca: files.ca } : {}) },
       router: { host: settings.host, port: settings.port },
@@ -354,28 +354,28 @@ export class MemberService {
   }
 
   /** Statements are routed on other machines, so a member traces only changes of the primary. */
-  async #trace(): Promise<() => Promise<void>> {
-    const settings = traceSettings(process.env);
+  async #startTracing(): Promise<() => Promise<void>> {
+    const settings = readTraceSettings(process.env);
     if (settings === null) return async () => undefined;
-    const { startTraces } = await import('../telemetry/traces.ts');
+    const { startTracing } = await import('../telemetry/traces.ts');
     const { version, log } = this.#context;
-    return startTraces(this.#operator, { settings, version, member: this.#config.name, warn: message => log.warn(message) });
+    return startTracing(this.#operator, { settings, version, member: this.#config.name, warn: message => log.warn(message) });
   }
 
   #status(): StatusDocument {
-    const { store, paths } = this.#parts;
+    const { store, paths } = this.#deps;
     const { settings, name } = this.#config;
     const pid = this.#member?.pid ?? null;
     const scheme = this.#apiFiles ? 'https' : 'http';
-    return this.#hearing.status({
+    return this.#view.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,
       // Routers come and go with their machines, and clients can use the remaining ones.
       isRouterDown: false,
-      endpoints: { router: this.#operator.url('router'), http: `${scheme}://${authority(this.#apiHost, settings.httpPort)}` },
+      endpoints: { router: this.#operator.url('router'), http: `${scheme}://${formatHostPort(this.#apiHost, settings.httpPort)}` },
       dataDirectory: paths.root,
       archive: this.#archiver?.status ?? null,
-      hearing: { member: name, silentMs: monotonicMs() - store.heardAtMs },
+      storeContact: { member: name, sinceContactMs: monotonicMs() - store.lastReceivedAtMs },
     });
   }
 }

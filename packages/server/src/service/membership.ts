@@ -8,18 +8,18 @@ import {
   type SourceSpec,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { contradiction, type Remembered, withRemembered } from '@understudy/core/failover';
-import { archiveSpec } from '../supervisor/archive.ts';
-import { newMember } from '../supervisor/members.ts';
+import { findStateContradiction, type PersistedMemberState, mergeIntoRecoveredState } from '@understudy/core/failover';
+import { resolveArchiveSpec } from '../supervisor/archive.ts';
+import { createMemberSpec } from '../supervisor/members.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
-import { pause } from '../waiting.ts';
+import { sleep } from '../waiting.ts';
 import type { ServiceSettings } from './settings.ts';
 
 const RETRY_MS = 200;
 
 /** Builds the member's spec from its configuration file. */
-export function specOf({
+export function buildMemberSpec({
   name,
   settings,
   priority,
@@ -30,52 +30,52 @@ export function specOf({
   zone,
   readWeight,
 }: ServiceSettings): MemberSpec {
-  return { ...newMember(name, settings.host, settings.memberPort), priority, nofailover, nosync, applyDelayMs, follows, zone, readWeight };
+  return { ...createMemberSpec(name, settings.host, settings.memberPort), priority, nofailover, nosync, applyDelayMs, follows, zone, readWeight };
 }
 
 /** Returns the state with this member added or updated, or the same object if nothing changes. Throws `too-many-members`. */
-export function joined(state: ClusterState, spec: MemberSpec): ClusterState {
-  const known = state.members[spec.id];
+export function withMember(state: ClusterState, spec: MemberSpec): ClusterState {
+  const existing = state.members[spec.id];
   // Preserve any fields that a later release has stored for this member.
-  const next = { ...known, ...spec, lifecycle: known?.lifecycle ?? spec.lifecycle };
-  if (known && JSON.stringify(known) === JSON.stringify(next)) return state;
-  if (!known && Object.keys(state.members).length > REPLICAS_MAX)
+  const next = { ...existing, ...spec, lifecycle: existing?.lifecycle ?? spec.lifecycle };
+  if (existing && JSON.stringify(existing) === JSON.stringify(next)) return state;
+  if (!existing && Object.keys(state.members).length > REPLICAS_MAX)
     throw new UnderstudyError('too-many-members', { limit: REPLICAS_MAX + 1 });
   return { ...state, members: { ...state.members, [spec.id]: next } };
 }
 
 /** Returns the state with the source of a standby cluster updated. Any other cluster's state is returned unchanged. */
-export function following(state: ClusterState, source: SourceSpec | null): ClusterState {
+export function withStandbySource(state: ClusterState, source: SourceSpec | null): ClusterState {
   const { standby } = state;
   if (!standby || source === null || JSON.stringify(standby.source) === JSON.stringify(source)) return state;
   return { ...state, standby: { ...standby, source } };
 }
 
 /** Returns the state with the archive location from the settings, or the same object if nothing changes. */
-export function archiving(state: ClusterState, settings: Settings): ClusterState {
-  const archive = archiveSpec(state.archive, settings);
+export function withArchive(state: ClusterState, settings: Settings): ClusterState {
+  const archive = resolveArchiveSpec(state.archive, settings);
   return archive === undefined || archive.to === state.archive?.to ? state : { ...state, archive };
 }
 
 /** Adds or updates this member in the store, retrying while the store is unreachable. Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts the member's persisted state. */
-export async function join(
+export async function joinCluster(
   store: EtcdStore,
   config: ServiceSettings,
   source: SourceSpec | null,
-  remembered: Remembered,
+  remembered: PersistedMemberState,
   stop: AbortSignal,
 ): Promise<{ readonly before: ClusterState; readonly after: ClusterState } | null> {
   while (!stop.aborted) {
     try {
       const { revision, state } = await store.read();
-      const next = archiving(following(joined(withRemembered(state, remembered), specOf(config)), source), config.settings);
-      const why = contradiction(next, remembered);
+      const next = withArchive(withStandbySource(withMember(mergeIntoRecoveredState(state, remembered), buildMemberSpec(config)), source), config.settings);
+      const why = findStateContradiction(next, remembered);
       if (why !== null) throw new UnderstudyError('store-behind', { name: config.name, why });
       if (next === state) return null;
       if ((await store.change(revision, next)).kind === 'done') return { before: state, after: next };
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;
-      await pause(RETRY_MS, stop);
+      await sleep(RETRY_MS, stop);
     }
   }
   return null;

@@ -3,40 +3,40 @@
 import type { ClusterState } from '@understudy/core/cluster';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
-import { etcdOptions } from './etcd-certificate.ts';
-import { pause } from '../waiting.ts';
+import { currentEtcdOptions } from './etcd-certificate.ts';
+import { sleep } from '../waiting.ts';
 import type { ServiceSettings } from './settings.ts';
 
 const RETRY_MS = 500;
 
 /** What to do while etcd has no cluster: create its initial state, or wait. */
-export type Beginning =
+export type BootstrapPlan =
   | { readonly kind: 'begin'; readonly state: () => Promise<ClusterState> }
   | { readonly kind: 'wait'; readonly why: string };
 
 /** Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting whenever that reason changes. Returns null if `stop` is aborted first. */
-export async function openStore(
+export async function waitForStore(
   config: Pick<ServiceSettings, 'etcd' | 'etcdTls'>,
-  beginning: Beginning,
+  bootstrap: BootstrapPlan,
   stop: AbortSignal,
   onWait: (why: string) => void,
 ): Promise<EtcdStore | null> {
-  let said = '';
+  let lastMessage = '';
   while (!stop.aborted) {
-    const why = await EtcdStore.open(etcdOptions(config), beginning.kind === 'begin' ? beginning.state : null).catch((error: unknown) => {
+    const why = await EtcdStore.open(currentEtcdOptions(config), bootstrap.kind === 'begin' ? bootstrap.state : null).catch((error: unknown) => {
       if (error instanceof EtcdError) return error.message;
       throw error;
     });
     if (why instanceof EtcdStore) return why;
-    const message = why ?? (beginning.kind === 'wait' ? beginning.why : '');
-    if (message !== said) onWait(message);
-    said = message;
-    await pause(RETRY_MS, stop);
+    const message = why ?? (bootstrap.kind === 'wait' ? bootstrap.why : '');
+    if (message !== lastMessage) onWait(message);
+    lastMessage = message;
+    await sleep(RETRY_MS, stop);
   }
   return null;
 }
 
 /** Formats the log message for waiting on the store. */
-export function waitingWords({ etcd }: Pick<ServiceSettings, 'etcd'>, why: string): string {
+export function formatWaitingMessage({ etcd }: Pick<ServiceSettings, 'etcd'>, why: string): string {
   return `Waiting for the store (${etcd.endpoints.join(', ')}): ${why}`;
 }

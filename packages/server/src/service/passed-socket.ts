@@ -9,7 +9,7 @@ const VARIABLES = ['LISTEN_PID', 'LISTEN_FDS', 'LISTEN_FDNAMES', 'LISTEN_PIDFDID
 const FIRST_FD = 3;
 
 /** A listening socket that systemd holds open whether or not the proxy is running. */
-export interface PassedSocket {
+export interface ActivatedSocket {
   readonly fd: number;
   readonly host: string;
   readonly port: number;
@@ -18,14 +18,14 @@ export interface PassedSocket {
 type Environment = Readonly<Record<string, string | undefined>>;
 
 /** Returns the number of sockets passed to the process with this PID. */
-export function passedCount(env: Environment, pid: number): number {
+export function countActivatedSockets(env: Environment, pid: number): number {
   const count = env['LISTEN_FDS'] ?? '';
   return env['LISTEN_PID'] === String(pid) && /^\d{1,9}$/.test(count) ? Number(count) : 0;
 }
 
 /** Returns the socket that systemd passed to this process, or null. Removes the activation variables from `env` so that child processes do not inherit them. The descriptor stays open for the life of the process. Throws `bad-socket`. */
-export function takePassedSocket(env: Record<string, string | undefined>, pid: number): PassedSocket | null {
-  const count = passedCount(env, pid);
+export function takeActivatedSocket(env: Record<string, string | undefined>, pid: number): ActivatedSocket | null {
+  const count = countActivatedSockets(env, pid);
   for (const name of VARIABLES) delete env[name];
   if (count === 0) return null;
   if (count > 1) throw new UnderstudyError('bad-socket', { why: `it passes ${count} of them, and a proxy listens on one` });
@@ -38,7 +38,7 @@ export function takePassedSocket(env: Record<string, string | undefined>, pid: n
 }
 
 /** Returns the settings with the socket's port. The host stays the address under which other machines know this one, unless it is loopback while the socket accepts remote clients: the socket's address is then used, so that TLS is enabled. */
-export function listeningOn(settings: Settings, socket: PassedSocket | null): Settings {
+export function withSocketAddress(settings: Settings, socket: ActivatedSocket | null): Settings {
   if (socket === null) return settings;
   const host = isLoopback(settings.host) && !isLoopback(socket.host) ? socket.host : settings.host;
   return { ...settings, host, port: socket.port };

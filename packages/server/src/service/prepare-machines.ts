@@ -5,8 +5,8 @@ import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'n
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { createSecrets, rotateSecrets } from '../supervisor/secrets.ts';
-import { createAuthority, issueMachineCertificate, type CertifiedKey } from '../certificates/authority.ts';
-import { addressesOf, filesOf, type Layout } from './machine-files.ts';
+import { createAuthority, issueMachineCertificate, type CertificateWithKey } from '../certificates/authority.ts';
+import { listAddresses, generateConfigFiles, type ClusterLayout } from './machine-files.ts';
 
 export interface PreparedMachines {
   readonly addresses: readonly string[];
@@ -26,15 +26,15 @@ export interface PreparedMachines {
  */
 export async function prepareMachines(
   directory: string,
-  layout: Layout,
-  how: 'new' | 'renew' | 'rotate' | 'rotate-all',
+  layout: ClusterLayout,
+  mode: 'new' | 'renew' | 'rotate' | 'rotate-all',
   superuserRole?: string,
 ): Promise<PreparedMachines> {
   const pair = { cert: join(directory, 'ca', 'ca.crt'), key: join(directory, 'ca', 'ca.key') };
   const secrets = join(directory, 'ca', 'secrets.json');
   const exists = existsSync(pair.key);
-  if (how === 'new' && exists) throw new UnderstudyError('not-our-directory', { path: directory });
-  if (how !== 'new' && !exists) throw new UnderstudyError('no-cluster', { path: directory });
+  if (mode === 'new' && exists) throw new UnderstudyError('not-our-directory', { path: directory });
+  if (mode !== 'new' && !exists) throw new UnderstudyError('no-cluster', { path: directory });
   makePrivate(join(directory, 'ca'));
   // The directory contains private keys, which must not be committed to a repository.
   writeFileSync(join(directory, '.gitignore'), '*\n');
@@ -44,10 +44,10 @@ export async function prepareMachines(
     writeFileSync(pair.cert, authority.cert);
     createSecrets(secrets, superuserRole);
   }
-  if (how === 'rotate') rotateSecrets(secrets, 'own');
-  if (how === 'rotate-all') rotateSecrets(secrets, 'all');
-  const addresses = addressesOf(layout);
-  const files = new WrittenFiles(directory);
+  if (mode === 'rotate') rotateSecrets(secrets, 'own');
+  if (mode === 'rotate-all') rotateSecrets(secrets, 'all');
+  const addresses = listAddresses(layout);
+  const files = new GeneratedFiles(directory);
   for (const address of addresses) {
     const machine = join(directory, address);
     makePrivate(machine);
@@ -56,21 +56,21 @@ export async function prepareMachines(
     writeFileSync(join(machine, 'machine.crt'), cert);
     writeSecret(join(machine, 'machine.key'), key);
     writeSecret(join(machine, 'secrets.json'), readFileSync(secrets, 'utf8'));
-    for (const [name, text] of filesOf(layout, address)) files.write(join(address, name), text);
+    for (const [name, text] of generateConfigFiles(layout, address)) files.write(join(address, name), text);
   }
   writeFileSync(layoutPath(directory), `${JSON.stringify(layout, null, 2)}\n`);
-  return { addresses, kept: files.end() };
+  return { addresses, kept: files.finish() };
 }
 
 const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.json');
 
 /** Returns the layout that this directory was last generated for, or null. It supplies the defaults, because a member with a different cluster name or data directory would start an empty cluster. */
-export function lastLayout(directory: string): Layout | null {
-  return existsSync(layoutPath(directory)) ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as Layout) : null;
+export function readLastLayout(directory: string): ClusterLayout | null {
+  return existsSync(layoutPath(directory)) ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as ClusterLayout) : null;
 }
 
 /** Generated files that operators may edit. Their hashes are recorded, so that only unedited files are overwritten. */
-class WrittenFiles {
+class GeneratedFiles {
   readonly #directory: string;
   readonly #record: string;
   readonly #hashes: Record<string, string>;
@@ -84,25 +84,25 @@ class WrittenFiles {
 
   write(name: string, text: string): void {
     const path = join(this.#directory, name);
-    const present = existsSync(path) ? readFileSync(path, 'utf8') : null;
-    const isEdited = present !== null && present !== text && hashOf(present) !== this.#hashes[name];
+    const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
+    const isEdited = existing !== null && existing !== text && sha256(existing) !== this.#hashes[name];
     writeFileSync(isEdited ? `${path}.new` : path, text);
     if (isEdited) this.#kept.push(name);
-    else this.#hashes[name] = hashOf(text);
+    else this.#hashes[name] = sha256(text);
   }
 
   /** Saves the hashes and returns the names of the edited files that were kept. */
-  end(): readonly string[] {
+  finish(): readonly string[] {
     writeFileSync(this.#record, `${JSON.stringify(this.#hashes, null, 2)}\n`);
     return this.#kept;
   }
 }
 
-function hashOf(text: string): string {
+function sha256(text: string): string {
   return createHash('sha256').update(text).digest('hex');
 }
 
-function readPair({ cert, key }: { cert: string; key: string }): CertifiedKey {
+function readPair({ cert, key }: { cert: string; key: string }): CertificateWithKey {
   return { cert: readFileSync(cert, 'utf8'), key: readFileSync(key, 'utf8') };
 }
 

@@ -1,52 +1,52 @@
 // The long-running service behind `understudy proxy` for a multi-machine cluster. It supervises the proxy process and publishes the router's status through etcd.
 
 import type { EventDraft } from '@understudy/core/cluster';
-import { onReload } from '../settings/reloads.ts';
-import { makeFolder } from '../supervisor/directory.ts';
+import { watchForReload } from '../settings/reloads.ts';
+import { ensureDirectory } from '../supervisor/directory.ts';
 import { lockDirectory } from '../supervisor/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../supervisor/paths.ts';
-import { proxyOptions } from '../supervisor/proxy-options.ts';
+import { buildProxyOptions } from '../supervisor/proxy-options.ts';
 import { ProxyProcess } from '../supervisor/proxy-process.ts';
-import { RouterSettings } from '../supervisor/router-settings.ts';
+import { RouterReloader } from '../supervisor/router-settings.ts';
 import { readSecrets } from '../supervisor/secrets.ts';
-import { tlsMaterial } from '../supervisor/tls.ts';
+import { loadRouterTls } from '../supervisor/tls.ts';
 import type { ServerTls } from '@understudy/router/servers/server-tls';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import type { ServiceContext } from './member-service.ts';
-import { followEtcdCertificate } from './etcd-certificate.ts';
-import { listenAddress } from './listen-address.ts';
+import { watchEtcdCertificate } from './etcd-certificate.ts';
+import { resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
-import { openStore, waitingWords } from './open-store.ts';
-import { listeningOn, type PassedSocket } from './passed-socket.ts';
-import { pause } from '../waiting.ts';
-import { ROUTERS, type RouterWord } from './routers.ts';
-import { readTls, type ServiceSettings } from './settings.ts';
+import { waitForStore, formatWaitingMessage } from './open-store.ts';
+import { withSocketAddress, type ActivatedSocket } from './passed-socket.ts';
+import { sleep } from '../waiting.ts';
+import { ROUTERS_TOPIC, type RouterReport } from './routers.ts';
+import { readTlsFiles, type ServiceSettings } from './settings.ts';
 
 /** How often the router publishes its report. The store's response also confirms that the router's view of the cluster is current. */
-const WORD_INTERVAL_MS = 250;
+const REPORT_INTERVAL_MS = 250;
 
-export interface ProxyContext extends ServiceContext {
+export interface ProxyServiceContext extends ServiceContext {
   /** The socket from systemd socket activation, or null if the proxy binds its own port. */
-  readonly socket: PassedSocket | null;
+  readonly socket: ActivatedSocket | null;
 }
 
 /** Runs one proxy until it is stopped. Proxies are stateless, so any number may run. Throws UnderstudyError. */
-export async function runProxy(config: ServiceSettings, context: ProxyContext, reload: () => ServiceSettings): Promise<void> {
+export async function runProxy(config: ServiceSettings, context: ProxyServiceContext, reload: () => ServiceSettings): Promise<void> {
   const paths = clusterPaths(config.settings.data);
   // Fail on unreadable secrets before creating directories or waiting for the store.
   readSecrets(config.secrets);
-  for (const folder of [paths.root, paths.run, paths.log]) makeFolder(folder);
+  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
-    const store = await openStore(config, { kind: 'wait', why: 'there is no cluster in it yet' }, context.stop, why =>
-      context.say(waitingWords(config, why)),
+    const store = await waitForStore(config, { kind: 'wait', why: 'there is no cluster in it yet' }, context.stop, why =>
+      context.info(formatWaitingMessage(config, why)),
     );
     if (!store) return;
-    const unfollow = followEtcdCertificate(store, config, message => context.log.warn(message));
+    const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     try {
       await serve(config, context, store, new MachineSecrets(config.secrets, store), paths, reload);
     } finally {
-      unfollow();
+      stopWatching();
       await store.close();
     }
   } finally {
@@ -55,24 +55,24 @@ export async function runProxy(config: ServiceSettings, context: ProxyContext, r
 }
 
 async function serve(
-  { name, file, settings: written, viewTtlMs, machineTls }: ServiceSettings,
-  { stop, say, log, socket }: ProxyContext,
+  { name, file, settings: configured, viewTtlMs, machineTls }: ServiceSettings,
+  { stop, info, log, socket }: ProxyServiceContext,
   store: EtcdStore,
   secrets: MachineSecrets,
   paths: ClusterPaths,
   reload: () => ServiceSettings,
 ): Promise<void> {
-  const settings = listeningOn(written, socket);
-  const tls = await tlsMaterial(settings, paths.tls, Date.now());
-  const serverTls = (): ServerTls | null => (machineTls ? readTls(machineTls) : null);
+  const settings = withSocketAddress(configured, socket);
+  const tls = await loadRouterTls(settings, paths.tls, Date.now());
+  const serverTls = (): ServerTls | null => (machineTls ? readTlsFiles(machineTls) : null);
   const routerPassword = secrets.current.router;
   let drained: string | null = null;
   const onEvent = (event: EventDraft): void => {
     log.event(event);
-    store.tell(name, event);
+    store.broadcast(name, event);
   };
   const proxy = new ProxyProcess({
-    proxy: { ...proxyOptions(settings, settings.port, routerPassword, tls, serverTls()), host: await listenAddress(settings.host) },
+    proxy: { ...buildProxyOptions(settings, settings.port, routerPassword, tls, serverTls()), host: await resolveListenAddress(settings.host) },
     failover: settings.failover,
     membersDirectory: null,
     viewTtlMs,
@@ -82,40 +82,40 @@ async function serve(
     onEvent,
     onDrained: intentId => {
       drained = intentId;
-      void speak();
+      void publishReport();
     },
   });
-  const speak = async (): Promise<void> => {
-    const word: RouterWord = {
+  const publishReport = async (): Promise<void> => {
+    const report: RouterReport = {
       host: settings.host,
       port: settings.port,
       drained,
       status: proxy.status(),
       secretsGeneration: secrets.generation,
     };
-    await store.notify(ROUTERS, name, word).catch(() => undefined);
+    await store.notify(ROUTERS_TOPIC, name, report).catch(() => undefined);
     proxy.confirmView(performance.now() - store.contactAtMs);
   };
-  const routerSettings = new RouterSettings({ settings, port: settings.port, routerPassword, tlsDirectory: paths.tls, serverTls, onEvent });
-  onReload(file, stop, cause => void routerSettings.reload(proxy, () => listeningOn(reload().settings, socket), cause));
-  const unfollow = secrets.follow(log, () =>
-    proxy.usePasswords(
+  const routerSettings = new RouterReloader({ settings, port: settings.port, routerPassword, tlsDirectory: paths.tls, serverTls, onEvent });
+  watchForReload(file, stop, cause => void routerSettings.reload(proxy, () => withSocketAddress(reload().settings, socket), cause));
+  const stopWatching = secrets.watch(log, () =>
+    proxy.setPasswords(
       secrets.current.router,
       secrets.others.map(({ router }) => router),
     ),
   );
   try {
     await proxy.listening;
-    say(`Proxy ${name} listens on port ${settings.port}${socket === null ? '' : ', which systemd holds open'}.`);
+    info(`Proxy ${name} listens on port ${settings.port}${socket === null ? '' : ', which systemd holds open'}.`);
     while (!stop.aborted) {
-      await speak();
-      await pause(WORD_INTERVAL_MS, stop);
+      await publishReport();
+      await sleep(REPORT_INTERVAL_MS, stop);
     }
-    say('Stopping…');
+    info('Stopping…');
   } finally {
-    unfollow();
+    stopWatching();
     // Keep confirming the view while clients drain, so that they can finish their work.
-    const speaking = setInterval(() => void speak(), WORD_INTERVAL_MS);
-    await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(speaking));
+    const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
+    await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
   }
 }

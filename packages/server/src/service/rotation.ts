@@ -2,65 +2,65 @@
 
 import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
 import type { EtcdStore } from '../store/etcd/store.ts';
-import { draft } from '../supervisor/member-process.ts';
-import { pause } from '../waiting.ts';
+import { createEventDraft } from '../supervisor/member-process.ts';
+import { sleep } from '../waiting.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
-import type { Routers } from './routers.ts';
+import type { RouterRegistry } from './routers.ts';
 
 /** The notice topic under which a member announces its newest generation of secrets. */
-const SECRETS = 'secrets';
+const SECRETS_TOPIC = 'secrets';
 const ROUND_MS = 1000;
 
 /** The newest generation of secrets that each member or router has. */
-type Held = ReadonlyMap<string, number>;
+type GenerationsByName = ReadonlyMap<string, number>;
 
 /** Returns the newest generation that any machine has, with the names of those that lack it, or null if it is already in use. Unreachable members count too, because they would otherwise be locked out when they return. */
-export function nextRotation(
+export function findPendingRotation(
   { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,
-  ofMembers: Held,
-  ofRouters: Held,
+  memberGenerations: GenerationsByName,
+  routerGenerations: GenerationsByName,
 ): { readonly generation: number; readonly lacking: readonly string[] } | null {
-  const all = [...Object.keys(members).map(id => [id, ofMembers.get(id) ?? 0] as const), ...ofRouters];
+  const all = [...Object.keys(members).map(id => [id, memberGenerations.get(id) ?? 0] as const), ...routerGenerations];
   const generation = Math.max(...all.map(([, held]) => held));
   if (generation <= secretsGeneration) return null;
   return { generation, lacking: all.flatMap(([name, held]) => (held < generation ? [name] : [])).sort() };
 }
 
-interface RotationPorts {
+interface RotationDeps {
   readonly self: MemberId;
   readonly store: EtcdStore;
   readonly secrets: MachineSecrets;
-  readonly routers: Routers;
+  readonly routers: RouterRegistry;
   readonly onEvent: (event: EventDraft) => void;
 }
 
 /** Runs until `end` is aborted. Announces this member's new secrets and, on the primary, activates them once all machines have them. */
-export async function takePartInRotations({ self, store, secrets, routers, onEvent }: RotationPorts, end: AbortSignal): Promise<void> {
+export async function runSecretRotation({ self, store, secrets, routers, onEvent }: RotationDeps, end: AbortSignal): Promise<void> {
   const held = new Map<string, number>();
   const unwatch = store.watchNotices(({ topic, from, content }) => {
-    if (topic === SECRETS) held.set(from, Number(content));
+    if (topic === SECRETS_TOPIC) held.set(from, Number(content));
   });
-  let told = '';
+  let lastMessage = '';
   const round = async (): Promise<void> => {
     // Announce in every round, because a notice expires with its lease.
-    if (secrets.generation > (store.current.state.secretsGeneration ?? 0)) await store.notify(SECRETS, self, secrets.generation);
+    if (secrets.generation > (store.current.state.secretsGeneration ?? 0)) await store.notify(SECRETS_TOPIC, self, secrets.generation);
     const { revision, state } = store.current;
-    const next = nextRotation(state, held, routers.secretsGenerations);
+    const next = findPendingRotation(state, held, routers.secretsGenerations);
     // While the cluster is paused, no agent would set the roles' new passwords.
     if (next === null || state.rule?.primary !== self || state.paused) return;
     if (next.lacking.length > 0) {
       const message = `New secrets (generation ${next.generation}) are waiting: copy secrets.json to the machines of ${next.lacking.join(', ')}.`;
-      if (message !== told) onEvent(draft('secrets-waiting', self, message));
-      told = message;
+      if (message !== lastMessage) onEvent(createEventDraft('secrets-waiting', self, message));
+      lastMessage = message;
     } else if ((await store.change(revision, { ...state, secretsGeneration: next.generation })).kind === 'done')
       onEvent(
-        draft('secrets-rotated', self, `All machines have the new secrets (generation ${next.generation}), and use them from now on.`),
+        createEventDraft('secrets-rotated', self, `All machines have the new secrets (generation ${next.generation}), and use them from now on.`),
       );
   };
   while (!end.aborted) {
     // An unreachable store is reported elsewhere.
     await round().catch(() => undefined);
-    await pause(ROUND_MS, end);
+    await sleep(ROUND_MS, end);
   }
   unwatch();
 }

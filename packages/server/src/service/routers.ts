@@ -2,15 +2,15 @@
 
 import { addTraffic, type RouterTraffic } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
-import type { Notice } from '../store/etcd/known.ts';
+import type { StoreNotice } from '../store/etcd/known.ts';
 
 /** The notice topic under which routers publish their reports. */
-export const ROUTERS = 'routers';
+export const ROUTERS_TOPIC = 'routers';
 /** The notice topic under which each machine shares its events with the logs of all members. */
-export const NEWS = 'news';
+export const EVENTS_TOPIC = 'news';
 
 /** A router's report, published periodically and whenever it has drained. */
-export interface RouterWord {
+export interface RouterReport {
   readonly host: string;
   readonly port: number;
   /** The ID of the switchover for which no client has an open transaction on the primary any more. */
@@ -21,27 +21,27 @@ export interface RouterWord {
 }
 
 /** The latest report of each live router. */
-export class Routers {
-  readonly #words = new Map<string, RouterWord>();
+export class RouterRegistry {
+  readonly #reports = new Map<string, RouterReport>();
 
-  hear({ from, content }: Notice): void {
-    if (content === null) this.#words.delete(from);
-    else this.#words.set(from, content as RouterWord);
+  onNotice({ from, content }: StoreNotice): void {
+    if (content === null) this.#reports.delete(from);
+    else this.#reports.set(from, content as RouterReport);
   }
 
   /** Returns true if every router has drained for this switchover, or if there are no routers. */
   haveDrained(intentId: string): boolean {
-    return [...this.#words.values()].every(({ drained }) => drained === intentId);
+    return [...this.#reports.values()].every(({ drained }) => drained === intentId);
   }
 
   get secretsGenerations(): ReadonlyMap<string, number> {
-    return new Map([...this.#words].map(([name, word]) => [name, word.secretsGeneration ?? 0]));
+    return new Map([...this.#reports].map(([name, report]) => [name, report.secretsGeneration ?? 0]));
   }
 
   /** The address of the first router by name, for connection strings. Null if there is no router. */
   get address(): { readonly host: string; readonly port: number } | null {
-    const first = [...this.#words.keys()].toSorted()[0];
-    return first === undefined ? null : this.#words.get(first)!;
+    const first = [...this.#reports.keys()].toSorted()[0];
+    return first === undefined ? null : this.#reports.get(first)!;
   }
 
   /** The statistics of all routers, summed. */
@@ -49,7 +49,7 @@ export class Routers {
     const reads: Record<string, number> = {};
     let traffic: RouterTraffic | undefined;
     const sum = { clients: 0, writes: 0, held: 0 };
-    for (const { status } of this.#words.values()) {
+    for (const { status } of this.#reports.values()) {
       for (const [member, count] of Object.entries(status.reads)) reads[member] = (reads[member] ?? 0) + count;
       sum.clients += status.clients;
       sum.writes += status.writes;

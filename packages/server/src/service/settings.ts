@@ -1,24 +1,24 @@
 // Loads and validates the configuration file of `understudy member` and `understudy proxy`: the settings of `up`, plus those for etcd, certificates and the member's role.
 
 import { dirname, resolve } from 'node:path';
-import { type Moment, parseMoment } from '@understudy/core/archive';
+import { type RecoveryTarget, parseRecoveryTarget } from '@understudy/core/archive';
 import { APPLY_DELAY_MS_MAX, didYouMean, isMemberId, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings, parseSettings } from '@understudy/core/schemas';
 import * as z from 'zod';
 import { defaultReadWeight } from '../supervisor/members.ts';
 import { settingsFromEnvironment } from '../settings/environment.ts';
-import { readConfigFile, readNamedFile } from '../settings/file.ts';
+import { readConfigFile, readReferencedFile } from '../settings/file.ts';
 import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 
 /** An etcd node gets the lease duration divided by this number to respond before the next node is tried. */
-const ATTEMPTS_A_LEASE = 2;
+const ATTEMPTS_PER_LEASE = 2;
 
 const path = z.string('must be a path').min(1, 'must not be empty');
 const endpoint = z.url({ protocol: /^https?$/, error: 'must be a URL such as https://10.0.0.1:2379' });
-const moment = z.string('must be a time').transform((text, context): Moment => {
-  const result = parseMoment(text, Date.now(), atMs => -new Date(atMs).getTimezoneOffset() * 60_000);
-  if (result.ok) return result.moment;
+const recoveryTarget = z.string('must be a time').transform((text, context): RecoveryTarget => {
+  const result = parseRecoveryTarget(text, Date.now(), atMs => -new Date(atMs).getTimezoneOffset() * 60_000);
+  if (result.ok) return result.target;
   context.addIssue(result.why);
   return z.NEVER;
 });
@@ -48,7 +48,7 @@ const schema = z.strictObject({
   zone: z.string().min(1).max(63).nullable().default(null),
   readWeight: z.number().min(0).max(1000).optional(),
   restore: z
-    .strictObject({ from: path, at: moment.prefault('latest'), by: z.string().refine(isMemberId, 'must be the name of a member, e.g. n1') })
+    .strictObject({ from: path, at: recoveryTarget.prefault('latest'), by: z.string().refine(isMemberId, 'must be the name of a member, e.g. n1') })
     .nullable()
     .default(null),
 });
@@ -89,20 +89,20 @@ export interface ServiceSettings {
   readonly zone: string | null;
   readonly readWeight: number;
   /** The archive that a new cluster starts from, and the member that restores it. Ignored once the cluster exists. Null for an empty cluster. */
-  readonly restore: { readonly from: string; readonly at: Moment; readonly by: string } | null;
+  readonly restore: { readonly from: string; readonly at: RecoveryTarget; readonly by: string } | null;
   /** The settings shared with `up`. */
   readonly settings: Settings;
 }
 
 /** Reads the configuration file of a member or proxy. Environment variables override it. Throws `bad-config` or `unknown-key`. */
-export function loadServiceSettings(cwd: string, named: string, env: Readonly<Record<string, string | undefined>>): ServiceSettings {
-  const { path: file, content } = readConfigFile(cwd, named)!;
-  const own: Record<string, unknown> = {};
-  const shared: Record<string, unknown> = {};
-  for (const [key, value] of Object.entries(content)) (Object.hasOwn(schema.shape, key) ? own : shared)[key] = value;
-  for (const [key, value] of settingsFromEnvironment(env)) put(shared, key, value);
-  const settings = parseShared(shared, file);
-  const parsed = schema.safeParse(own);
+export function loadServiceSettings(cwd: string, fileName: string, env: Readonly<Record<string, string | undefined>>): ServiceSettings {
+  const { path: file, content } = readConfigFile(cwd, fileName)!;
+  const serviceKeys: Record<string, unknown> = {};
+  const commonKeys: Record<string, unknown> = {};
+  for (const [key, value] of Object.entries(content)) (Object.hasOwn(schema.shape, key) ? serviceKeys : commonKeys)[key] = value;
+  for (const [key, value] of settingsFromEnvironment(env)) setKey(commonKeys, key, value);
+  const settings = parseCommonSettings(commonKeys, file);
+  const parsed = schema.safeParse(serviceKeys);
   if (!parsed.success) {
     const issue = parsed.error.issues[0]!;
     throw new UnderstudyError('bad-config', { path: file, why: `${issue.path.join('.') || 'it'} ${issue.message}` });
@@ -127,8 +127,8 @@ export function loadServiceSettings(cwd: string, named: string, env: Readonly<Re
       login:
         etcd.user === undefined || etcd.passwordFile === undefined
           ? null
-          : { user: etcd.user, password: readNamedFile(at(etcd.passwordFile)).trim() },
-      attemptMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_A_LEASE),
+          : { user: etcd.user, password: readReferencedFile(at(etcd.passwordFile)).trim() },
+      attemptMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_PER_LEASE),
     },
     etcdTls,
     machineTls: machineTls ? { ca: at(machineTls.ca), cert: at(machineTls.cert), key: at(machineTls.key) } : null,
@@ -137,17 +137,17 @@ export function loadServiceSettings(cwd: string, named: string, env: Readonly<Re
 }
 
 /** Returns the current content of this machine's certificate files. Throws `bad-config`. */
-export function readTls({ ca, cert, key }: TlsFiles): TlsFiles {
-  return { ca: readNamedFile(ca), cert: readNamedFile(cert), key: readNamedFile(key) };
+export function readTlsFiles({ ca, cert, key }: TlsFiles): TlsFiles {
+  return { ca: readReferencedFile(ca), cert: readReferencedFile(cert), key: readReferencedFile(key) };
 }
 
 /** Returns the current content of the certificate files for etcd. Throws `bad-config`. */
 export function readEtcdTls({ ca, cert, key }: EtcdTlsFiles): EtcdTls {
-  return { ca: readNamedFile(ca), cert: optional(cert), key: optional(key) };
+  return { ca: readReferencedFile(ca), cert: readOptionalFile(cert), key: readOptionalFile(key) };
 }
 
-function parseShared(shared: Record<string, unknown>, file: string): Settings {
-  const result = parseSettings(shared);
+function parseCommonSettings(commonKeys: Record<string, unknown>, file: string): Settings {
+  const result = parseSettings(commonKeys);
   if (result.ok) return result.settings;
   const issue = result.issues[0]!;
   if (issue.kind === 'bad-value') throw new UnderstudyError('bad-config', { path: file, why: `${issue.key} ${issue.why}` });
@@ -155,12 +155,12 @@ function parseShared(shared: Record<string, unknown>, file: string): Settings {
   throw new UnderstudyError('unknown-key', { key: issue.key, path: file, hint: didYouMean(issue.key, known) });
 }
 
-function put(target: Record<string, unknown>, key: string, value: string): void {
+function setKey(target: Record<string, unknown>, key: string, value: string): void {
   const [first, second] = key.split('.') as [string, string | undefined];
   if (second === undefined) target[first] = value;
   else target[first] = { ...(target[first] as object | undefined), [second]: value };
 }
 
-function optional(file: string | null): string | null {
-  return file === null ? null : readNamedFile(file);
+function readOptionalFile(file: string | null): string | null {
+  return file === null ? null : readReferencedFile(file);
 }

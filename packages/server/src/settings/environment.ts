@@ -6,7 +6,7 @@ import { describeSettings } from '@understudy/core/schemas';
 const PREFIX = 'UNDERSTUDY_';
 
 /** Variables that are not settings: locations, and secrets that must not appear on a command line. */
-const OTHERS: readonly string[] = [
+const NON_SETTING_VARIABLES: readonly string[] = [
   'UNDERSTUDY_CONFIG',
   'UNDERSTUDY_URL',
   'UNDERSTUDY_TOKEN',
@@ -16,20 +16,20 @@ const OTHERS: readonly string[] = [
 ];
 
 /** Returns the environment variable of a setting: `failover.leaseMs` becomes UNDERSTUDY_FAILOVER_LEASE_MS. */
-export function environmentName(key: string): string {
+export function toEnvironmentVariable(key: string): string {
   const words = key.replaceAll('.', '_').replaceAll(/[A-Z]/g, letter => `_${letter}`);
   return PREFIX + words.toUpperCase();
 }
 
 /** Returns the unparsed values of UNDERSTUDY_* variables by setting key. An empty variable counts as unset. Throws `unknown-key`. */
 export function settingsFromEnvironment(env: Readonly<Record<string, string | undefined>>): ReadonlyMap<string, string> {
-  const keys = new Map(describeSettings().map(({ key }) => [environmentName(key), key]));
+  const keys = new Map(describeSettings().map(({ key }) => [toEnvironmentVariable(key), key]));
   const found = new Map<string, string>();
   for (const [name, value] of Object.entries(env)) {
-    if (!name.startsWith(PREFIX) || value === undefined || value === '' || OTHERS.includes(name)) continue;
+    if (!name.startsWith(PREFIX) || value === undefined || value === '' || NON_SETTING_VARIABLES.includes(name)) continue;
     const key = keys.get(name);
     if (key === undefined) {
-      throw new UnderstudyError('unknown-key', { key: name, path: 'the environment', hint: didYouMean(name, [...keys.keys(), ...OTHERS]) });
+      throw new UnderstudyError('unknown-key', { key: name, path: 'the environment', hint: didYouMean(name, [...keys.keys(), ...NON_SETTING_VARIABLES]) });
     }
     found.set(key, value);
   }

@@ -6,7 +6,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
 
 /** The file to look for in the working directory when none is specified. */
-export const CONFIG_FILE = 'understudy.yaml';
+export const DEFAULT_CONFIG_FILE = 'understudy.yaml';
 
 /** Far larger than any hand-written configuration. */
 const MAX_FILE_BYTES = 1024 * 1024;
@@ -17,9 +17,9 @@ export interface ConfigFile {
 }
 
 /** Reads the given file, or understudy.yaml if `fileName` is null. Returns null if that default file does not exist. Throws `bad-config`. */
-export function readConfigFile(cwd: string, named: string | null): ConfigFile | null {
-  const path = resolve(cwd, named ?? CONFIG_FILE);
-  const text = readText(path, named !== null);
+export function readConfigFile(cwd: string, fileName: string | null): ConfigFile | null {
+  const path = resolve(cwd, fileName ?? DEFAULT_CONFIG_FILE);
+  const text = readText(path, fileName !== null);
   if (text === null) return null;
   const document = parseDocument(text, { uniqueKeys: true });
   const problem = document.errors[0];
@@ -33,7 +33,7 @@ export function readConfigFile(cwd: string, named: string | null): ConfigFile | 
 }
 
 /** Reads a file that a configuration refers to, such as a certificate. Throws `bad-config`. */
-export function readNamedFile(path: string): string {
+export function readReferencedFile(path: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {

@@ -2,7 +2,7 @@
 
 import { didYouMean, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings, parseSettings, type SettingsIssue } from '@understudy/core/schemas';
-import { environmentName, settingsFromEnvironment } from './environment.ts';
+import { toEnvironmentVariable, settingsFromEnvironment } from './environment.ts';
 import { type ConfigFile, readConfigFile } from './file.ts';
 
 export type SettingSource = 'flag' | 'environment' | 'file';
@@ -30,24 +30,24 @@ export function loadSettings(input: SettingsInput): LoadedSettings {
   const file = readConfigFile(input.cwd, input.configPath ?? (input.env['UNDERSTUDY_CONFIG'] || null));
   const merged: Record<string, unknown> = structuredClone(file?.content ?? {});
   const sources = new Map<string, SettingSource>();
-  noteFileKeys(merged, '', sources);
-  for (const [key, value] of settingsFromEnvironment(input.env)) put(merged, sources, key, value, 'environment');
+  recordFileKeys(merged, '', sources);
+  for (const [key, value] of settingsFromEnvironment(input.env)) setKey(merged, sources, key, value, 'environment');
   for (const [key, value] of Object.entries(input.flags)) {
-    if (value !== undefined) put(merged, sources, key, value, 'flag');
+    if (value !== undefined) setKey(merged, sources, key, value, 'flag');
   }
   const result = parseSettings(merged);
-  if (!result.ok) throw errorOf(result.issues[0]!, sources, file, input.command);
+  if (!result.ok) throw toSettingsError(result.issues[0]!, sources, file, input.command);
   return { settings: result.settings, sources, configPath: file?.path ?? null };
 }
 
-function noteFileKeys(object: Readonly<Record<string, unknown>>, prefix: string, sources: Map<string, SettingSource>): void {
+function recordFileKeys(object: Readonly<Record<string, unknown>>, prefix: string, sources: Map<string, SettingSource>): void {
   for (const [name, value] of Object.entries(object)) {
-    if (isGroup(value)) noteFileKeys(value, `${prefix}${name}.`, sources);
+    if (isGroup(value)) recordFileKeys(value, `${prefix}${name}.`, sources);
     else sources.set(`${prefix}${name}`, 'file');
   }
 }
 
-function put(
+function setKey(
   target: Record<string, unknown>,
   sources: Map<string, SettingSource>,
   key: string,
@@ -67,7 +67,7 @@ function isGroup(value: unknown): value is Record<string, unknown> {
   return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 
-function errorOf(
+function toSettingsError(
   issue: SettingsIssue,
   sources: ReadonlyMap<string, SettingSource>,
   file: ConfigFile | null,
@@ -80,7 +80,7 @@ function errorOf(
     case 'flag':
       return new UnderstudyError('bad-option', { option: flagName(key), why: issue.why, command });
     case 'environment':
-      return new UnderstudyError('bad-option', { option: environmentName(key), why: issue.why, command });
+      return new UnderstudyError('bad-option', { option: toEnvironmentVariable(key), why: issue.why, command });
     case 'file':
     case undefined:
       return new UnderstudyError('bad-config', { path, why: `${key} ${issue.why}` });

@@ -4,18 +4,18 @@ import { type FSWatcher, watch } from 'node:fs';
 import { basename, dirname } from 'node:path';
 
 /** Editors write a file in several steps, so change events are debounced. */
-const SETTLE_MS = 200;
+const DEBOUNCE_MS = 200;
 
 /** The trigger of a reload: the file changed, or the process received SIGHUP. */
 export type ReloadCause = 'file' | 'signal';
 
 /** Calls `reload` on SIGHUP and whenever the configuration file (if any) changes, until `end` is aborted. */
-export function onReload(path: string | null, end: AbortSignal, reload: (cause: ReloadCause) => void): void {
+export function watchForReload(path: string | null, end: AbortSignal, reload: (cause: ReloadCause) => void): void {
   let timer: NodeJS.Timeout | undefined;
   const onFile = (name: string | null): void => {
     if (path !== null && name !== null && name !== basename(path)) return;
     clearTimeout(timer);
-    timer = setTimeout(() => reload('file'), SETTLE_MS);
+    timer = setTimeout(() => reload('file'), DEBOUNCE_MS);
   };
   const onSignal = (): void => reload('signal');
   // On a terminal, SIGHUP means that the terminal was closed and should terminate the process.

@@ -4,13 +4,13 @@ import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeFileSync } fro
 import { dirname } from 'node:path';
 
 /** Replaces a file atomically, so that a crash leaves either the old or the new content: writes a temporary file, fsyncs it, renames it, and fsyncs the directory. It is synchronous on purpose, because callers must not proceed before it is done and the files are small. */
-export function writeDurably(path: string, content: string, mode = 0o600): void {
-  const aside = `${path}.new`;
+export function writeFileDurably(path: string, content: string, mode = 0o600): void {
+  const tempPath = `${path}.new`;
   try {
-    writeAside(aside, content, mode);
-    renameSync(aside, path);
+    writeTempFile(tempPath, content, mode);
+    renameSync(tempPath, path);
   } catch (error) {
-    rmSync(aside, { force: true, recursive: true });
+    rmSync(tempPath, { force: true, recursive: true });
     throw error;
   }
   const directory = openSync(dirname(path), 'r');
@@ -22,9 +22,9 @@ export function writeDurably(path: string, content: string, mode = 0o600): void 
 }
 
 /** Creates the file with O_EXCL, because PostgreSQL's system account may be able to plant a symbolic link at that path. */
-function writeAside(aside: string, content: string, mode: number): void {
-  rmSync(aside, { force: true, recursive: true });
-  const fd = openSync(aside, 'wx', mode);
+function writeTempFile(tempPath: string, content: string, mode: number): void {
+  rmSync(tempPath, { force: true, recursive: true });
+  const fd = openSync(tempPath, 'wx', mode);
   try {
     // On a full disk, `writeSync` would write only part of the data without failing.
     writeFileSync(fd, content);

@@ -2,7 +2,7 @@
 
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import {
-  type ChangeResult,
+  type CompareAndSwapResult,
   type ClusterState,
   decodeState,
   encodeState,
@@ -13,18 +13,18 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
-import { writeDurably } from './durable-file.ts';
-import { Heard } from './heard.ts';
+import { writeFileDurably } from './durable-file.ts';
+import { StoreCache } from './heard.ts';
 
 /** A store in a file that only the supervisor writes, with fsync. Compare-and-swap is trivial because every change goes through this object. Agents access it over IPC through `RemoteStore`. */
 export class EmbeddedStore implements Store {
   readonly #path: string;
-  readonly #heard: Heard;
+  readonly #cache: StoreCache;
   #closed = false;
 
   private constructor(path: string, now: VersionedState) {
     this.#path = path;
-    this.#heard = new Heard(now);
+    this.#cache = new StoreCache(now);
   }
 
   /** Creates the state file, which must not exist yet. */
@@ -42,14 +42,14 @@ export class EmbeddedStore implements Store {
 
   /** The current state, from memory. */
   get current(): VersionedState {
-    return this.#heard.state!;
+    return this.#cache.state!;
   }
 
   read(): Promise<VersionedState> {
     return Promise.resolve(this.current);
   }
 
-  change(expectedRevision: number, next: ClusterState): Promise<ChangeResult> {
+  change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
     const before = this.current;
     if (before.revision !== expectedRevision) return Promise.resolve({ kind: 'conflict', now: before });
@@ -59,41 +59,41 @@ export class EmbeddedStore implements Store {
     } catch (error) {
       return Promise.reject(error);
     }
-    setImmediate(() => this.#keepPrevious(before));
-    this.#heard.hearState(now);
+    setImmediate(() => this.#savePrevious(before));
+    this.#cache.applyState(now);
     return Promise.resolve({ kind: 'done', now });
   }
 
   report(report: MemberReport): Promise<void> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
-    this.#heard.hearReport(report);
+    this.#cache.applyReport(report);
     return Promise.resolve();
   }
 
   watch(listener: StoreListener): () => void {
-    return this.#heard.watch(listener);
+    return this.#cache.watch(listener);
   }
 
   /** After this call, another process may take over the file. */
   close(): Promise<void> {
     this.#closed = true;
-    this.#heard.close();
+    this.#cache.close();
     return Promise.resolve();
   }
 
   #write(now: VersionedState): void {
-    writeDurably(this.#path, `${encodeState(now)}\n`);
+    writeFileDurably(this.#path, `${encodeState(now)}\n`);
   }
 
   /** Keeps the previous state as an aid for manual repair. This is atomic but best-effort, and changes do not wait for it. */
-  #keepPrevious(before: VersionedState): void {
+  #savePrevious(before: VersionedState): void {
     if (this.#closed) return;
-    const aside = `${this.#path}.previous.new`;
+    const tempPath = `${this.#path}.previous.new`;
     try {
-      writeFileSync(aside, `${encodeState(before)}\n`, { mode: 0o600 });
-      renameSync(aside, `${this.#path}.previous`);
+      writeFileSync(tempPath, `${encodeState(before)}\n`, { mode: 0o600 });
+      renameSync(tempPath, `${this.#path}.previous`);
     } catch {
-      rmSync(aside, { force: true });
+      rmSync(tempPath, { force: true });
     }
   }
 }
@@ -114,11 +114,11 @@ export function readStateFile(path: string): VersionedState {
   try {
     return { revision, state: parseClusterState(state) };
   } catch (error) {
-    throw new UnderstudyError('state-corrupt', { path, why: firstProblem(error) }, { cause: error });
+    throw new UnderstudyError('state-corrupt', { path, why: formatFirstIssue(error) }, { cause: error });
   }
 }
 
-function firstProblem(error: unknown): string {
+function formatFirstIssue(error: unknown): string {
   const issue = (error as { issues?: { path: PropertyKey[]; message: string }[] }).issues?.[0];
   return issue ? `${issue.path.join('.') || 'the document'}: ${issue.message}` : String(error);
 }

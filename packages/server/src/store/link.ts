@@ -1,9 +1,9 @@
 // The IPC transport between a supervisor and its child processes, and the messages with which a child accesses the store.
 
-import type { ChangeResult, ClusterState, MemberReport, VersionedState } from '@understudy/core/cluster';
+import type { CompareAndSwapResult, ClusterState, MemberReport, VersionedState } from '@understudy/core/cluster';
 
 /** One end of an ordered, bidirectional channel for structured-clone values between two processes on one machine. */
-export interface Link {
+export interface IpcLink {
   /** Sends a message. `onSent` is called once it has left this process; until then it is buffered in memory. It is never called on a closed link. */
   send(message: unknown, onSent?: () => void): void;
   onMessage(listener: (message: unknown) => void): void;
@@ -18,25 +18,25 @@ export type StoreRequest =
 
 /** A response or an update from the store to an agent. */
 export type StoreMessage =
-  | { readonly kind: 'answer'; readonly id: number; readonly value: VersionedState | ChangeResult | null }
+  | { readonly kind: 'answer'; readonly id: number; readonly value: VersionedState | CompareAndSwapResult | null }
   | { readonly kind: 'error'; readonly id: number; readonly message: string }
   | { readonly kind: 'state'; readonly now: VersionedState }
-  | { readonly kind: 'heard'; readonly report: MemberReport };
+  | { readonly kind: 'report'; readonly report: MemberReport };
 
 /** Multiplexes several channels over one link by tagging each message with its channel. */
-export interface Envelope {
-  readonly channel: string;
+export interface ChannelEnvelope {
+  readonly openChannel: string;
   readonly body: unknown;
 }
 
 /** Returns a named channel on a link. It ignores the messages of other channels. */
-export function channel(link: Link, name: string): Link {
+export function openChannel(link: IpcLink, name: string): IpcLink {
   return {
-    send: (body, onSent) => link.send({ channel: name, body } satisfies Envelope, onSent),
+    send: (body, onSent) => link.send({ openChannel: name, body } satisfies ChannelEnvelope, onSent),
     onMessage: listener =>
       link.onMessage(message => {
-        const envelope = message as Partial<Envelope>;
-        if (envelope.channel === name) listener(envelope.body);
+        const envelope = message as Partial<ChannelEnvelope>;
+        if (envelope.openChannel === name) listener(envelope.body);
       }),
     onClose: listener => link.onClose(listener),
   };

@@ -1,10 +1,10 @@
 // Implements `IpcLink` on the IPC channel between a Node.js parent and child process.
 
 import type { ChildProcess } from 'node:child_process';
-import type { Link } from './link.ts';
+import type { IpcLink } from './link.ts';
 
 /** Returns the parent's end of the channel. Messages to a child that has exited are dropped, since its exit is handled separately. */
-export function childLink(child: ChildProcess): Link {
+export function linkToChild(child: ChildProcess): IpcLink {
   return {
     send: (message, onSent) => {
       if (child.connected) child.send(message as object, onSent ?? ignore);
@@ -15,7 +15,7 @@ export function childLink(child: ChildProcess): Link {
 }
 
 /** Returns the child's end of the channel. Throws if this process was not started by a supervisor. */
-export function parentLink(): Link {
+export function linkToParent(): IpcLink {
   if (!process.send) throw new Error('this program is started by the supervisor only');
   return {
     send: (message, onSent) => {

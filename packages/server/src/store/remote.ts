@@ -1,13 +1,13 @@
 // The client side of store access over IPC. `serveStore` is the other end.
 
-import type { ChangeResult, ClusterState, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
-import type { Link, StoreMessage, StoreRequest } from './link.ts';
-import { Heard } from './heard.ts';
+import type { CompareAndSwapResult, ClusterState, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
+import type { IpcLink, StoreMessage, StoreRequest } from './link.ts';
+import { StoreCache } from './heard.ts';
 
 /** Maximum number of requests in flight. An agent normally has only a few. */
 const PENDING_LIMIT = 256;
 
-interface Pending {
+interface PendingRequest {
   resolve(value: never): void;
   reject(error: Error): void;
 }
@@ -16,41 +16,41 @@ type RequestBody = StoreRequest extends infer R ? (R extends StoreRequest ? Omit
 
 /** A proxy for the supervisor's store in an agent process. All requests are rejected once the link closes. */
 export class RemoteStore implements Store {
-  readonly #link: Link;
-  readonly #pending = new Map<number, Pending>();
-  readonly #heard = new Heard(null);
+  readonly #link: IpcLink;
+  readonly #pending = new Map<number, PendingRequest>();
+  readonly #cache = new StoreCache(null);
   #nextId = 1;
   #closed = false;
 
-  constructor(link: Link) {
+  constructor(link: IpcLink) {
     this.#link = link;
     link.onMessage(message => this.#receive(message as StoreMessage));
     link.onClose(() => this.#fail(new Error('the link to the store is closed')));
   }
 
   read(): Promise<VersionedState> {
-    return this.#ask<VersionedState>({ kind: 'read' });
+    return this.#request<VersionedState>({ kind: 'read' });
   }
 
-  change(expectedRevision: number, next: ClusterState): Promise<ChangeResult> {
-    return this.#ask<ChangeResult>({ kind: 'change', expectedRevision, next });
+  change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult> {
+    return this.#request<CompareAndSwapResult>({ kind: 'change', expectedRevision, next });
   }
 
   async report(report: MemberReport): Promise<void> {
-    await this.#ask<null>({ kind: 'report', report });
+    await this.#request<null>({ kind: 'report', report });
   }
 
   watch(listener: StoreListener): () => void {
-    return this.#heard.watch(listener);
+    return this.#cache.watch(listener);
   }
 
   close(): Promise<void> {
     this.#fail(new Error('the store was closed'));
-    this.#heard.close();
+    this.#cache.close();
     return Promise.resolve();
   }
 
-  #ask<T>(request: RequestBody): Promise<T> {
+  #request<T>(request: RequestBody): Promise<T> {
     if (this.#closed) return Promise.reject(new Error('the link to the store is closed'));
     if (this.#pending.size >= PENDING_LIMIT) return Promise.reject(new Error(`${PENDING_LIMIT} requests to the store are unanswered`));
     const id = this.#nextId++;
@@ -64,23 +64,23 @@ export class RemoteStore implements Store {
     if (this.#closed) return;
     switch (message.kind) {
       case 'answer':
-        this.#take(message.id)?.resolve(message.value as never);
+        this.#takePending(message.id)?.resolve(message.value as never);
         return;
       case 'error':
-        this.#take(message.id)?.reject(new Error(message.message));
+        this.#takePending(message.id)?.reject(new Error(message.message));
         return;
       case 'state':
-        this.#heard.hearState(message.now);
+        this.#cache.applyState(message.now);
         return;
-      case 'heard':
-        this.#heard.hearReport(message.report);
+      case 'report':
+        this.#cache.applyReport(message.report);
         return;
       default:
         message satisfies never;
     }
   }
 
-  #take(id: number): Pending | undefined {
+  #takePending(id: number): PendingRequest | undefined {
     const pending = this.#pending.get(id);
     this.#pending.delete(id);
     return pending;

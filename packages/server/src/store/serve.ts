@@ -1,17 +1,17 @@
 // The server side of store access over IPC. `RemoteStore` is the other end.
 
 import type { MemberId, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
-import type { Link, StoreMessage, StoreRequest } from './link.ts';
+import type { IpcLink, StoreMessage, StoreRequest } from './link.ts';
 
 /** Serves the store to the process at the other end of the link. Returns a function that stops forwarding updates. */
-export function serveStore(store: Store, link: Link): () => void {
-  const say = (message: StoreMessage): void => link.send(message);
-  const stopWatching = store.watch(new NewsTeller(link));
+export function serveStore(store: Store, link: IpcLink): () => void {
+  const send = (message: StoreMessage): void => link.send(message);
+  const stopWatching = store.watch(new UpdateForwarder(link));
   link.onMessage(message => {
     const request = message as StoreRequest;
-    answer(store, request).then(
-      value => say({ kind: 'answer', id: request.id, value }),
-      (error: Error) => say({ kind: 'error', id: request.id, message: error.message }),
+    handleRequest(store, request).then(
+      value => send({ kind: 'answer', id: request.id, value }),
+      (error: Error) => send({ kind: 'error', id: request.id, message: error.message }),
     );
   });
   link.onClose(stopWatching);
@@ -19,13 +19,13 @@ export function serveStore(store: Store, link: Link): () => void {
 }
 
 /** Forwards updates with one batch in flight at a time. For a process that does not read, because it is stopped or too busy, only the latest state and one report per member are buffered. */
-class NewsTeller implements StoreListener {
-  readonly #link: Link;
+class UpdateForwarder implements StoreListener {
+  readonly #link: IpcLink;
   readonly #reports = new Map<MemberId, MemberReport>();
   #state: VersionedState | null = null;
   #unsent = 0;
 
-  constructor(link: Link) {
+  constructor(link: IpcLink) {
     this.#link = link;
   }
 
@@ -41,21 +41,21 @@ class NewsTeller implements StoreListener {
 
   #flush(): void {
     if (this.#unsent > 0) return;
-    const news: StoreMessage[] = this.#state ? [{ kind: 'state', now: this.#state }] : [];
-    for (const report of this.#reports.values()) news.push({ kind: 'heard', report });
+    const updates: StoreMessage[] = this.#state ? [{ kind: 'state', now: this.#state }] : [];
+    for (const report of this.#reports.values()) updates.push({ kind: 'report', report });
     this.#state = null;
     this.#reports.clear();
-    this.#unsent = news.length;
-    for (const message of news) this.#link.send(message, () => this.#noteSent());
+    this.#unsent = updates.length;
+    for (const message of updates) this.#link.send(message, () => this.#onSent());
   }
 
-  #noteSent(): void {
+  #onSent(): void {
     this.#unsent -= 1;
     this.#flush();
   }
 }
 
-async function answer(store: Store, request: StoreRequest): Promise<Extract<StoreMessage, { kind: 'answer' }>['value']> {
+async function handleRequest(store: Store, request: StoreRequest): Promise<Extract<StoreMessage, { kind: 'answer' }>['value']> {
   switch (request.kind) {
     case 'read':
       return store.read();

@@ -4,7 +4,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import { isAdopted } from '../postgres/adoption/record.ts';
-import { writeDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 
 /** The user's own server, around which `adopt` built a single-machine cluster. */
@@ -29,18 +29,18 @@ export function readAdoptedServer({ adopted: path }: ClusterPaths): AdoptedServe
 
 /** Writes the record with mode 0600, because a setting such as archive_command may contain a password. */
 export function writeAdoptedServer(paths: ClusterPaths, server: AdoptedServer): void {
-  writeDurably(paths.adopted, `${JSON.stringify(server, null, 2)}\n`, 0o600);
+  writeFileDurably(paths.adopted, `${JSON.stringify(server, null, 2)}\n`, 0o600);
 }
 
 /** Returns true if the server's files are still set up for this cluster, and false after a release. */
-export function isManaged(paths: ClusterPaths, { member }: AdoptedServer): boolean {
+export function isServerManaged(paths: ClusterPaths, { member }: AdoptedServer): boolean {
   return isAdopted(memberDirectory(paths, member));
 }
 
 /** Throws `adopted-server` if the cluster manages an adopted server. Guards commands that would replace the user's data, or leave the server waiting for deleted replicas. */
 export function protectAdoptedServer(paths: ClusterPaths, command: string): void {
   const server = readAdoptedServer(paths);
-  if (server !== null && isManaged(paths, server))
+  if (server !== null && isServerManaged(paths, server))
     throw new UnderstudyError('adopted-server', { command, id: server.member, path: server.dataDirectory });
 }
 
@@ -49,5 +49,5 @@ export function requireCompleteAdoption(paths: ClusterPaths): void {
   const server = readAdoptedServer(paths);
   if (server === null) return;
   if (!existsSync(paths.state)) throw new UnderstudyError('adoption-unfinished', { path: server.dataDirectory });
-  if (!isManaged(paths, server)) throw new UnderstudyError('server-returned', { path: server.dataDirectory });
+  if (!isServerManaged(paths, server)) throw new UnderstudyError('server-returned', { path: server.dataDirectory });
 }

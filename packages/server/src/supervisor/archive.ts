@@ -15,25 +15,25 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
-import { openPlace } from '../archive/open-place.ts';
-import type { ArchivedServer, ArchivedServers, ArchiverOptions } from '../archive/messages.ts';
-import type { TlsSources } from '../postgres/tls-files.ts';
-import type { Provider } from '../postgres/provider.ts';
-import { BINARY_COPIES, type ClusterPaths } from './paths.ts';
-import type { Secrets } from './secrets.ts';
+import { openArchiveStorage } from '../archive/open-place.ts';
+import type { ArchiverServer, ArchiverTopology, ArchiverOptions } from '../archive/messages.ts';
+import type { TlsFilePaths } from '../postgres/tls-files.ts';
+import type { PostgresProvider } from '../postgres/provider.ts';
+import { BINARY_COPY_DIRECTORY, type ClusterPaths } from './paths.ts';
+import type { ClusterSecrets } from './secrets.ts';
 
 /** The value of `backups.to` that disables the archive. */
 const NONE = 'none';
 
 /** Returns the archive for the cluster state. If the settings name none, the stored one is kept, so a later `up` without the flag continues archiving. */
-export function archiveSpec(known: ArchiveSpec | undefined, { backups: { to } }: Settings): ArchiveSpec | undefined {
-  if (to === null) return known;
-  const place = to === NONE ? null : to.startsWith('s3://') ? to : resolve(to);
-  return known?.to === place ? known : { id: known?.id ?? randomUUID(), to: place };
+export function resolveArchiveSpec(stored: ArchiveSpec | undefined, { backups: { to } }: Settings): ArchiveSpec | undefined {
+  if (to === null) return stored;
+  const location = to === NONE ? null : to.startsWith('s3://') ? to : resolve(to);
+  return stored?.to === location ? stored : { id: stored?.id ?? randomUUID(), to: location };
 }
 
 /** Records in the state that the archive has received data. If this fails, the caller retries on the archiver's next status message. */
-export async function noteBegun(store: Store, { to }: ArchiveStatus): Promise<void> {
+export async function markArchiveBegun(store: Store, { to }: ArchiveStatus): Promise<void> {
   const { revision, state } = await store.read();
   const { archive } = state;
   if (archive?.to && !archive.begun && archive.to.startsWith(to.replace(/\/$/, '')))
@@ -43,18 +43,18 @@ export async function noteBegun(store: Store, { to }: ArchiveStatus): Promise<vo
 /** Prevents a cluster from writing into another cluster's archive. Unreachable storage is left for the archiver to report. Throws `archive-foreign`. */
 export async function requireOwnArchive(archive: ArchiveSpec | undefined): Promise<void> {
   if (!archive?.to) return;
-  const found = await openPlace(archive.to)
-    .then(place => Archive.find(place))
+  const found = await openArchiveStorage(archive.to)
+    .then(storage => Archive.find(storage))
     .catch(() => null);
   if (found && found.owner.id !== archive.id)
     throw new UnderstudyError('archive-foreign', { path: archive.to, owner: found.owner.cluster });
 }
 
 /** Returns null if the cluster has no archive. `tls` is this machine's certificate, for connecting to members on other machines. */
-export function archiverOptions(
+export function buildArchiverOptions(
   { archive, name }: ClusterState,
   { backups }: Settings,
-  { secrets, provider, paths, tls }: ArchiverParts,
+  { secrets, provider, paths, tls }: ArchiverResources,
 ): ArchiverOptions | null {
   if (!archive?.to) return null;
   const { token: _, ...credentials } = secrets;
@@ -65,36 +65,36 @@ export function archiverOptions(
     cluster: name,
     credentials,
     tls,
-    everyMs: parseDuration(backups.every)!,
-    keepMs: parseDuration(backups.keep)!,
-    proveMs: parseDuration(backups.prove)!,
-    prover: {
-      directory: paths.proof,
+    backupIntervalMs: parseDuration(backups.every)!,
+    retentionMs: parseDuration(backups.keep)!,
+    verifyIntervalMs: parseDuration(backups.prove)!,
+    verifyOptions: {
+      directory: paths.restoreVerification,
       provider: provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
-      binaryCopies: BINARY_COPIES,
+      binaryCopies: BINARY_COPY_DIRECTORY,
     },
   };
 }
 
-interface ArchiverParts {
-  readonly secrets: Secrets;
-  readonly provider: Provider;
+interface ArchiverResources {
+  readonly secrets: ClusterSecrets;
+  readonly provider: PostgresProvider;
   readonly paths: ClusterPaths;
-  readonly tls: TlsSources | null;
+  readonly tls: TlsFilePaths | null;
 }
 
 /** Returns the primary, once its term is established, and the streaming replicas. Delayed replicas are excluded, so that no base backup is taken from them. `localMember` is this machine's member, or null if all members are local. */
-export function archivedServers(
+export function selectArchivedServers(
   { rule, members, released }: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,
-  here: MemberId | null,
-): ArchivedServers {
+  localMember: MemberId | null,
+): ArchiverTopology {
   if (released) return { primary: null, replicas: [] };
-  const place = ({ id, host, port }: MemberSpec): ArchivedServer => ({ id, host, port, isHere: here === null || id === here });
+  const toServer = ({ id, host, port }: MemberSpec): ArchiverServer => ({ id, host, port, isLocal: localMember === null || id === localMember });
   const primary = rule?.established ? members[rule.primary] : undefined;
   const isReplica = ({ id, applyDelayMs }: MemberSpec): boolean => {
     const server = reports.get(id)?.server;
     return id !== rule?.primary && applyDelayMs === 0 && server?.kind === 'replica' && server.receiver?.streaming === true;
   };
-  return { primary: primary ? place(primary) : null, replicas: Object.values(members).filter(isReplica).map(place) };
+  return { primary: primary ? toServer(primary) : null, replicas: Object.values(members).filter(isReplica).map(toServer) };
 }

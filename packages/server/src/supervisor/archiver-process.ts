@@ -3,13 +3,13 @@
 import { join } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { EventDraft, Store } from '@understudy/core/cluster';
-import type { ArchivedServers, ArchiverOptions, FromArchiver, ToArchiver } from '../archive/messages.ts';
-import { channel, type Link } from '../store/link.ts';
-import { noteBegun } from './archive.ts';
-import { Child } from './child.ts';
+import type { ArchiverTopology, ArchiverOptions, MessageFromArchiver, MessageToArchiver } from '../archive/messages.ts';
+import { openChannel, type IpcLink } from '../store/link.ts';
+import { markArchiveBegun } from './archive.ts';
+import { SupervisedProcess } from './child.ts';
 
 /** How long the last WAL of a stopped primary gets to reach the archive. */
-const STOP_DEADLINE_MS = 10_000;
+const STOP_TIMEOUT_MS = 10_000;
 
 export interface ArchiverProcessOptions {
   readonly archiver: ArchiverOptions;
@@ -21,20 +21,20 @@ export interface ArchiverProcessOptions {
 /** Runs the archiver in a separate process, so that an unresponsive disk or bucket blocks neither the store nor an agent. */
 export class ArchiverProcess {
   readonly #options: ArchiverProcessOptions;
-  readonly #child: Child;
-  #servers: ArchivedServers = { primary: null, replicas: [] };
+  readonly #child: SupervisedProcess;
+  #servers: ArchiverTopology = { primary: null, replicas: [] };
   #credentials: ArchiverOptions['credentials'];
-  #control: Link | null = null;
+  #control: IpcLink | null = null;
   #status: ArchiveStatus | null = null;
 
   constructor(options: ArchiverProcessOptions) {
     this.#options = options;
     this.#credentials = options.archiver.credentials;
-    this.#child = new Child({
+    this.#child = new SupervisedProcess({
       name: 'archiver',
       entry: 'archive/main',
       logFile: join(options.logDirectory, 'archive.log'),
-      onStart: link => this.#begin(link),
+      onStart: link => this.#onStart(link),
       // The archiver is restarted and resumes. If it keeps failing, its status shows that.
       onExit: () => undefined,
     });
@@ -46,39 +46,39 @@ export class ArchiverProcess {
   }
 
   /** Sends the archiver the current servers, if they have changed. */
-  use(servers: ArchivedServers): void {
+  setServers(servers: ArchiverTopology): void {
     if (JSON.stringify(servers) === JSON.stringify(this.#servers)) return;
     this.#servers = servers;
-    this.#control?.send({ kind: 'servers', servers } satisfies ToArchiver);
+    this.#control?.send({ kind: 'servers', servers } satisfies MessageToArchiver);
   }
 
   /** If the replication password changed, stops the process. Its replacement resumes with the new credentials. */
-  useCredentials(credentials: ArchiverOptions['credentials']): void {
+  setCredentials(credentials: ArchiverOptions['credentials']): void {
     if (credentials.replication === this.#credentials.replication) return;
     this.#credentials = credentials;
-    this.#control?.send({ kind: 'stop' } satisfies ToArchiver);
+    this.#control?.send({ kind: 'stop' } satisfies MessageToArchiver);
   }
 
   async stop(): Promise<void> {
-    this.#control?.send({ kind: 'stop' } satisfies ToArchiver);
-    await this.#child.stop(STOP_DEADLINE_MS);
+    this.#control?.send({ kind: 'stop' } satisfies MessageToArchiver);
+    await this.#child.stop(STOP_TIMEOUT_MS);
   }
 
-  #begin(link: Link): void {
-    const control = channel(link, 'control');
+  #onStart(link: IpcLink): void {
+    const control = openChannel(link, 'control');
     // An earlier incarnation of the process may already have archived something.
     let isNew = this.#options.archiver.isNew && this.#status?.newestAtMs == null;
     this.#control = control;
     control.onMessage(message => {
-      const said = message as FromArchiver;
-      if (said.kind === 'event') {
-        this.#options.onEvent(said.event);
+      const received = message as MessageFromArchiver;
+      if (received.kind === 'event') {
+        this.#options.onEvent(received.event);
         return;
       }
-      this.#status = said.status;
-      if (!isNew || said.status.newestAtMs === null) return;
+      this.#status = received.status;
+      if (!isNew || received.status.newestAtMs === null) return;
       isNew = false;
-      noteBegun(this.#options.store, said.status).catch(() => {
+      markArchiveBegun(this.#options.store, received.status).catch(() => {
         isNew = true;
       });
     });
@@ -86,6 +86,6 @@ export class ArchiverProcess {
       kind: 'begin',
       options: { ...this.#options.archiver, credentials: this.#credentials, isNew },
       servers: this.#servers,
-    } satisfies ToArchiver);
+    } satisfies MessageToArchiver);
   }
 }

@@ -2,18 +2,18 @@
 //
 // WAL names only the files that a transaction removed. Each candidate is therefore restored in turn, newest first, and the restored catalog shows whether the files belonged to the table.
 
-import type { Removal } from '@understudy/core/archive';
+import type { RelationDrop } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { removalsNewestFirst } from '../archive/removals.ts';
+import { findTableDropsNewestFirst } from '../archive/removals.ts';
 import { withConnection } from '../postgres/connection.ts';
-import { asSuperuser } from '../postgres/credentials.ts';
+import { superuserLogin } from '../postgres/credentials.ts';
 import type { ServerSpec } from '../postgres/replication.ts';
 import { runSingleUser } from '../postgres/single-user.ts';
-import { type BringBackOptions, type BroughtBack, bringBack, dropBroughtBack, leaderOf, type SetBackPlan, replanned } from './set-back.ts';
+import { type StageRestoreOptions, type StagedRestore, stageRestore, removeStagedRestore, primaryOrFirstMember, type RestorePlan, replanRestore } from './set-back.ts';
 
 /** Limited, because each candidate needs a full restore to learn the table's name. */
-const TRIES = 5;
-const ASK_DEADLINE_MS = 5000;
+const MAX_CANDIDATES = 5;
+const QUERY_TIMEOUT_MS = 5000;
 
 export interface DroppedTable {
   readonly schema: string | null;
@@ -27,28 +27,28 @@ const STATEMENT =
 export function parseDropTable(text: string): DroppedTable | null {
   const match = STATEMENT.exec(text);
   if (!match) return null;
-  const plain = (name: string): string => (name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase());
-  return { schema: match[1] === undefined ? null : plain(match[1]), name: plain(match[2]!) };
+  const unquote = (name: string): string => (name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase());
+  return { schema: match[1] === undefined ? null : unquote(match[1]), name: unquote(match[2]!) };
 }
 
 /** The plan and the staged data for the point just before a table was dropped. */
-export interface BeforeDrop {
-  readonly plan: SetBackPlan;
-  readonly back: BroughtBack;
-  readonly removal: Removal;
+export interface RestoreBeforeDrop {
+  readonly plan: RestorePlan;
+  readonly staged: StagedRestore;
+  readonly removal: RelationDrop;
 }
 
 /** Finds the most recent drop of the table in the archived WAL and stages the data from just before it. Throws `drop-not-found`, and the errors of `stageRestore`. */
-export async function bringBackBeforeDrop(from: SetBackPlan, table: DroppedTable, options: BringBackOptions): Promise<BeforeDrop> {
+export async function stageRestoreBeforeDrop(from: RestorePlan, table: DroppedTable, options: StageRestoreOptions): Promise<RestoreBeforeDrop> {
   const { archive } = from.origin;
   const tried: string[] = [];
-  for await (const removal of removalsNewestFirst(archive, await archive.listing())) {
-    if (tried.length === TRIES) break;
-    const plan = await replanned(from, { kind: 'lsn', lsn: removal.lsn });
-    const back = await bringBack(plan, options);
-    const found = await tableOf(back.spec, removal, table);
-    if (found !== null && !(await isThere(plan, back.spec, found))) return { plan, back, removal };
-    await dropBroughtBack(plan.paths);
+  for await (const removal of findTableDropsNewestFirst(archive, await archive.listing())) {
+    if (tried.length === MAX_CANDIDATES) break;
+    const plan = await replanRestore(from, { kind: 'lsn', lsn: removal.lsn });
+    const staged = await stageRestore(plan, options);
+    const found = await findDroppedTable(staged.spec, removal, table);
+    if (found !== null && !(await tableStillExists(plan, staged.spec, found))) return { plan, staged, removal };
+    await removeStagedRestore(plan.paths);
     tried.push(new Date(removal.atMs).toISOString());
   }
   const why =
@@ -64,12 +64,12 @@ interface FoundTable {
 }
 
 /** Returns the named table if the transaction removed one of its files, or null if it removed only others. The files of a partitioned table are those of its partitions. */
-async function tableOf(
+async function findDroppedTable(
   { account, provider, paths }: ServerSpec,
-  { files }: Removal,
+  { files }: RelationDrop,
   { schema, name }: DroppedTable,
 ): Promise<FoundTable | null> {
-  const ask = async (database: string | null, statement: string): Promise<readonly string[]> =>
+  const query = async (database: string | null, statement: string): Promise<readonly string[]> =>
     (
       await runSingleUser({
         account,
@@ -79,9 +79,9 @@ async function tableOf(
         ...(database === null ? {} : { databases: [database] }),
       })
     ).values;
-  const [database] = await ask(null, `SELECT datname FROM pg_database WHERE oid = ${files[0]?.database ?? 0}`);
+  const [database] = await query(null, `SELECT datname FROM pg_database WHERE oid = ${files[0]?.database ?? 0}`);
   if (database === undefined) return null;
-  const tables = await ask(
+  const tables = await query(
     database,
     `SELECT t.oid || ' ' || nspname || '.' || t.relname AS name
        FROM pg_class c CROSS JOIN LATERAL (SELECT c.oid AS relid UNION SELECT relid FROM pg_partition_ancestors(c.oid)) a
@@ -93,10 +93,10 @@ async function tableOf(
 }
 
 /** Returns true if the running cluster still has the table, which means that it was truncated or rewritten, not dropped. Candidates are examined newest first, so it cannot have been dropped later. If the cluster is unreachable, returns false and the candidate counts as the drop. */
-async function isThere({ state }: SetBackPlan, { credentials }: ServerSpec, { database, oid }: FoundTable): Promise<boolean> {
-  const { host, port } = leaderOf(state);
-  const endpoint = { host, port, ...asSuperuser(credentials), database };
-  return await withConnection(endpoint, { deadlineMs: ASK_DEADLINE_MS }, async connection => {
+async function tableStillExists({ state }: RestorePlan, { credentials }: ServerSpec, { database, oid }: FoundTable): Promise<boolean> {
+  const { host, port } = primaryOrFirstMember(state);
+  const endpoint = { host, port, ...superuserLogin(credentials), database };
+  return await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, async connection => {
     const [rows] = await connection.query(`SELECT FROM pg_catalog.pg_class WHERE oid = ${oid}`);
     return (rows?.length ?? 0) > 0;
   }).catch(() => false);

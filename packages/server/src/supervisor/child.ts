@@ -3,42 +3,42 @@
 import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
 import { createWriteStream, renameSync, statSync, type WriteStream } from 'node:fs';
 import { fileURLToPath } from 'node:url';
-import type { Link } from '../store/link.ts';
+import type { IpcLink } from '../store/link.ts';
 import { programUrl } from '../program-url.ts';
-import { childLink } from '../store/process-link.ts';
+import { linkToChild } from '../store/process-link.ts';
 
-const FIRST_RESTART_MS = 100;
-const LAST_RESTART_MS = 5000;
+const MIN_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 5000;
 /** The backoff is reset after a child has run for this long. */
-const SETTLED_MS = 10_000;
+const STABLE_AFTER_MS = 10_000;
 /** When a child starts, a log of this size is rotated. One old file is kept. */
 const LOG_LIMIT_BYTES = 8 * 1024 * 1024;
 
 /** The first descriptor after stdin, stdout, stderr and the IPC channel. */
-export const FIRST_HANDED_FD = 4;
+export const FIRST_INHERITED_FD = 4;
 
-export interface ChildOptions {
+export interface SupervisedProcessOptions {
   readonly name: string;
   /** The program's path relative to the source root, without extension, such as `agent/main`. */
   readonly entry: string;
   readonly logFile: string;
   /** Descriptors that every incarnation of the child inherits, numbered from {@link FIRST_INHERITED_FD}. */
-  readonly handed?: readonly number[];
+  readonly inheritedFds?: readonly number[];
   /** Called each time the child starts, to send it its options and serve it the store. */
-  readonly onStart: (link: Link, pid: number) => void;
+  readonly onStart: (link: IpcLink, pid: number) => void;
   /** Called when the child exits unexpectedly or fails to start. */
   readonly onExit: (cause: string) => void;
 }
 
 /** A child process that is restarted whenever it exits, with exponential backoff if it keeps failing. */
-export class Child {
-  readonly #options: ChildOptions;
+export class SupervisedProcess {
+  readonly #options: SupervisedProcessOptions;
   #process: ChildProcess | null = null;
-  #restartMs = FIRST_RESTART_MS;
+  #backoffMs = MIN_BACKOFF_MS;
   #timer: NodeJS.Timeout | null = null;
-  #wanted = true;
+  #shouldRestart = true;
 
-  constructor(options: ChildOptions) {
+  constructor(options: SupervisedProcessOptions) {
     this.#options = options;
     this.#start();
   }
@@ -48,55 +48,55 @@ export class Child {
   }
 
   /** Disables restarts and waits for the process to exit, which the caller must have requested. Kills it after the timeout. */
-  async stop(deadlineMs: number): Promise<void> {
-    this.#wanted = false;
+  async stop(timeoutMs: number): Promise<void> {
+    this.#shouldRestart = false;
     if (this.#timer) clearTimeout(this.#timer);
     const child = this.#process;
     if (!child) return;
     const ended = new Promise<void>(resolve => child.once('exit', () => resolve()));
-    const killer = setTimeout(() => child.kill('SIGKILL'), deadlineMs);
+    const killTimer = setTimeout(() => child.kill('SIGKILL'), timeoutMs);
     await ended;
-    clearTimeout(killer);
+    clearTimeout(killTimer);
   }
 
   #start(): void {
     const startedAt = performance.now();
     const end = (cause: string): void => {
       this.#process = null;
-      if (performance.now() - startedAt > SETTLED_MS) this.#restartMs = FIRST_RESTART_MS;
-      if (!this.#wanted) return;
-      this.#timer = setTimeout(() => this.#start(), this.#restartMs);
-      this.#restartMs = Math.min(this.#restartMs * 2, LAST_RESTART_MS);
+      if (performance.now() - startedAt > STABLE_AFTER_MS) this.#backoffMs = MIN_BACKOFF_MS;
+      if (!this.#shouldRestart) return;
+      this.#timer = setTimeout(() => this.#start(), this.#backoffMs);
+      this.#backoffMs = Math.min(this.#backoffMs * 2, MAX_BACKOFF_MS);
       this.#options.onExit(cause);
     };
     const child = this.#fork(end);
     if (!child) return;
     this.#process = child;
     child.once('exit', (code, signal) => end(signal ? `killed by ${signal}` : `exit code ${code}`));
-    this.#options.onStart(childLink(child), child.pid!);
+    this.#options.onStart(linkToChild(child), child.pid!);
   }
 
   /** Returns null if the process cannot be created (out of memory, too many processes). `onFailure` is then called, synchronously or later. */
-  #fork(failed: (cause: string) => void): ChildProcess | null {
-    const { entry, handed = [] } = this.#options;
+  #fork(onFailure: (cause: string) => void): ChildProcess | null {
+    const { entry, inheritedFds = [] } = this.#options;
     const { path, execArgv } = entryPoint(entry);
     try {
-      const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...handed];
+      const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
       const child = fork(path, [], { serialization: 'advanced', stdio, execArgv, detached: true });
       if (child.pid === undefined) {
-        child.once('error', error => failed(error.message));
+        child.once('error', error => onFailure(error.message));
         return null;
       }
-      this.#keepLog(child);
+      this.#pipeToLog(child);
       return child;
     } catch (error) {
-      failed((error as Error).message);
+      onFailure((error as Error).message);
       return null;
     }
   }
 
   /** Pipes the child's output to its log file. If the log cannot be written, the output is discarded so that neither process blocks. */
-  #keepLog(child: ChildProcess): void {
+  #pipeToLog(child: ChildProcess): void {
     const { name, logFile } = this.#options;
     const log = openLog(logFile);
     const outputs = [child.stdout!, child.stderr!];

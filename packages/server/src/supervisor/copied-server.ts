@@ -1,20 +1,20 @@
 // Imports a running external server into a new cluster (`up --from postgres://…`): inspects it, chooses a physical or logical copy, and reports progress.
 
-import { addressText, formatBytes, UnderstudyError } from '@understudy/core/cluster';
+import { formatSourceAddress, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import type { CloneProgress } from '../postgres/clone.ts';
 import type { Endpoint } from '../postgres/connection.ts';
-import { copyServer, type ForeignServer, lookAtServer, requireFiles } from '../postgres/copy-server.ts';
+import { importPhysically, type ExternalServerInfo, inspectExternalServer, assertCanBaseBackup } from '../postgres/copy-server.ts';
 import { PostgresError } from '../postgres/errors.ts';
-import type { Following } from '../postgres/follow-source.ts';
-import { libcVersion, missingLocales } from '../postgres/locales.ts';
-import { copyLogically, requirePublisher, requireReadable } from '../postgres/logical-copy/copy.ts';
+import type { FollowOptions } from '../postgres/follow-source.ts';
+import { libcVersion, findMissingLocales } from '../postgres/locales.ts';
+import { importLogically, assertCanPublish, assertDatabasesReadable } from '../postgres/logical-copy/copy.ts';
 import { findDumpPrograms } from '../postgres/logical-copy/dump-programs.ts';
 import type { ServerSpec } from '../postgres/replication.ts';
-import { type CopyPaths, forgetFollowing, noteFollowing, wishIn } from './following-file.ts';
+import { type FollowFilePaths, removeFollowFiles, writeFollowFile, readFollowRequest } from './following-file.ts';
 import type { ProgressEvent, ProgressListener } from './progress.ts';
 
 /** The inspected server that a new cluster is copied from. */
-export interface CopiedServer extends ForeignServer {
+export interface ImportSource extends ExternalServerInfo {
   readonly endpoint: Endpoint;
   /** The address for messages, such as `127.0.0.1:5432`. */
   readonly title: string;
@@ -23,10 +23,10 @@ export interface CopiedServer extends ForeignServer {
 }
 
 /** Checks, before anything is created, that the server responds and that this machine has its locales. Throws `server-uncopyable`. */
-export async function findServer(endpoint: Endpoint): Promise<CopiedServer> {
-  const title = addressText(endpoint);
-  const server = await told(title, () => lookAtServer(endpoint));
-  const missing = await missingLocales(server.locales);
+export async function inspectImportSource(endpoint: Endpoint): Promise<ImportSource> {
+  const title = formatSourceAddress(endpoint);
+  const server = await withImportErrors(title, () => inspectExternalServer(endpoint));
+  const missing = await findMissingLocales(server.locales);
   if (missing.length > 0) {
     const why = `its databases use the locale ${missing.join(', ')}, which this machine does not have. Install it (on Debian: the package locales, or locales-all)`;
     throw new UnderstudyError('server-uncopyable', { server: title, why });
@@ -35,11 +35,11 @@ export async function findServer(endpoint: Endpoint): Promise<CopiedServer> {
 }
 
 /** Chooses a physical copy if versions and privileges allow it, and a logical copy otherwise. Changes nothing. Throws `server-uncopyable`. */
-export async function chooseWay(
-  server: CopiedServer,
+export async function chooseImportMethod(
+  server: ImportSource,
   isFollowed: boolean,
   { provider, account }: Pick<ServerSpec, 'provider' | 'account'>,
-): Promise<CopiedServer> {
+): Promise<ImportSource> {
   const { endpoint, major, title } = server;
   if (isFollowed && server.countsAnyStandby) {
     const why =
@@ -55,14 +55,14 @@ export async function chooseWay(
   const because =
     major < provider.version.major
       ? versions
-      : await requireFiles(endpoint, isFollowed).then(
+      : await assertCanBaseBackup(endpoint, isFollowed).then(
           () => null,
           (error: Error) => error.message,
         );
   if (because === null) return server;
   try {
-    await requireReadable(endpoint);
-    if (isFollowed) await requirePublisher(endpoint);
+    await assertDatabasesReadable(endpoint);
+    if (isFollowed) await assertCanPublish(endpoint);
     return { ...server, logical: { because, dumpPrograms: await findDumpPrograms(major, provider, account) } };
   } catch (error) {
     const why = `its files cannot be used (${because}), and a logical copy is not possible either (${(error as Error).message})`;
@@ -70,73 +70,73 @@ export async function chooseWay(
   }
 }
 
-const BEAT_MS = 10_000;
+const HEARTBEAT_MS = 10_000;
 
-interface CopyContext {
+interface ImportContext {
   readonly progress: ProgressListener;
-  readonly paths: CopyPaths;
+  readonly paths: FollowFilePaths;
   readonly isFollowed: boolean;
   readonly signal?: AbortSignal;
 }
 
 /** Creates the member's data directory from the server. Throws `server-uncopyable`, or the signal's reason if it is aborted. */
-export async function copyInto(spec: ServerSpec, server: CopiedServer, context: CopyContext): Promise<void> {
+export async function importServer(spec: ServerSpec, server: ImportSource, context: ImportContext): Promise<void> {
   const { endpoint, logical, preparedTransactions, title } = server;
   const { progress, paths, isFollowed, signal = new AbortController().signal } = context;
   let step: Pick<ProgressEvent, 'step' | 'message'> = { step: 'restore', message: `copying ${title}` };
-  const say = (state: ProgressEvent['state'], more: Partial<ProgressEvent> = {}): void =>
+  const report = (state: ProgressEvent['state'], more: Partial<ProgressEvent> = {}): void =>
     progress({ kind: 'step', ...step, state, ...more });
   const beginFollowing = (refusal = ''): void => {
-    noteFollowing(paths, title, refusal);
+    writeFollowFile(paths, title, refusal);
     step = { step: 'follow', message: `following ${title}` };
-    say('begin');
+    report('begin');
   };
-  const following: Following = {
+  const following: FollowOptions = {
     onBegin: () => {
-      say('done', { message: `${title} is copied. When no application writes there any more, run \`understudy switch\`` });
+      report('done', { message: `${title} is copied. When no application writes there any more, run \`understudy switch\`` });
       beginFollowing();
     },
     onLag: lagBytes =>
-      say('progress', { message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}` }),
-    wish: () => wishIn(paths),
+      report('progress', { message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}` }),
+    getCommand: () => readFollowRequest(paths),
     onRefused: why => {
-      say('failed', { message: `there was no switch: ${title} ${why}` });
+      report('failed', { message: `there was no switch: ${title} ${why}` });
       beginFollowing(why);
     },
     signal,
   };
   const onProgress = ({ bytesDone, bytesTotal }: CloneProgress): void =>
-    say('progress', { bytesDone, ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }) });
+    report('progress', { bytesDone, ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }) });
   const onNote = (message: string): void => {
-    say('done', { message });
-    say('begin');
+    report('done', { message });
+    report('begin');
   };
   const copy = (): Promise<number | null> => {
-    const both = { following: isFollowed ? following : null, signal };
-    if (!logical) return copyServer(spec, endpoint, { ...both, onProgress, preparedTransactions });
+    const common = { following: isFollowed ? following : null, signal };
+    if (!logical) return importPhysically(spec, endpoint, { ...common, onProgress, preparedTransactions });
     onNote(`${title} is copied logically: ${logical.because}`);
     const onBytes = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
-    return copyLogically(spec, endpoint, { ...both, dumpPrograms: logical.dumpPrograms, onBytes, onNote });
+    return importLogically(spec, endpoint, { ...common, dumpPrograms: logical.dumpPrograms, onBytes, onNote });
   };
-  say('begin');
+  report('begin');
   // Keep reporting progress to the waiting command, even during a long fsync.
-  const beating = setInterval(() => say('progress'), BEAT_MS);
+  const heartbeat = setInterval(() => report('progress'), HEARTBEAT_MS);
   try {
-    const sessionsLeft = await told(title, copy);
+    const sessionsLeft = await withImportErrors(title, copy);
     // A logical copy builds its indexes on this machine, so collations cannot differ.
-    const order = logical ? null : tellOrder(server, await libcVersion());
-    say('done', { message: [tellCopied(title, sessionsLeft), order].filter(text => text !== null).join('. ') });
+    const collationWarning = logical ? null : describeCollationRisk(server, await libcVersion());
+    report('done', { message: [describeImportResult(title, sessionsLeft), collationWarning].filter(text => text !== null).join('. ') });
   } catch (error) {
-    say('failed');
+    report('failed');
     throw error;
   } finally {
-    clearInterval(beating);
-    forgetFollowing(paths);
+    clearInterval(heartbeat);
+    removeFollowFiles(paths);
   }
 }
 
 /** Describes the finished import. `sessionsLeft` is the number of sessions still connected to the source, or null if it was not followed. */
-export function tellCopied(title: string, sessionsLeft: number | null): string {
+export function describeImportResult(title: string, sessionsLeft: number | null): string {
   if (sessionsLeft === null) return `${title} is copied. What is written there from now on is not in this cluster`;
   const everything = `everything that was written to ${title} is here`;
   if (sessionsLeft === 0) return everything;
@@ -145,16 +145,16 @@ export function tellCopied(title: string, sessionsLeft: number | null): string {
 }
 
 /** Returns a warning if the source sorts text with a different C library, because indexes built under other collation rules can miss rows; otherwise null. `localVersion` is this machine's glibc version, or null without glibc. */
-export function tellOrder(
-  { sortsByLibc, libcVersion: there }: Pick<CopiedServer, 'sortsByLibc' | 'libcVersion'>,
-  here: string | null,
+export function describeCollationRisk(
+  { sortsByLibc, libcVersion: sourceVersion }: Pick<ImportSource, 'sortsByLibc' | 'libcVersion'>,
+  localVersion: string | null,
 ): string | null {
-  if (!sortsByLibc || (there !== null && there === here)) return null;
+  if (!sortsByLibc || (sourceVersion !== null && sourceVersion === localVersion)) return null;
   const name = (version: string | null): string => (version === null ? 'another C library' : `glibc ${version}`);
-  return `Its machine sorts text by ${name(there)}, this one by ${name(here)}: rebuild the indexes of each database now (REINDEX DATABASE name), because they may miss rows`;
+  return `Its machine sorts text by ${name(sourceVersion)}, this one by ${name(localVersion)}: rebuild the indexes of each database now (REINDEX DATABASE name), because they may miss rows`;
 }
 
-async function told<T>(server: string, work: () => Promise<T>): Promise<T> {
+async function withImportErrors<T>(server: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
   } catch (error) {

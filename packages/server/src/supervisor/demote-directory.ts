@@ -1,7 +1,7 @@
 // Demotes a stopped single-machine cluster by editing its state file.
 
-import { standbySlotName, sourceText, UnderstudyError } from '@understudy/core/cluster';
-import { demotedState } from '@understudy/core/failover';
+import { standbySlotName, formatSourceHosts, UnderstudyError } from '@understudy/core/cluster';
+import { createDemotedState } from '@understudy/core/failover';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { protectAdoptedServer } from './adopted-server.ts';
 import { inspectDirectory } from './directory.ts';
@@ -9,12 +9,12 @@ import { EventLog } from './event-log.ts';
 import { lockDirectory } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 import { readSecrets } from './secrets.ts';
-import { demotionRefusal } from './standby-operations.ts';
-import { examineSource, sourceOf } from './standby-source.ts';
+import { findDemotionBlocker } from './standby-operations.ts';
+import { checkSourceCluster, parseSourceOption } from './standby-source.ts';
 
 /** Makes a stopped cluster a standby of the source, so that its former primary never accepts a write under its old term again. The source must be reachable, as for a running cluster. Returns a message for the user. Throws `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`. */
 export async function demoteDirectory(directory: string, standbyOf: string): Promise<string> {
-  const source = sourceOf(standbyOf);
+  const source = parseSourceOption(standbyOf);
   const paths = clusterPaths(directory);
   const content = inspectDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: directory });
@@ -23,14 +23,14 @@ export async function demoteDirectory(directory: string, standbyOf: string): Pro
   try {
     const store = EmbeddedStore.open(paths.state);
     const { revision, state } = store.current;
-    const why = demotionRefusal(state, source);
+    const why = findDemotionBlocker(state, source);
     if (why !== null) throw new UnderstudyError('demotion-refused', { why });
     const password = readSecrets(paths.secrets).replication;
     const needs = { systemId: state.systemId, major: content.marker.major, limits: null, slot: standbySlotName(state.name) };
-    await examineSource(source, { password, tls: null, needs });
-    const next = demotedState(state, source, Date.now());
+    await checkSourceCluster(source, { password, tls: null, needs });
+    const next = createDemotedState(state, source, Date.now());
     await store.change(revision, next);
-    const message = `The cluster in ${directory} is now a standby of ${sourceText(source)}.`;
+    const message = `The cluster in ${directory} is now a standby of ${formatSourceHosts(source)}.`;
     new EventLog(paths.events).appendChange(state, next, message);
     await store.close();
     return `${message} Start it with \`understudy up\`.`;

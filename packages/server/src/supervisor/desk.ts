@@ -1,49 +1,49 @@
 // The primitives from which operations such as switchover and restart are built. An operation only changes the cluster state; the agents act on the change, and the operation waits for the result.
 
 import { type ClusterState, type MemberId, type MemberSpec, UnderstudyError } from '@understudy/core/cluster';
-import type { HeardReports } from '@understudy/core/failover';
+import type { LiveReports } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import type { StatusDocument } from '../api/types.ts';
-import type { CurrentStore } from '../store/current.ts';
+import type { CachedStore } from '../store/current.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import type { EventLog } from './event-log.ts';
 
 /** How often a state update is attempted when it loses the compare-and-swap. */
-export const CHANGE_ATTEMPTS = 20;
+export const MAX_UPDATE_ATTEMPTS = 20;
 const POLL_MS = 20;
 
-export interface DeskPorts {
-  readonly store: CurrentStore;
+export interface OperationContextDeps {
+  readonly store: CachedStore;
   readonly events: EventLog;
   readonly status: () => StatusDocument;
   /** The latest report of each member that has reported recently. */
-  readonly heard: () => HeardReports;
+  readonly reports: () => LiveReports;
 }
 
 /** The context of an operation: reads the cluster state and member reports, updates the state by compare-and-swap, and waits for a condition. */
-export class Desk {
-  readonly #ports: DeskPorts;
+export class OperationContext {
+  readonly #deps: OperationContextDeps;
 
-  constructor(ports: DeskPorts) {
-    this.#ports = ports;
+  constructor(deps: OperationContextDeps) {
+    this.#deps = deps;
   }
 
   get state(): ClusterState {
-    return this.#ports.store.current.state;
+    return this.#deps.store.current.state;
   }
 
-  get heard(): HeardReports {
-    return this.#ports.heard();
+  get reports(): LiveReports {
+    return this.#deps.reports();
   }
 
   get status(): StatusDocument {
-    return this.#ports.status();
+    return this.#deps.status();
   }
 
   /** Applies `next` to the current state and stores the result, retrying on conflict. Does nothing if `next` returns its argument. Throws `store-unreachable`, `timed-out` after too many conflicts, and any error from `next`. */
-  async change(next: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
-    const { store, events } = this.#ports;
-    for (let attempt = 0; attempt < CHANGE_ATTEMPTS; attempt++) {
+  async updateState(next: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
+    const { store, events } = this.#deps;
+    for (let attempt = 0; attempt < MAX_UPDATE_ATTEMPTS; attempt++) {
       const before = store.current;
       const after = next(before.state);
       if (after === before.state) return;
@@ -58,11 +58,11 @@ export class Desk {
   }
 
   /** Polls until the condition holds. After `limitMs`, calls `onTimeout` and throws `timed-out`. */
-  async until(condition: () => boolean, what: string, limitMs: number, onLate?: () => Promise<void>): Promise<void> {
+  async waitUntil(condition: () => boolean, what: string, limitMs: number, onTimeout?: () => Promise<void>): Promise<void> {
     const end = performance.now() + limitMs;
     while (!condition()) {
       if (performance.now() > end) {
-        await onLate?.();
+        await onTimeout?.();
         throw new UnderstudyError('timed-out', { what, limitMs });
       }
       // The timer is unref'd, so that a pending wait does not keep a stopped supervisor's process alive.
@@ -70,7 +70,7 @@ export class Desk {
     }
   }
 
-  done(message: string): OperationResult {
+  result(message: string): OperationResult {
     return { message, member: null, term: this.state.rule?.term ?? null };
   }
 }

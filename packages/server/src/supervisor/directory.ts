@@ -4,11 +4,11 @@ import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, statfsSync
 import { dirname, join } from 'node:path';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
-import { writeDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 import type { ClusterPaths } from './paths.ts';
 
 /** The content of the marker file, whose presence identifies a directory as Understudy's. */
-export interface Marker {
+export interface DirectoryMarker {
   readonly schema: 1;
   readonly cluster: string;
   readonly createdAtMs: number;
@@ -22,7 +22,7 @@ export interface Marker {
   readonly httpPort: number;
 }
 
-const schema: z.ZodType<Marker> = z.strictObject({
+const schema: z.ZodType<DirectoryMarker> = z.strictObject({
   schema: z.literal(1),
   cluster: z.string(),
   createdAtMs: z.number(),
@@ -36,7 +36,7 @@ const schema: z.ZodType<Marker> = z.strictObject({
 /** The disk space of a new member, including its first WAL segments. */
 const MEMBER_BYTES = 150 * 1024 * 1024;
 
-export type DirectoryContent = { readonly kind: 'new' } | { readonly kind: 'ours'; readonly marker: Marker };
+export type DirectoryContent = { readonly kind: 'new' } | { readonly kind: 'ours'; readonly marker: DirectoryMarker };
 
 /** Classifies a directory without modifying it. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or `state-newer`. */
 export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
@@ -54,7 +54,7 @@ export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
   return { kind: 'ours', marker: readMarker(paths.marker) };
 }
 
-function readMarker(path: string): Marker {
+function readMarker(path: string): DirectoryMarker {
   try {
     const value = JSON.parse(readFileSync(path, 'utf8')) as { schema?: unknown };
     if (typeof value.schema === 'number' && value.schema > 1) throw new UnderstudyError('state-newer', { path, found: value.schema });
@@ -66,7 +66,7 @@ function readMarker(path: string): Marker {
 }
 
 /** Throws `disk-full` if this many new members, each with `dataBytes` of data, would not fit. */
-export function requireSpace(root: string, members: number, dataBytes: number = 0): void {
+export function requireDiskSpace(root: string, members: number, dataBytes: number = 0): void {
   let existing = root;
   while (!existsSync(existing)) existing = dirname(existing);
   const { bavail, bsize } = statfsSync(existing);
@@ -80,15 +80,15 @@ function megabytes(bytes: number): string {
 }
 
 /** Creates a directory and its missing parents with mode 0711, regardless of the umask, so that PostgreSQL's account can traverse but not list them. */
-export function makeFolder(path: string): void {
+export function ensureDirectory(path: string): void {
   if (existsSync(path)) return;
-  makeFolder(dirname(path));
+  ensureDirectory(dirname(path));
   mkdirSync(path, { recursive: true });
   chmodSync(path, 0o711);
 }
 
-export function writeMarker(paths: ClusterPaths, marker: Marker): void {
-  writeDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
+export function writeMarker(paths: ClusterPaths, marker: DirectoryMarker): void {
+  writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 
 /** Returns true if any member has a complete data directory. A missing state file then means that the state was lost, not that the cluster is new. */
@@ -99,11 +99,11 @@ export function hasMemberData(paths: ClusterPaths): boolean {
 /** Returns true if the directory holds a cluster with data. The leftovers of an interrupted copy do not count. */
 export function hasCluster(paths: ClusterPaths): boolean {
   if (existsSync(paths.adopted)) return true;
-  return hasMemberData(paths) && (existsSync(paths.state) || !existsSync(paths.copying));
+  return hasMemberData(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));
 }
 
 /** Throws `wrong-pg-version` if a member's data directory has a different major version than the binaries. */
-export function requireVersion(paths: ClusterPaths, major: number, offered: string): void {
+export function requireMajorVersion(paths: ClusterPaths, major: number, offered: string): void {
   if (!existsSync(paths.members)) return;
   for (const id of readdirSync(paths.members)) {
     const file = join(paths.members, id, 'data', 'PG_VERSION');

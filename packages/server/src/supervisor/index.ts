@@ -3,12 +3,12 @@
 import { existsSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import type { LoadedSettings } from '../settings/load.ts';
-import { type Beginning, prepareCluster } from './prepare-cluster.ts';
+import { type PrepareOptions, prepareCluster } from './prepare-cluster.ts';
 import { Supervisor } from './supervisor.ts';
 
 export { toBackupError } from './errors.ts';
 export { stopOrphans } from './orphans.ts';
-export type { Origin } from './origin.ts';
+export type { DataOrigin } from './origin.ts';
 export type { ProgressListener } from './progress.ts';
 export type { Supervisor } from './supervisor.ts';
 
@@ -17,13 +17,13 @@ export async function startSupervisor(
   loaded: LoadedSettings,
   directory: string,
   version: string,
-  beginning: Beginning,
+  options: PrepareOptions,
 ): Promise<Supervisor> {
-  const cluster = await prepareCluster(loaded, directory, beginning);
+  const cluster = await prepareCluster(loaded, directory, options);
   const supervisor = new Supervisor(
     cluster,
     { settings: loaded.settings, version, dashboardDirectory: dashboardDirectory() },
-    beginning.progress,
+    options.progress,
   );
   try {
     await supervisor.start();
@@ -36,6 +36,6 @@ export async function startSupervisor(
 
 /** Returns the directory of the built dashboard: its own package in a checkout, or next to the compiled server in the published package (see prepack.mjs). */
 export function dashboardDirectory(): string {
-  const ofCheckout = fileURLToPath(new URL('../../../dashboard/dist', import.meta.url));
-  return existsSync(ofCheckout) ? ofCheckout : fileURLToPath(new URL('../dashboard', import.meta.url));
+  const inCheckout = fileURLToPath(new URL('../../../dashboard/dist', import.meta.url));
+  return existsSync(inCheckout) ? inCheckout : fileURLToPath(new URL('../dashboard', import.meta.url));
 }

@@ -8,24 +8,24 @@ export interface DirectoryLock {
   release(): void;
 }
 
-const ATTEMPTS = 5;
+const MAX_ATTEMPTS = 5;
 
 /** Takes the lock, or throws `already-running`. A lock whose process has exited is taken over. */
 export function lockDirectory(path: string): DirectoryLock {
-  const own = `${process.pid} ${statOf(process.pid)?.startTicks ?? ''}\n`;
-  const aside = `${path}.${process.pid}`;
-  writeFileSync(aside, own, { mode: 0o600 });
+  const content = `${process.pid} ${readProcStat(process.pid)?.startTicks ?? ''}\n`;
+  const tempPath = `${path}.${process.pid}`;
+  writeFileSync(tempPath, content, { mode: 0o600 });
   try {
-    for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
+    for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       // A hard link appears atomically with its content, so no process ever reads an empty lock file.
-      if (tryLink(aside, path) || succeed(path, aside)) return { release: () => release(path, own) };
-      const holder = lockHolder(path);
+      if (tryLink(tempPath, path) || takeOverStaleLock(path, tempPath)) return { release: () => release(path, content) };
+      const holder = findLockHolder(path);
       if (holder !== null) throw new UnderstudyError('already-running', { pid: holder });
     }
   } finally {
-    rmSync(aside, { force: true });
+    rmSync(tempPath, { force: true });
   }
-  throw new UnderstudyError('already-running', { pid: lockHolder(path) ?? 0 });
+  throw new UnderstudyError('already-running', { pid: findLockHolder(path) ?? 0 });
 }
 
 /**
@@ -33,26 +33,26 @@ export function lockDirectory(path: string): DirectoryLock {
  *
  * The winner then reads the lock again and replaces it only if it is still the stale one, which proves that no other process took over first.
  */
-function succeed(path: string, aside: string): boolean {
-  const stale = textOf(path);
+function takeOverStaleLock(path: string, tempPath: string): boolean {
+  const stale = readOrNull(path);
   if (stale === null || livePid(stale) !== null) return false;
   const claims: string[] = [];
-  for (let dead = stale; claims.length < ATTEMPTS; ) {
+  for (let dead = stale; claims.length < MAX_ATTEMPTS; ) {
     const claim = `${path}.after.${dead.trim().replace(/\D+/g, '-')}`;
     claims.push(claim);
-    if (tryLink(aside, claim)) return replace(path, stale, aside, claims);
-    const claimant = textOf(claim);
+    if (tryLink(tempPath, claim)) return replaceIfStale(path, stale, tempPath, claims);
+    const claimant = readOrNull(claim);
     if (claimant === null || livePid(claimant) !== null) return false;
     dead = claimant;
   }
   return false;
 }
 
-function replace(path: string, stale: string, aside: string, claims: readonly string[]): boolean {
-  const isStale = textOf(path) === stale;
+function replaceIfStale(path: string, stale: string, tempPath: string, claims: readonly string[]): boolean {
+  const isStale = readOrNull(path) === stale;
   if (isStale) {
-    const next = `${aside}.next`;
-    linkSync(aside, next);
+    const next = `${tempPath}.next`;
+    linkSync(tempPath, next);
     renameSync(next, path);
   }
   for (const claim of isStale ? claims : claims.slice(-1)) rmSync(claim, { force: true });
@@ -60,26 +60,26 @@ function replace(path: string, stale: string, aside: string, claims: readonly st
 }
 
 /** Returns the PID of the live process that holds the lock, or null. The recorded start time guards against PID reuse. */
-export function lockHolder(path: string): number | null {
-  return livePid(textOf(path) ?? '');
+export function findLockHolder(path: string): number | null {
+  return livePid(readOrNull(path) ?? '');
 }
 
 function livePid(text: string): number | null {
   const [pidText, ticks] = text.trim().split(' ');
   const pid = Number(pidText);
-  if (!Number.isInteger(pid) || pid <= 0 || !isAlive(pid)) return null;
-  const now = statOf(pid)?.startTicks;
+  if (!Number.isInteger(pid) || pid <= 0 || !isProcessAlive(pid)) return null;
+  const now = readProcStat(pid)?.startTicks;
   return ticks && now && now !== ticks ? null : pid;
 }
 
 /** Returns true if the process exists. A zombie counts as dead, because in a container it may never be reaped. */
-export function isAlive(pid: number): boolean {
+export function isProcessAlive(pid: number): boolean {
   try {
     process.kill(pid, 0);
   } catch (error) {
     return (error as NodeJS.ErrnoException).code === 'EPERM';
   }
-  return statOf(pid)?.state !== 'Z';
+  return readProcStat(pid)?.state !== 'Z';
 }
 
 function tryLink(from: string, to: string): boolean {
@@ -92,11 +92,11 @@ function tryLink(from: string, to: string): boolean {
   }
 }
 
-function release(path: string, own: string): void {
-  if (textOf(path) === own) rmSync(path, { force: true });
+function release(path: string, content: string): void {
+  if (readOrNull(path) === content) rmSync(path, { force: true });
 }
 
-function textOf(path: string): string | null {
+function readOrNull(path: string): string | null {
   try {
     return readFileSync(path, 'utf8');
   } catch {
@@ -105,8 +105,8 @@ function textOf(path: string): string | null {
 }
 
 /** Reads fields 3 (state) and 22 (start time in ticks) of /proc/PID/stat; see proc_pid_stat(5). The command name before them may contain any character. Returns null if the file cannot be read, as on systems without /proc. */
-function statOf(pid: number): { state: string; startTicks: string } | null {
-  const stat = textOf(`/proc/${pid}/stat`);
+function readProcStat(pid: number): { state: string; startTicks: string } | null {
+  const stat = readOrNull(`/proc/${pid}/stat`);
   if (stat === null) return null;
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
   return { state: fields[0]!, startTicks: fields[19]! };

@@ -2,10 +2,10 @@
 
 import { join } from 'node:path';
 import type { EventDraft, MemberSpec, PostgresSettings, Store } from '@understudy/core/cluster';
-import type { AgentOptions, FromAgent, ToAgent } from '../agent/messages.ts';
-import { channel, type Link } from '../store/link.ts';
+import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../agent/messages.ts';
+import { openChannel, type IpcLink } from '../store/link.ts';
 import { serveStore } from '../store/serve.ts';
-import { Child } from './child.ts';
+import { SupervisedProcess } from './child.ts';
 
 export interface MemberProcessOptions {
   readonly spec: MemberSpec;
@@ -18,28 +18,28 @@ export interface MemberProcessOptions {
   /** Called when the member was released and its server runs on without the agent. */
   readonly onReleased: () => void;
   /** Called when the agent exits unexpectedly. */
-  readonly onEnded: () => void;
+  readonly onAgentExit: () => void;
 }
 
 /** The agent process of one member, restarted whenever it dies. PostgreSQL outlives the agent, and the next agent adopts it. */
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
-  readonly #child: Child;
-  #control: Link | null = null;
+  readonly #child: SupervisedProcess;
+  #control: IpcLink | null = null;
   #agent: AgentOptions;
 
   constructor(options: MemberProcessOptions) {
     this.#options = options;
     this.#agent = { ...options.agent, postgres: { ...options.inherited, ...options.agent.postgres } };
-    const { spec, onEvent, onEnded } = options;
-    this.#child = new Child({
+    const { spec, onEvent, onAgentExit } = options;
+    this.#child = new SupervisedProcess({
       name: `agent ${spec.id}`,
       entry: 'agent/main',
       logFile: join(options.logDirectory, `${spec.id}.log`),
-      onStart: (link, pid) => this.#begin(link, pid),
+      onStart: (link, pid) => this.#onStart(link, pid),
       onExit: cause => {
-        onEnded();
-        onEvent(draft('agent-exited', spec.id, `The agent of ${spec.id} exited (${cause}), and is restarting.`));
+        onAgentExit();
+        onEvent(createEventDraft('agent-exited', spec.id, `The agent of ${spec.id} exited (${cause}), and is restarting.`));
       },
     });
   }
@@ -49,33 +49,33 @@ export class MemberProcess {
   }
 
   /** Notifies the agent that no router has an open transaction on the primary for this switchover. */
-  drained(intentId: string): void {
-    this.#control?.send({ kind: 'drained', intentId } satisfies ToAgent);
+  notifyDrained(intentId: string): void {
+    this.#control?.send({ kind: 'drained', intentId } satisfies MessageToAgent);
   }
 
   /** Applies these PostgreSQL settings to the running agent and to any restarted one. */
-  useSettings(settings: PostgresSettings): void {
+  setSettings(settings: PostgresSettings): void {
     const postgres = { ...this.#options.inherited, ...settings };
     this.#agent = { ...this.#agent, postgres };
-    this.#control?.send({ kind: 'settings', postgres } satisfies ToAgent);
+    this.#control?.send({ kind: 'settings', postgres } satisfies MessageToAgent);
   }
 
   /** Applies new passwords for Understudy's roles to the running agent and to any restarted one. */
-  useCredentials(credentials: AgentOptions['credentials']): void {
+  setCredentials(credentials: AgentOptions['credentials']): void {
     this.#agent = { ...this.#agent, credentials };
-    this.#control?.send({ kind: 'credentials', credentials } satisfies ToAgent);
+    this.#control?.send({ kind: 'credentials', credentials } satisfies MessageToAgent);
   }
 
   /** Stops the agent from making further decisions. PostgreSQL keeps running until `stop`. */
   retire(): void {
-    this.#control?.send({ kind: 'retire' } satisfies ToAgent);
+    this.#control?.send({ kind: 'retire' } satisfies MessageToAgent);
   }
 
   /** Shuts PostgreSQL down cleanly and stops the agent. */
-  async stop(deadlineMs: number): Promise<void> {
-    this.#control?.send({ kind: 'stop', deadlineMs } satisfies ToAgent);
+  async stop(timeoutMs: number): Promise<void> {
+    this.#control?.send({ kind: 'stop', timeoutMs } satisfies MessageToAgent);
     // The agent fences its server when the timeout expires. The extra time ensures that only a stuck agent is killed.
-    await this.#child.stop(deadlineMs + 5000);
+    await this.#child.stop(timeoutMs + 5000);
   }
 
   /** Kills the agent and leaves PostgreSQL running. */
@@ -83,37 +83,37 @@ export class MemberProcess {
     await this.#child.stop(0);
   }
 
-  #begin(link: Link, pid: number): void {
+  #onStart(link: IpcLink, pid: number): void {
     const { spec, store, onEvent, onReleased } = this.#options;
-    const control = channel(link, 'control');
+    const control = openChannel(link, 'control');
     this.#control = control;
     control.onMessage(message => {
-      const said = message as FromAgent;
-      switch (said.kind) {
+      const received = message as MessageFromAgent;
+      switch (received.kind) {
         case 'event':
-          onEvent(said.event);
+          onEvent(received.event);
           return;
         case 'released':
           onReleased();
           return;
         case 'failed':
-          onEvent(draft('alarm', spec.id, said.message));
+          onEvent(createEventDraft('alarm', spec.id, received.message));
           return;
         // A member's departure is detected from the cluster state.
         case 'left':
         case 'stopped':
           return;
         default:
-          said satisfies never;
+          received satisfies never;
       }
     });
-    serveStore(store, channel(link, 'store'));
-    control.send({ kind: 'begin', options: this.#agent } satisfies ToAgent);
-    onEvent(draft('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
+    serveStore(store, openChannel(link, 'store'));
+    control.send({ kind: 'begin', options: this.#agent } satisfies MessageToAgent);
+    onEvent(createEventDraft('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
   }
 }
 
 /** Creates an event with the current time, no term and no inputs. */
-export function draft(kind: EventDraft['kind'], member: EventDraft['member'], message: string): EventDraft {
+export function createEventDraft(kind: EventDraft['kind'], member: EventDraft['member'], message: string): EventDraft {
   return { kind, member, message, term: null, atMs: Date.now(), inputs: {} };
 }

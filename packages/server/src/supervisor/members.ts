@@ -4,9 +4,9 @@ import type { ClusterState, Durability, MemberId, MemberSpec } from '@understudy
 import type { Settings } from '@understudy/core/cluster';
 
 /** The options that an operator can set when adding a member. */
-export type MemberWish = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
+export type NewMemberOptions = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
 
-const PLAIN_MEMBER: MemberWish = { applyDelayMs: 0, follows: null };
+const DEFAULT_MEMBER_OPTIONS: NewMemberOptions = { applyDelayMs: 0, follows: null };
 
 /** A delayed replica exists to recover from mistakes, so it serves reads only if configured to. */
 export function defaultReadWeight(applyDelayMs: number): number {
@@ -14,9 +14,9 @@ export function defaultReadWeight(applyDelayMs: number): number {
 }
 
 /** Creates the spec of a member with the defaults of `up` and `replica add`. */
-export function newMember(id: MemberId, host: string, port: number, wish: MemberWish = PLAIN_MEMBER): MemberSpec {
-  const readWeight = defaultReadWeight(wish.applyDelayMs);
-  return { id, host, port, priority: 100, nofailover: false, nosync: false, ...wish, zone: null, readWeight, lifecycle: 'member' };
+export function createMemberSpec(id: MemberId, host: string, port: number, options: NewMemberOptions = DEFAULT_MEMBER_OPTIONS): MemberSpec {
+  const readWeight = defaultReadWeight(options.applyDelayMs);
+  return { id, host, port, priority: 100, nofailover: false, nosync: false, ...options, zone: null, readWeight, lifecycle: 'member' };
 }
 
 /** Returns the next ID (n1, n2, …): one above the highest among the current members, so that gaps left by removed members are not refilled. */
@@ -25,13 +25,13 @@ export function nextMemberId(state: ClusterState): MemberId {
   return `n${Math.max(0, ...numbers) + 1}`;
 }
 
-export function durabilityOf(settings: Settings): Durability {
+export function durabilityFromSettings(settings: Settings): Durability {
   const { durability: mode, acks, whenAlone, acksFrom, maxLossBytes } = settings;
   return { mode, acks, whenAlone, acksFrom, maxLossBytes };
 }
 
 /** Returns the state of a cluster that has no data and no primary yet. */
-export function initialState(name: string, members: readonly MemberSpec[], durability: Durability): ClusterState {
+export function createInitialState(name: string, members: readonly MemberSpec[], durability: Durability): ClusterState {
   return {
     schema: 1,
     name,

@@ -1,83 +1,83 @@
 // The origin of a new cluster's data: a backup, a running server or an archive. Validates the origin first, and then creates the first member's data directory from it.
 
-import { type Moment, momentText, type RecoveryFault, type RecoveryPlan, type RecoveryResult } from '@understudy/core/archive';
+import { type RecoveryTarget, formatRecoveryTargetTime, type RecoveryPlanError, type RecoveryPlan, type RecoveryPlanResult } from '@understudy/core/archive';
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
-import { tellGap } from '../archive/gap.ts';
-import { openPlace } from '../archive/open-place.ts';
+import { formatWalGap } from '../archive/gap.ts';
+import { openArchiveStorage } from '../archive/open-place.ts';
 import { ArchiveError } from '../archive/place.ts';
-import { type Recovered, restoreMoment } from '../archive/restore-moment.ts';
+import { type RecoveryOutcome, restoreToTarget } from '../archive/restore-moment.ts';
 import { PostgresError } from '../postgres/errors.ts';
 import type { ServerSpec } from '../postgres/replication.ts';
-import { readAbout } from '../postgres/backup.ts';
+import { readBackupInfo } from '../postgres/backup.ts';
 import { restoreBackup } from '../postgres/restore.ts';
 import type { Endpoint } from '../postgres/connection.ts';
-import { pause } from '../waiting.ts';
-import { type CopiedServer, copyInto, findServer } from './copied-server.ts';
+import { sleep } from '../waiting.ts';
+import { type ImportSource, importServer, inspectImportSource } from './copied-server.ts';
 import { toBackupError } from './errors.ts';
-import type { CopyPaths } from './following-file.ts';
+import type { FollowFilePaths } from './following-file.ts';
 import type { ProgressListener } from './progress.ts';
 
 /** A running cluster archives everything within this time, even when it is idle. */
-const SOON_MS = 15_000;
-const LOOK_AGAIN_MS = 500;
+const ARCHIVE_WAIT_MS = 15_000;
+const POLL_INTERVAL_MS = 500;
 
 /** The source of a new cluster's initial data. */
-export type Origin =
+export type DataOrigin =
   /** A directory written by `backup create`. */
   | { readonly kind: 'backup'; readonly directory: string }
   /** A running external server, as it is now or, if followed, as it is when `switch` is run. */
   | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly isFollowed: boolean }
   /** A recovery target in an archive, which is a directory or `s3://bucket/prefix`. */
-  | { readonly kind: 'archive'; readonly from: string; readonly moment: Moment };
+  | { readonly kind: 'archive'; readonly from: string; readonly target: RecoveryTarget };
 
 /** An origin that has been validated, before anything is created. */
-export type FoundOrigin =
+export type ResolvedOrigin =
   | { readonly kind: 'backup'; readonly directory: string }
-  | { readonly kind: 'server'; readonly server: CopiedServer; readonly isFollowed: boolean }
-  | { readonly kind: 'archive'; readonly archive: Archive; readonly moment: Moment; readonly plan: RecoveryPlan };
+  | { readonly kind: 'server'; readonly server: ImportSource; readonly isFollowed: boolean }
+  | { readonly kind: 'archive'; readonly archive: Archive; readonly target: RecoveryTarget; readonly plan: RecoveryPlan };
 
 /** Validates the origin and, for an archive, plans the recovery. Throws `bad-backup`, `server-uncopyable`, `archive-unusable` or `moment-unreachable`. */
-export async function findOrigin(origin: Origin): Promise<FoundOrigin> {
-  if (origin.kind === 'server') return { ...origin, server: await findServer(origin.endpoint) };
+export async function resolveOrigin(origin: DataOrigin): Promise<ResolvedOrigin> {
+  if (origin.kind === 'server') return { ...origin, server: await inspectImportSource(origin.endpoint) };
   if (origin.kind === 'backup') {
-    await readAbout(origin.directory).catch((error: unknown) => {
+    await readBackupInfo(origin.directory).catch((error: unknown) => {
       throw toBackupError(error, origin.directory);
     });
     return origin;
   }
-  const { from, moment } = origin;
-  return await toldAsArchive(from, async () => {
-    const archive = await Archive.find(await openPlace(from));
+  const { from, target } = origin;
+  return await withArchiveErrors(from, async () => {
+    const archive = await Archive.find(await openArchiveStorage(from));
     if (archive === null) throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
-    const result = await planSoon(archive, moment);
-    if (!result.ok) throw new UnderstudyError('moment-unreachable', { moment: tellMoment(moment), why: tellFault(result.fault) });
+    const result = await planWhenArchived(archive, target);
+    if (!result.ok) throw new UnderstudyError('moment-unreachable', { moment: describeRecoveryTarget(target), why: describePlanError(result.fault) });
     const { plan } = result;
-    if (moment.kind === 'newest' && plan.endsAtGap)
-      throw new UnderstudyError('moment-unreachable', { moment: tellMoment(moment), why: tellGap(plan) });
-    return { kind: 'archive', archive, moment, plan };
+    if (target.kind === 'newest' && plan.endsAtGap)
+      throw new UnderstudyError('moment-unreachable', { moment: describeRecoveryTarget(target), why: formatWalGap(plan) });
+    return { kind: 'archive', archive, target, plan };
   });
 }
 
 /** Plans the recovery. If the target is only seconds old, waits for a running cluster to archive it. */
-async function planSoon(archive: Archive, moment: Moment): Promise<RecoveryResult> {
-  for (const end = performance.now() + SOON_MS; ; ) {
-    const result = await archive.plan(moment);
-    const agoMs = moment.kind === 'time' ? Date.now() - moment.atMs : Number.POSITIVE_INFINITY;
-    if (result.ok || result.fault.kind !== 'after-last' || agoMs < 0 || agoMs > 2 * SOON_MS || performance.now() > end) return result;
-    await pause(LOOK_AGAIN_MS);
+async function planWhenArchived(archive: Archive, target: RecoveryTarget): Promise<RecoveryPlanResult> {
+  for (const end = performance.now() + ARCHIVE_WAIT_MS; ; ) {
+    const result = await archive.plan(target);
+    const agoMs = target.kind === 'time' ? Date.now() - target.atMs : Number.POSITIVE_INFINITY;
+    if (result.ok || result.fault.kind !== 'after-last' || agoMs < 0 || agoMs > 2 * ARCHIVE_WAIT_MS || performance.now() > end) return result;
+    await sleep(POLL_INTERVAL_MS);
   }
 }
 
 /** Returns the origin's location for messages, without secrets. */
-export function titleOf(origin: FoundOrigin): string {
+export function formatOrigin(origin: ResolvedOrigin): string {
   switch (origin.kind) {
     case 'backup':
       return origin.directory;
     case 'server':
       return origin.server.title;
     case 'archive':
-      return origin.archive.place.title;
+      return origin.archive.storage.displayName;
     default:
       return origin satisfies never;
   }
@@ -87,14 +87,14 @@ export interface RestoreContext {
   readonly progress: ProgressListener;
   /** The lowest timeline on which data restored from an archive may continue; null for any. */
   readonly timeline: number | null;
-  readonly paths: CopyPaths;
+  readonly paths: FollowFilePaths;
   /** The SQL to run on data restored from an archive. By default, the statements that turn it into a separate cluster. */
   readonly statements?: readonly string[];
   readonly signal?: AbortSignal;
 }
 
 /** Creates the member's data directory from the origin. Returns where recovery ended for an archive, and null otherwise. Throws UnderstudyError. */
-export async function restoreOrigin(spec: ServerSpec, origin: FoundOrigin, context: RestoreContext): Promise<Recovered | null> {
+export async function restoreFromOrigin(spec: ServerSpec, origin: ResolvedOrigin, context: RestoreContext): Promise<RecoveryOutcome | null> {
   const { progress, timeline, statements, signal } = context;
   if (origin.kind === 'backup') {
     await restoreBackup(spec, origin.directory).catch((error: unknown) => {
@@ -103,18 +103,18 @@ export async function restoreOrigin(spec: ServerSpec, origin: FoundOrigin, conte
     return null;
   }
   if (origin.kind === 'server') {
-    await copyInto(spec, origin.server, { ...context, isFollowed: origin.isFollowed });
+    await importServer(spec, origin.server, { ...context, isFollowed: origin.isFollowed });
     return null;
   }
-  const { archive, moment, plan } = origin;
-  const message = `restoring ${tellMoment(moment)}`;
+  const { archive, target, plan } = origin;
+  const message = `restoring ${describeRecoveryTarget(target)}`;
   progress({ kind: 'step', step: 'restore', state: 'begin', message });
   const onProgress = (bytesDone: number, bytesTotal: number): void =>
     progress({ kind: 'step', step: 'restore', state: 'progress', bytesDone, bytesTotal, message });
   try {
-    const options = { plan, moment, timeline, onProgress, ...(statements && { statements }), ...(signal && { signal }) };
-    const recovered = await toldAsArchive(archive.place.title, () => restoreMoment(spec, archive, options));
-    progress({ kind: 'step', step: 'restore', state: 'done', message: `data restored: ${tellRecovered(recovered)}` });
+    const options = { plan, recoveryTarget: target, timeline, onProgress, ...(statements && { statements }), ...(signal && { signal }) };
+    const recovered = await withArchiveErrors(archive.storage.displayName, () => restoreToTarget(spec, archive, options));
+    progress({ kind: 'step', step: 'restore', state: 'done', message: `data restored: ${describeRecoveredData(recovered)}` });
     return recovered;
   } catch (error) {
     progress({ kind: 'step', step: 'restore', state: 'failed', message });
@@ -122,7 +122,7 @@ export async function restoreOrigin(spec: ServerSpec, origin: FoundOrigin, conte
   }
 }
 
-async function toldAsArchive<T>(path: string, work: () => Promise<T>): Promise<T> {
+async function withArchiveErrors<T>(path: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
   } catch (error) {
@@ -133,36 +133,36 @@ async function toldAsArchive<T>(path: string, work: () => Promise<T>): Promise<T
   }
 }
 
-export function tellMoment(moment: Moment): string {
-  switch (moment.kind) {
+export function describeRecoveryTarget(target: RecoveryTarget): string {
+  switch (target.kind) {
     case 'newest':
       return 'the newest state in the archive';
     case 'time':
-      return `${momentText(moment).replace(/[.]?0*[+]00$/, '')} UTC`;
+      return `${formatRecoveryTargetTime(target).replace(/[.]?0*[+]00$/, '')} UTC`;
     case 'lsn':
-      return `WAL position ${formatLsn(moment.lsn)}`;
+      return `WAL position ${formatLsn(target.lsn)}`;
     default:
-      return moment satisfies never;
+      return target satisfies never;
   }
 }
 
-const tellTime = (ms: number): string => `${new Date(ms).toISOString().replace('T', ' ').slice(0, 19)} UTC`;
+const formatUtcTime = (ms: number): string => `${new Date(ms).toISOString().replace('T', ' ').slice(0, 19)} UTC`;
 
-function tellFault(fault: RecoveryFault): string {
+function describePlanError(fault: RecoveryPlanError): string {
   switch (fault.kind) {
     case 'empty':
       return 'the archive does not have a complete base backup yet';
     case 'before-first':
-      return `the earliest possible moment is ${tellTime(fault.firstMs)} (${formatLsn(fault.firstLsn)})`;
+      return `the earliest possible moment is ${formatUtcTime(fault.firstMs)} (${formatLsn(fault.firstLsn)})`;
     case 'after-last':
-      return `the archive ends at ${tellTime(fault.lastMs)} (${formatLsn(fault.lastLsn)})`;
+      return `the archive ends at ${formatUtcTime(fault.lastMs)} (${formatLsn(fault.lastLsn)})`;
     default:
       return fault satisfies never;
   }
 }
 
 /** Describes where recovery ended, as a sentence without the final period. */
-export function tellRecovered({ lastCommit, stoppedBefore }: Recovered): string {
+export function describeRecoveredData({ lastCommit, stoppedBefore }: RecoveryOutcome): string {
   const last =
     lastCommit === null ? 'nothing was committed after the base backup' : `the last transaction in it was committed at ${lastCommit}`;
   if (stoppedBefore === null) return last;

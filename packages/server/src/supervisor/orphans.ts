@@ -2,43 +2,43 @@
 
 import { existsSync, readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { dataDirectoryOf } from '../postgres/adoption/record.ts';
-import { serverProcesses } from '../postgres/index.ts';
-import { memberPaths, unfinishedDirectory } from '../postgres/layout.ts';
-import { pause } from '../waiting.ts';
-import { isAlive } from './lock.ts';
+import { resolveDataDirectory } from '../postgres/adoption/record.ts';
+import { listServerProcesses } from '../postgres/index.ts';
+import { memberPaths, stagingDirectoryPath } from '../postgres/layout.ts';
+import { sleep } from '../waiting.ts';
+import { isProcessAlive } from './lock.ts';
 import { clusterPaths } from './paths.ts';
 
 const POLL_MS = 20;
 
 /** Stops this cluster's orphaned servers with a fast shutdown and one timeout for all. Returns the number of postmasters found. A server that does not stop in time is adopted by the next `up`. */
-export async function stopOrphans(directory: string, deadlineMs = 30_000): Promise<number> {
+export async function stopOrphans(directory: string, timeoutMs = 30_000): Promise<number> {
   const { members } = clusterPaths(directory);
   return existsSync(members)
     ? await stopServers(
         readdirSync(members).map(id => join(members, id)),
-        deadlineMs,
+        timeoutMs,
       )
     : 0;
 }
 
 /** Like `stopOrphans`, for the members in the given directories. */
-export async function stopServers(memberDirectories: readonly string[], deadlineMs: number): Promise<number> {
+export async function stopServers(memberDirectories: readonly string[], timeoutMs: number): Promise<number> {
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
-    const paths = { ...memberPaths(directory), dataDirectory: await dataDirectoryOf(directory) };
+    const paths = { ...memberPaths(directory), dataDirectory: await resolveDataDirectory(directory) };
     // An import that follows its source runs a server in the unfinished data directory.
-    const processes = (await Promise.all([paths.dataDirectory, unfinishedDirectory(paths)].map(serverProcesses))).flat();
+    const processes = (await Promise.all([paths.dataDirectory, stagingDirectoryPath(paths)].map(listServerProcesses))).flat();
     const pids = new Set(processes.map(p => p.pid));
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }
-  for (const pid of postmasters) interrupt(pid);
-  const end = performance.now() + deadlineMs;
-  while (postmasters.some(isAlive) && performance.now() < end) await pause(POLL_MS);
+  for (const pid of postmasters) requestFastShutdown(pid);
+  const end = performance.now() + timeoutMs;
+  while (postmasters.some(isProcessAlive) && performance.now() < end) await sleep(POLL_MS);
   return postmasters.length;
 }
 
-function interrupt(pid: number): void {
+function requestFastShutdown(pid: number): void {
   try {
     process.kill(pid, 'SIGINT');
   } catch (error) {

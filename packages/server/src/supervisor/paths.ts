@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 
 /** Where the embedded binaries are copied if PostgreSQL's account cannot access their original location. */
-export const BINARY_COPIES = '/var/lib/understudy/bin';
+export const BINARY_COPY_DIRECTORY = '/var/lib/understudy/bin';
 
 /** The paths within one cluster's directory. */
 export interface ClusterPaths {
@@ -21,22 +21,22 @@ export interface ClusterPaths {
   readonly runtime: string;
   readonly lock: string;
   /** Exists while a new cluster's data is being copied or restored, and names its origin. */
-  readonly copying: string;
+  readonly copyMarker: string;
   /** Exists while an import follows its source server (see follow-file.ts). */
   readonly following: string;
   /** The lock held by a running `restore` command. */
-  readonly restoring: string;
+  readonly restoreLock: string;
   /** Exists while the members' data is being swapped for restored data (see swap.ts). */
-  readonly exchange: string;
+  readonly swapMarker: string;
   /** Exists if the cluster should restart after it has stopped (see restart-request.ts). */
-  readonly startAgain: string;
+  readonly restartRequest: string;
   readonly log: string;
   readonly members: string;
   /** Holds the data from before each restore. */
-  readonly kept: string;
+  readonly preRestore: string;
   /** Where restored data is staged before it replaces the members' data. Backups are test-restored in `restoreVerification`. */
-  readonly broughtBack: string;
-  readonly proof: string;
+  readonly restoreStaging: string;
+  readonly restoreVerification: string;
   /** The generated certificate authority and the router's certificate, with their keys. */
   readonly tls: string;
 }
@@ -52,16 +52,16 @@ export function clusterPaths(root: string): ClusterPaths {
     run: join(root, 'run'),
     runtime: join(root, 'run', 'supervisor.json'),
     lock: join(root, 'run', 'supervisor.lock'),
-    copying: join(root, 'run', 'copying'),
+    copyMarker: join(root, 'run', 'copying'),
     following: join(root, 'run', 'following'),
-    restoring: join(root, 'run', 'restore.lock'),
-    exchange: join(root, 'run', 'exchange'),
-    startAgain: join(root, 'run', 'start-again'),
+    restoreLock: join(root, 'run', 'restore.lock'),
+    swapMarker: join(root, 'run', 'exchange'),
+    restartRequest: join(root, 'run', 'start-again'),
     log: join(root, 'log'),
     members: join(root, 'members'),
-    kept: join(root, 'kept'),
-    broughtBack: join(root, 'brought-back'),
-    proof: join(root, 'proof'),
+    preRestore: join(root, 'kept'),
+    restoreStaging: join(root, 'brought-back'),
+    restoreVerification: join(root, 'proof'),
     tls: join(root, 'tls'),
   };
 }

@@ -4,42 +4,42 @@ import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
 
 /** How long to wait for a cluster that is not healthy and makes no progress. */
-export const STALL_LIMIT_MS = 120_000;
+export const STALL_TIMEOUT_MS = 120_000;
 
 /** A member's startup stage and its progress within that stage. Later stages have higher numbers. */
-type Way = readonly [stage: number, done: number];
+type MemberProgress = readonly [stage: number, done: number];
 
 /** Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Progress is measured against each member's furthest point, so a server in a crash loop makes none. */
-export class Patience {
-  readonly #limitMs: number;
-  readonly #furthest = new Map<MemberId, Way>();
-  #betterAtMs: number;
+export class StallTimeout {
+  readonly #timeoutMs: number;
+  readonly #furthest = new Map<MemberId, MemberProgress>();
+  #lastProgressAtMs: number;
 
-  constructor(nowMs: number, limitMs: number = STALL_LIMIT_MS) {
-    this.#limitMs = limitMs;
-    this.#betterAtMs = nowMs;
+  constructor(nowMs: number, timeoutMs: number = STALL_TIMEOUT_MS) {
+    this.#timeoutMs = timeoutMs;
+    this.#lastProgressAtMs = nowMs;
   }
 
   /** Records the members' progress. Returns true if none has advanced within the timeout. */
-  isOver({ members }: Pick<StatusDocument, 'members'>, nowMs: number): boolean {
+  hasStalled({ members }: Pick<StatusDocument, 'members'>, nowMs: number): boolean {
     for (const member of members) {
-      const way = wayOf(member);
+      const progress = measureProgress(member);
       const [stage, done] = this.#furthest.get(member.id) ?? [-1, 0];
-      if (way[0] < stage || (way[0] === stage && way[1] <= done)) continue;
-      this.#furthest.set(member.id, way);
-      this.#betterAtMs = nowMs;
+      if (progress[0] < stage || (progress[0] === stage && progress[1] <= done)) continue;
+      this.#furthest.set(member.id, progress);
+      this.#lastProgressAtMs = nowMs;
     }
-    return nowMs - this.#betterAtMs > this.#limitMs;
+    return nowMs - this.#lastProgressAtMs > this.#timeoutMs;
   }
 }
 
 /** Creates the error for a stalled cluster, which keeps running. `status` is null if the supervisor did not respond. */
-export function notHealthyYet(status: StatusDocument | null, waitedMs: number): UnderstudyError {
+export function createNotHealthyError(status: StatusDocument | null, waitedMs: number): UnderstudyError {
   const summary = status?.summary ?? 'its supervisor does not answer.';
   return new UnderstudyError('not-healthy-yet', { waited: formatDuration(waitedMs), summary });
 }
 
-function wayOf({ state, role, inCohort, copied, replaying, lagBytes }: MemberStatus): Way {
+function measureProgress({ state, role, inCohort, copied, replaying, lagBytes }: MemberStatus): MemberProgress {
   switch (state) {
     case 'unreachable':
     case 'stopped':

@@ -4,10 +4,10 @@ import { createServer } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
 
 /** How many ports above the requested one are tried. */
-const TRIES = 200;
+const MAX_PORT_SEARCH = 200;
 
 /** A requested port. If it is in use, an explicit port is an error, while a default moves to the next free one. */
-export interface PortWish {
+export interface PortRequest {
   readonly port: number;
   readonly explicit: boolean;
   /** The flag that sets the port, for error messages. */
@@ -15,7 +15,7 @@ export interface PortWish {
 }
 
 /** Formats `host:port` for a URL, with brackets around an IPv6 address. */
-export function authority(host: string, port: number): string {
+export function formatHostPort(host: string, port: number): string {
   return `${host.includes(':') ? `[${host}]` : host}:${port}`;
 }
 
@@ -29,21 +29,21 @@ export function isPortFree(host: string, port: number): Promise<boolean> {
 }
 
 /** Returns the requested port or, for a default, the next free one. Throws `port-taken`, `no-free-port`, or `bad-option` if the address cannot be bound. */
-export async function choosePort(host: string, wish: PortWish, taken: ReadonlySet<number>): Promise<number> {
-  if (wish.explicit) {
-    if (taken.has(wish.port) || !(await isOffered(host, wish.port, wish.flag))) {
-      throw new UnderstudyError('port-taken', { port: wish.port, host, flag: wish.flag });
+export async function choosePort(host: string, request: PortRequest, taken: ReadonlySet<number>): Promise<number> {
+  if (request.explicit) {
+    if (taken.has(request.port) || !(await canListen(host, request.port, request.flag))) {
+      throw new UnderstudyError('port-taken', { port: request.port, host, flag: request.flag });
     }
-    return wish.port;
+    return request.port;
   }
-  const last = Math.min(wish.port + TRIES, 65_535);
-  for (let port = wish.port; port <= last; port++) {
-    if (!taken.has(port) && (await isOffered(host, port, wish.flag))) return port;
+  const last = Math.min(request.port + MAX_PORT_SEARCH, 65_535);
+  for (let port = request.port; port <= last; port++) {
+    if (!taken.has(port) && (await canListen(host, port, request.flag))) return port;
   }
-  throw new UnderstudyError('no-free-port', { port: wish.port, last });
+  throw new UnderstudyError('no-free-port', { port: request.port, last });
 }
 
-async function isOffered(host: string, port: number, flag: string): Promise<boolean> {
+async function canListen(host: string, port: number, flag: string): Promise<boolean> {
   try {
     return await isPortFree(host, port);
   } catch (error) {

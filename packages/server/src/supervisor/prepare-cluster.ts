@@ -4,62 +4,62 @@ import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { SUPERUSER } from '../postgres/credentials.ts';
 import { type ClusterState, type MemberSpec, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { type Account, giveTo } from '../postgres/account.ts';
+import { type Account, chownToAccount } from '../postgres/account.ts';
 import { memberPaths } from '../postgres/layout.ts';
-import { bytesOfCopy } from '../archive/room.ts';
-import type { Recovered } from '../archive/restore-moment.ts';
-import { removeMember } from '../postgres/remove-member.ts';
+import { estimateRestoreBytes } from '../archive/room.ts';
+import type { RecoveryOutcome } from '../archive/restore-moment.ts';
+import { removeMemberDirectory } from '../postgres/remove-member.ts';
 import type { ServerSpec } from '../postgres/replication.ts';
 import { DEFAULT_SETTINGS } from '../postgres/settings.ts';
-import { refusalOfSettings } from '../postgres/settings-check.ts';
-import type { Provider } from '../postgres/provider.ts';
+import { validateSettings } from '../postgres/settings-check.ts';
+import type { PostgresProvider } from '../postgres/provider.ts';
 import type { LoadedSettings } from '../settings/load.ts';
-import { writeDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import {
   hasCluster,
   hasMemberData,
   inspectDirectory,
-  makeFolder,
-  type Marker,
-  requireSpace,
-  requireVersion,
+  ensureDirectory,
+  type DirectoryMarker,
+  requireDiskSpace,
+  requireMajorVersion,
   writeMarker,
 } from './directory.ts';
 import { requireCompleteAdoption } from './adopted-server.ts';
-import { archiveSpec, requireOwnArchive } from './archive.ts';
-import { forgetFollowing } from './following-file.ts';
-import { undoExchange } from './exchange.ts';
-import { type DirectoryLock, lockDirectory, lockHolder } from './lock.ts';
-import { durabilityOf, initialState, newMember } from './members.ts';
-import { chooseWay } from './copied-server.ts';
-import { findOrigin, type FoundOrigin, type Origin, restoreOrigin, titleOf } from './origin.ts';
+import { resolveArchiveSpec, requireOwnArchive } from './archive.ts';
+import { removeFollowFiles } from './following-file.ts';
+import { rollBackSwap } from './exchange.ts';
+import { type DirectoryLock, lockDirectory, findLockHolder } from './lock.ts';
+import { durabilityFromSettings, createInitialState, createMemberSpec } from './members.ts';
+import { chooseImportMethod } from './copied-server.ts';
+import { resolveOrigin, type ResolvedOrigin, type DataOrigin, restoreFromOrigin, formatOrigin } from './origin.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from './paths.ts';
 import { choosePort } from './ports.ts';
-import { findPrograms, type Programs, settingsOfPrograms } from './programs.ts';
+import { findInstallation, type PostgresInstallation, withClusterBinaries } from './programs.ts';
 import type { ProgressListener } from './progress.ts';
-import { createSecrets, readSecrets, type Secrets } from './secrets.ts';
-import { dropBroughtBack } from './set-back.ts';
-import { forgetStartAgain } from './start-again.ts';
-import { refreshedStandby, requireSource, standbyOf, standbyState } from './standby-source.ts';
+import { createSecrets, readSecrets, type ClusterSecrets } from './secrets.ts';
+import { removeStagedRestore } from './set-back.ts';
+import { clearRestartRequest } from './start-again.ts';
+import { updateStandbySpec, requireUsableSource, readStandbySettings, initialStandbyState } from './standby-source.ts';
 
 /** A validated and locked cluster directory, with everything needed to run the cluster. */
 export interface PreparedCluster {
   readonly paths: ClusterPaths;
   readonly lock: DirectoryLock;
   readonly store: EmbeddedStore;
-  readonly secrets: Secrets;
-  readonly provider: Provider;
+  readonly secrets: ClusterSecrets;
+  readonly provider: PostgresProvider;
   readonly account: Account | null;
   readonly ports: { readonly router: number; readonly http: number };
   readonly created: boolean;
   /** Where recovery ended, for a new cluster restored from an archive; otherwise null. */
-  readonly restored: Recovered | null;
+  readonly restored: RecoveryOutcome | null;
 }
 
-export interface Beginning {
+export interface PrepareOptions {
   /** The source of a new cluster's initial data; null for an empty cluster. */
-  readonly origin: Origin | null;
+  readonly origin: DataOrigin | null;
   readonly progress: ProgressListener;
   /** Aborts the import of a server, which may take hours. */
   readonly signal?: AbortSignal;
@@ -69,64 +69,64 @@ export interface Beginning {
 export async function prepareCluster(
   loaded: LoadedSettings,
   directory: string,
-  beginning: Beginning = { origin: null, progress: () => undefined },
+  options: PrepareOptions = { origin: null, progress: () => undefined },
 ): Promise<PreparedCluster> {
-  const { origin } = beginning;
+  const { origin } = options;
   const paths = clusterPaths(directory);
   if (origin !== null && hasCluster(paths)) throw new UnderstudyError('restore-into-existing', { path: paths.root });
-  if (origin === null && existsSync(paths.copying) && !existsSync(paths.state))
-    throw new UnderstudyError('copy-unfinished', { path: paths.root, server: readFileSync(paths.copying, 'utf8').trim() });
-  const present = inspectDirectory(paths);
+  if (origin === null && existsSync(paths.copyMarker) && !existsSync(paths.state))
+    throw new UnderstudyError('copy-unfinished', { path: paths.root, server: readFileSync(paths.copyMarker, 'utf8').trim() });
+  const content = inspectDirectory(paths);
   requireCompleteAdoption(paths);
-  const isNew = present.kind === 'new';
-  const seen = origin === null ? null : await findOrigin(origin);
-  const server = seen?.kind === 'server' ? seen.server : null;
-  const made = present.kind === 'ours' ? settingsOfPrograms(loaded, present.marker) : loaded.settings;
-  const wanted = { ...made, postgresMajor: made.postgresMajor ?? server?.major ?? null };
-  const programs = await findPrograms(wanted, beginning.progress);
-  const found = seen?.kind === 'server' ? { ...seen, server: await chooseWay(seen.server, seen.isFollowed, programs) } : seen;
+  const isNew = content.kind === 'new';
+  const inspected = origin === null ? null : await resolveOrigin(origin);
+  const server = inspected?.kind === 'server' ? inspected.server : null;
+  const baseSettings = content.kind === 'ours' ? withClusterBinaries(loaded, content.marker) : loaded.settings;
+  const effective = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? server?.major ?? null };
+  const programs = await findInstallation(effective, options.progress);
+  const resolved = inspected?.kind === 'server' ? { ...inspected, server: await chooseImportMethod(inspected.server, inspected.isFollowed, programs) } : inspected;
   const { version } = programs.provider;
-  await requireSettings(programs, loaded.settings, loaded.configPath);
-  requireVersion(paths, version.major, version.text);
-  if (isNew || server !== null) requireSpace(paths.root, loaded.settings.replicas + 1, server?.bytes ?? 0);
-  if (found?.kind === 'archive') requireSpace(paths.root, 1, await bytesOfCopy(found.archive, found.plan));
+  await requireValidPostgresSettings(programs, loaded.settings, loaded.configPath);
+  requireMajorVersion(paths, version.major, version.text);
+  if (isNew || server !== null) requireDiskSpace(paths.root, loaded.settings.replicas + 1, server?.bytes ?? 0);
+  if (resolved?.kind === 'archive') requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolved.archive, resolved.plan));
   if (isNew) {
-    if (loaded.settings.standby.of !== null) await requireSource(loaded.settings, programs.provider, origin);
-    await requireOwnArchive(archiveSpec(undefined, loaded.settings));
-    await choosePorts(loaded, null);
+    if (loaded.settings.standby.of !== null) await requireUsableSource(loaded.settings, programs.provider, origin);
+    await requireOwnArchive(resolveArchiveSpec(undefined, loaded.settings));
+    await chooseClusterPorts(loaded, null);
   }
-  for (const folder of [paths.root, paths.run, paths.log]) makeFolder(folder);
+  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
     // Clean up after a killed supervisor or an interrupted restore.
-    forgetFollowing(paths);
-    forgetStartAgain(paths);
-    undoExchange(paths);
-    if (lockHolder(paths.restoring) === null) await dropBroughtBack(paths);
-    return { paths, lock, ...programs, ...(await takeUp({ ...loaded, settings: wanted }, paths, programs, found, beginning)) };
+    removeFollowFiles(paths);
+    clearRestartRequest(paths);
+    rollBackSwap(paths);
+    if (findLockHolder(paths.restoreLock) === null) await removeStagedRestore(paths);
+    return { paths, lock, ...programs, ...(await createOrResume({ ...loaded, settings: effective }, paths, programs, resolved, options)) };
   } catch (error) {
     lock.release();
     throw error;
   }
 }
 
-async function takeUp(
+async function createOrResume(
   loaded: LoadedSettings,
   paths: ClusterPaths,
-  { provider, account }: Programs,
-  origin: FoundOrigin | null,
-  { progress, signal }: Beginning,
+  { provider, account }: PostgresInstallation,
+  origin: ResolvedOrigin | null,
+  { progress, signal }: PrepareOptions,
 ): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'created' | 'restored'>> {
   const { settings } = loaded;
   const content = inspectDirectory(paths);
   const marker = content.kind === 'ours' ? content.marker : null;
   const created = marker === null || !existsSync(paths.state);
-  if (created && existsSync(paths.copying)) await removeMembers(paths);
+  if (created && existsSync(paths.copyMarker)) await removeMembers(paths);
   if (created && hasMemberData(paths)) throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
-  const known = created ? null : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
-  const ports = await choosePorts(loaded, marker);
+  const existing = created ? null : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
+  const ports = await chooseClusterPorts(loaded, marker);
   // From here on, a start without this origin would create an empty cluster. The marker prevents that.
-  if (created && origin !== null) writeDurably(paths.copying, `${titleOf(origin)}\n`);
+  if (created && origin !== null) writeFileDurably(paths.copyMarker, `${formatOrigin(origin)}\n`);
   writeMarker(paths, {
     schema: 1,
     cluster: marker?.cluster ?? settings.cluster,
@@ -137,86 +137,86 @@ async function takeUp(
     port: ports.router,
     httpPort: ports.http,
   });
-  makeFolder(paths.members);
-  if (known) {
-    await refresh(known.store, loaded, paths.root);
-    return { ...known, ports, created, restored: null };
+  ensureDirectory(paths.members);
+  if (existing) {
+    await applySettingsToState(existing.store, loaded, paths.root);
+    return { ...existing, ports, created, restored: null };
   }
-  const secrets = createSecrets(paths.secrets, SUPERUSER, standbyOf(settings).secrets);
-  const state = { ...(await firstState(settings, ports)), ...standbyState(settings), archive: archiveSpec(undefined, loaded.settings) };
+  const secrets = createSecrets(paths.secrets, SUPERUSER, readStandbySettings(settings).secrets);
+  const state = { ...(await createLocalState(settings, ports)), ...initialStandbyState(settings), archive: resolveArchiveSpec(undefined, loaded.settings) };
   const context = { progress, timeline: null, paths, ...(signal && { signal }) };
   const restored =
     origin === null
       ? null
-      : await restoreOrigin(await specOfFirst(state, settings, { paths, secrets, provider, account }), origin, context);
+      : await restoreFromOrigin(await prepareFirstMember(state, settings, { paths, secrets, provider, account }), origin, context);
   const store = EmbeddedStore.create(paths.state, state);
-  rmSync(paths.copying, { force: true });
+  rmSync(paths.copyMarker, { force: true });
   return { store, secrets, ports, created, restored };
 }
 
 /** Removes the member directories that an interrupted copy left behind. */
 async function removeMembers({ members }: ClusterPaths): Promise<void> {
-  if (existsSync(members)) for (const id of readdirSync(members)) await removeMember(join(members, id));
+  if (existsSync(members)) for (const id of readdirSync(members)) await removeMemberDirectory(join(members, id));
 }
 
 /** Creates the directory of the first member, which receives the data. The cluster then bootstraps from the member that has data. */
-async function specOfFirst(
+async function prepareFirstMember(
   state: ClusterState,
   { postgres: operator }: Settings,
   { paths, secrets, provider, account }: Pick<PreparedCluster, 'paths' | 'secrets' | 'provider' | 'account'>,
 ): Promise<ServerSpec> {
   const [first] = Object.values(state.members);
   const directory = memberDirectory(paths, first!.id);
-  makeFolder(directory);
-  await giveTo(account, directory);
+  ensureDirectory(directory);
+  await chownToAccount(account, directory);
   const settings = { ...DEFAULT_SETTINGS, operator, port: first!.port, listenAddress: first!.host };
   const { superuser, superuserRole, replication, router } = secrets;
   return { provider, account, paths: memberPaths(directory), settings, credentials: { superuser, superuserRole, replication, router } };
 }
 
 /** Throws `bad-config` if PostgreSQL rejects the `postgres` settings, since it would not start with them. */
-export async function requireSettings({ provider, account }: Programs, settings: Settings, file: string | null): Promise<void> {
-  const why = await refusalOfSettings(provider, account, settings.postgres);
+export async function requireValidPostgresSettings({ provider, account }: PostgresInstallation, settings: Settings, file: string | null): Promise<void> {
+  const why = await validateSettings(provider, account, settings.postgres);
   if (why !== null) throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${why}` });
 }
 
 /** Chooses the ports of the router and the API: as configured, else as last time, else the next free ones. Throws `port-taken`. */
-export async function choosePorts({ settings, sources }: LoadedSettings, marker: Marker | null): Promise<PreparedCluster['ports']> {
-  const wish = (key: 'port' | 'httpPort', last: number | undefined, flag: string) => {
+export async function chooseClusterPorts({ settings, sources }: LoadedSettings, marker: DirectoryMarker | null): Promise<PreparedCluster['ports']> {
+  const portRequest = (key: 'port' | 'httpPort', last: number | undefined, flag: string) => {
     const explicit = sources.has(key);
     return { port: explicit ? settings[key] : (last ?? settings[key]), explicit, flag };
   };
-  const router = await choosePort(settings.host, wish('port', marker?.port, '--port'), new Set());
-  const http = await choosePort(settings.httpHost, wish('httpPort', marker?.httpPort, '--http-port'), new Set([router]));
+  const router = await choosePort(settings.host, portRequest('port', marker?.port, '--port'), new Set());
+  const http = await choosePort(settings.httpHost, portRequest('httpPort', marker?.httpPort, '--http-port'), new Set([router]));
   return { router, http };
 }
 
 /** Builds the state of a new single-machine cluster, with a free port for each member. */
-export async function firstState(settings: Settings, ports: PreparedCluster['ports']): Promise<ClusterState> {
+export async function createLocalState(settings: Settings, ports: PreparedCluster['ports']): Promise<ClusterState> {
   const taken = new Set([ports.router, ports.http]);
   const members: MemberSpec[] = [];
   for (let i = 1; i <= settings.replicas + 1; i++) {
     const port = await choosePort(settings.host, { port: settings.memberPort, explicit: false, flag: 'memberPort' }, taken);
     taken.add(port);
-    members.push(newMember(`n${i}`, settings.host, port));
+    members.push(createMemberSpec(`n${i}`, settings.host, port));
   }
-  return initialState(settings.cluster, members, durabilityOf(settings));
+  return createInitialState(settings.cluster, members, durabilityFromSettings(settings));
 }
 
 /** Applies explicitly given durability, archive and standby settings to an existing cluster's state. */
-async function refresh(store: EmbeddedStore, loaded: LoadedSettings, path: string): Promise<void> {
+async function applySettingsToState(store: EmbeddedStore, loaded: LoadedSettings, path: string): Promise<void> {
   const { settings, sources } = loaded;
   const { revision, state } = store.current;
-  const standby = refreshedStandby(state, settings, sources.get('standby.of'), path);
-  const wished = durabilityOf(settings);
+  const standby = updateStandbySpec(state, settings, sources.get('standby.of'), path);
+  const configured = durabilityFromSettings(settings);
   const durability = {
-    mode: sources.has('durability') ? wished.mode : state.durability.mode,
-    acks: sources.has('acks') ? wished.acks : state.durability.acks,
-    whenAlone: sources.has('whenAlone') ? wished.whenAlone : state.durability.whenAlone,
-    acksFrom: sources.has('acksFrom') ? wished.acksFrom : state.durability.acksFrom,
-    maxLossBytes: sources.has('maxLossBytes') ? wished.maxLossBytes : state.durability.maxLossBytes,
+    mode: sources.has('durability') ? configured.mode : state.durability.mode,
+    acks: sources.has('acks') ? configured.acks : state.durability.acks,
+    whenAlone: sources.has('whenAlone') ? configured.whenAlone : state.durability.whenAlone,
+    acksFrom: sources.has('acksFrom') ? configured.acksFrom : state.durability.acksFrom,
+    maxLossBytes: sources.has('maxLossBytes') ? configured.maxLossBytes : state.durability.maxLossBytes,
   };
-  const archive = archiveSpec(state.archive, settings);
+  const archive = resolveArchiveSpec(state.archive, settings);
   if (archive?.to !== state.archive?.to) await requireOwnArchive(archive);
   const next = { ...state, durability, ...(archive ? { archive } : {}), ...(standby ? { standby } : {}) };
   if (JSON.stringify(next) !== JSON.stringify(state)) await store.change(revision, next);

@@ -4,82 +4,82 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Settings } from '@understudy/core/cluster';
 import { type Account, chooseAccount } from '../postgres/account.ts';
-import { condaEnvironment, condaInstaller, condaPrograms } from '../postgres/conda.ts';
-import { embeddedProvider, type Provider, systemProvider } from '../postgres/provider.ts';
+import { condaEnvironmentPath, findCondaInstaller, ensureCondaBinaries } from '../postgres/conda.ts';
+import { embeddedProvider, type PostgresProvider, systemProvider } from '../postgres/provider.ts';
 import type { LoadedSettings } from '../settings/load.ts';
-import type { Marker } from './directory.ts';
+import type { DirectoryMarker } from './directory.ts';
 import { toUserError } from './errors.ts';
-import { BINARY_COPIES } from './paths.ts';
+import { BINARY_COPY_DIRECTORY } from './paths.ts';
 import type { ProgressListener } from './progress.ts';
 
 /** The binaries and the operating system account that PostgreSQL runs with. */
-export interface Programs {
+export interface PostgresInstallation {
   readonly account: Account | null;
-  readonly provider: Provider;
+  readonly provider: PostgresProvider;
 }
 
 /** How often progress is reported during an installation. */
-const BEAT_MS = 10_000;
+const HEARTBEAT_MS = 10_000;
 
 /** The settings that select the binaries. */
-type Wish = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
+type BinarySettings = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
 
 /** The default for conda-forge. The embedded provider has its own. */
 const DEFAULT_MAJOR = 18;
 
 /** Returns the settings of the binaries that created the cluster's data. */
-export function madeBy({ provider, binDir, major }: Marker): Wish {
+export function binarySettingsFromMarker({ provider, binDir, major }: DirectoryMarker): BinarySettings {
   return { provider, binDir: binDir ?? null, postgresMajor: major };
 }
 
 /** Returns the settings with the binaries that the cluster was created with, unless others are configured explicitly. */
-export function settingsOfPrograms({ settings, sources }: LoadedSettings, marker: Marker): Settings {
-  const made = madeBy(marker);
-  const isNamed = sources.has('provider') || sources.has('binDir');
-  return { ...settings, ...(isNamed ? {} : made), postgresMajor: settings.postgresMajor ?? made.postgresMajor };
+export function withClusterBinaries({ settings, sources }: LoadedSettings, marker: DirectoryMarker): Settings {
+  const recorded = binarySettingsFromMarker(marker);
+  const isExplicit = sources.has('provider') || sources.has('binDir');
+  return { ...settings, ...(isExplicit ? {} : recorded), postgresMajor: settings.postgresMajor ?? recorded.postgresMajor };
 }
 
 /** Finds the account and the binaries, and reports progress if they must be installed first. Throws UnderstudyError. */
-export async function findPrograms(settings: Wish, progress: ProgressListener = () => undefined): Promise<Programs> {
-  let beating: NodeJS.Timeout | null = null;
+export async function findInstallation(settings: BinarySettings, progress: ProgressListener = () => undefined): Promise<PostgresInstallation> {
+  let heartbeat: NodeJS.Timeout | null = null;
   try {
     const account = await chooseAccount();
-    const missing = missingConda(settings, account);
-    const say = (state: 'begin' | 'progress' | 'done', message: string): void =>
+    const missing = findMissingCondaInstall(settings, account);
+    const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
       progress({ kind: 'step', step: 'install', state, message });
     const what = `PostgreSQL ${missing?.major} from conda-forge`;
     if (missing !== null) {
-      say('begin', `installing ${what}`);
-      beating = setInterval(() => say('progress', `still installing ${what}`), BEAT_MS);
+      report('begin', `installing ${what}`);
+      heartbeat = setInterval(() => report('progress', `still installing ${what}`), HEARTBEAT_MS);
     }
     const provider = await findProvider(settings, account);
-    if (missing !== null) say('done', `${what} is installed`);
+    if (missing !== null) report('done', `${what} is installed`);
     return { account, provider };
   } catch (error) {
     throw toUserError(error, {});
   } finally {
-    if (beating !== null) clearInterval(beating);
+    if (heartbeat !== null) clearInterval(heartbeat);
   }
 }
 
 /** If `findInstallation` would first have to install PostgreSQL from conda-forge, returns the version and the installer (null if none is found). Otherwise returns null. */
-export function missingConda(
-  { provider, postgresMajor }: Wish,
+export function findMissingCondaInstall(
+  { provider, postgresMajor }: BinarySettings,
   account: Account | null,
 ): { major: number; installer: string | null } | null {
   const major = postgresMajor ?? DEFAULT_MAJOR;
-  if (provider !== 'conda' || existsSync(condaEnvironment(major, account))) return null;
-  return { major, installer: condaInstaller() };
+  if (provider !== 'conda' || existsSync(condaEnvironmentPath(major, account))) return null;
+  return { major, installer: findCondaInstaller() };
 }
 
-async function findProvider({ provider, binDir, postgresMajor }: Wish, account: Account | null): Promise<Provider> {
+async function findProvider({ provider, binDir, postgresMajor }: BinarySettings, account: Account | null): Promise<PostgresProvider> {
   switch (provider) {
     case 'embedded':
-      return await embeddedProvider({ account, copyDirectory: BINARY_COPIES, major: postgresMajor ?? undefined });
+      return await embeddedProvider({ account, copyDirectory: BINARY_COPY_DIRECTORY, major: postgresMajor ?? undefined });
     case 'system':
       return await systemProvider(binDir ?? systemBinDirectory(postgresMajor), account);
     case 'conda':
-      return await systemProvider(await condaPrograms(postgresMajor ?? DEFAULT_MAJOR, account), account);
+      return await systemProvider(await ensureCondaBinaries(postgresMajor ?? DEFAULT_MAJOR, account), account);
   }
 }
 

@@ -4,7 +4,7 @@ import type { MemberId, MemberReport } from '@understudy/core/cluster';
 import type { ProgressEvent, ProgressListener, ProgressStep } from './progress.ts';
 
 /** Tracks each member's current startup step, and emits an event when it begins, advances or ends. */
-export class ProgressTeller {
+export class ProgressReporter {
   readonly #listener: ProgressListener;
   readonly #steps = new Map<MemberId, ProgressStep>();
 
@@ -12,26 +12,26 @@ export class ProgressTeller {
     this.#listener = listener;
   }
 
-  tell(event: ProgressEvent): void {
+  emit(event: ProgressEvent): void {
     this.#listener(event);
   }
 
   report(report: MemberReport): void {
     const { id, operation, server } = report;
     const before = this.#steps.get(id);
-    const now = stepOf(report);
-    if (before && before !== now) {
-      const failed = cameToNothing(before, report);
-      const message = `${id}: ${failed ? `${DOING[before]} failed` : DONE[before]}`;
+    const activeStep = currentStep(report);
+    if (before && before !== activeStep) {
+      const failed = hasStepFailed(before, report);
+      const message = `${id}: ${failed ? `${RUNNING_TEXT[before]} failed` : DONE_TEXT[before]}`;
       this.#listener({ kind: 'step', member: id, step: before, state: failed ? 'failed' : 'done', message });
       this.#steps.delete(id);
     }
-    if (!now) return;
-    if (before !== now) this.#listener({ kind: 'step', member: id, step: now, state: 'begin', message: `${id}: ${DOING[now]}` });
-    this.#steps.set(id, now);
+    if (!activeStep) return;
+    if (before !== activeStep) this.#listener({ kind: 'step', member: id, step: activeStep, state: 'begin', message: `${id}: ${RUNNING_TEXT[activeStep]}` });
+    this.#steps.set(id, activeStep);
     if (server.kind === 'starting' && server.replaying !== undefined) {
-      const message = `${id}: ${DOING.start}, replaying WAL file ${server.replaying}`;
-      this.#listener({ kind: 'step', member: id, step: now, state: 'progress', message });
+      const message = `${id}: ${RUNNING_TEXT.start}, replaying WAL file ${server.replaying}`;
+      this.#listener({ kind: 'step', member: id, step: activeStep, state: 'progress', message });
     }
     if (operation?.kind === 'cloning' && server.kind === 'absent') {
       const { bytesDone, bytesTotal } = operation;
@@ -42,13 +42,13 @@ export class ProgressTeller {
         state: 'progress',
         bytesDone,
         ...(bytesTotal === null ? {} : { bytesTotal }),
-        message: `${id}: ${DOING.clone}`,
+        message: `${id}: ${RUNNING_TEXT.clone}`,
       });
     }
   }
 }
 
-function stepOf({ operation, server }: MemberReport): ProgressStep | null {
+function currentStep({ operation, server }: MemberReport): ProgressStep | null {
   if (operation?.kind === 'initdb') return 'initdb';
   if (operation?.kind === 'cloning') return 'clone';
   if (operation?.kind === 'starting' || server.kind === 'starting') return 'start';
@@ -56,11 +56,11 @@ function stepOf({ operation, server }: MemberReport): ProgressStep | null {
 }
 
 /** A step has failed if no operation is running any more and there is still no data directory or, after a start, no running server. */
-function cameToNothing(step: ProgressStep, { operation, server }: MemberReport): boolean {
+function hasStepFailed(step: ProgressStep, { operation, server }: MemberReport): boolean {
   return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
 }
 
-const DOING: Record<ProgressStep, string> = {
+const RUNNING_TEXT: Record<ProgressStep, string> = {
   install: 'installing PostgreSQL',
   restore: 'restoring data',
   follow: 'following another server',
@@ -72,7 +72,7 @@ const DOING: Record<ProgressStep, string> = {
   api: 'starting the API',
 };
 
-const DONE: Record<ProgressStep, string> = {
+const DONE_TEXT: Record<ProgressStep, string> = {
   install: 'PostgreSQL installed',
   restore: 'data restored',
   follow: 'the other server was taken over',

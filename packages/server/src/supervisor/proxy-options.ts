@@ -1,17 +1,17 @@
 // Maps the cluster's settings to the options of the proxy.
 
 import type { Settings } from '@understudy/core/cluster';
-import { OWN_DATABASE, ROUTER_ROLE } from '../postgres/credentials.ts';
-import type { TlsMaterial } from '../proxy/door/client-tls.ts';
+import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/credentials.ts';
+import type { ClientTlsOptions } from '../proxy/door/client-tls.ts';
 import type { ServerTls } from '@understudy/router/servers/server-tls';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
 
 /** Builds the proxy's options. `tls` is for clients and `serverTls` for connections to the servers; null disables each. */
-export function proxyOptions(
+export function buildProxyOptions(
   settings: Settings,
   port: number,
   routerPassword: string,
-  tls: TlsMaterial | null,
+  tls: ClientTlsOptions | null,
   serverTls: ServerTls | null,
 ): ProxyOptions {
   return {
@@ -20,7 +20,7 @@ export function proxyOptions(
     port,
     tls,
     serverTls,
-    router: { user: ROUTER_ROLE, password: routerPassword, database: OWN_DATABASE, otherDatabases: ['postgres'] },
+    router: { user: ROUTER_ROLE, password: routerPassword, database: AGENT_DATABASE, otherDatabases: ['postgres'] },
     consistency: settings.consistency,
     maxLagMs: settings.routing.maxLagMs,
     freshWaitMs: settings.routing.freshWaitMs,

@@ -4,16 +4,16 @@ import { join } from 'node:path';
 import { type EventDraft, type FailoverConfig, type Store, UnderstudyError } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
-import type { FromProxy, ToProxy } from '../proxy/messages.ts';
+import type { MessageFromProxy, MessageToProxy } from '../proxy/messages.ts';
 import type { ProxyOptions } from '../proxy/options.ts';
 import type { ProxyStats } from '../proxy/proxy-stats.ts';
-import { channel, type Link } from '../store/link.ts';
-import { tellAll } from '../store/listeners.ts';
+import { openChannel, type IpcLink } from '../store/link.ts';
+import { notifyListeners } from '../store/listeners.ts';
 import { serveStore } from '../store/serve.ts';
-import { Child, FIRST_HANDED_FD } from './child.ts';
-import { draft } from './member-process.ts';
+import { SupervisedProcess, FIRST_INHERITED_FD } from './child.ts';
+import { createEventDraft } from './member-process.ts';
 
-const STOP_DEADLINE_MS = 5000;
+const STOP_TIMEOUT_MS = 5000;
 
 export interface ProxyProcessOptions {
   readonly proxy: ProxyOptions;
@@ -33,12 +33,12 @@ export interface ProxyProcessOptions {
 /** Runs the proxy in a separate process, so that a busy proxy never delays an agent. */
 export class ProxyProcess {
   readonly #options: ProxyProcessOptions;
-  readonly #child: Child;
+  readonly #child: SupervisedProcess;
   #proxy: ProxyOptions;
   /** Resolves when the proxy first listens. Rejects with `supervisor-failed` if it fails, exits or is stopped before that. */
   readonly listening: Promise<void>;
   #settleListening: { resolve: () => void; reject: (error: Error) => void } | null = null;
-  #control: Link | null = null;
+  #control: IpcLink | null = null;
   #stats: ProxyStats | null = null;
   #isListening = false;
   readonly #watchers = new Set<(sample: StatementSample) => void>();
@@ -50,17 +50,17 @@ export class ProxyProcess {
       this.#settleListening = { resolve, reject };
     });
     this.listening.catch(() => undefined);
-    this.#child = new Child({
+    this.#child = new SupervisedProcess({
       name: 'proxy',
       entry: 'proxy/main',
       logFile: join(options.logDirectory, 'proxy.log'),
-      handed: options.listenFd === null ? [] : [options.listenFd],
-      onStart: link => this.#begin(link),
+      inheritedFds: options.listenFd === null ? [] : [options.listenFd],
+      onStart: link => this.#onStart(link),
       onExit: cause => {
         this.#stats = null;
         this.#isListening = false;
-        this.#giveUpListening(`the router ended (${cause})`);
-        options.onEvent(draft('router-warning', null, `The proxy exited (${cause}), and is restarting.`));
+        this.#rejectListening(`the router ended (${cause})`);
+        options.onEvent(createEventDraft('router-warning', null, `The proxy exited (${cause}), and is restarting.`));
       },
     });
   }
@@ -80,17 +80,17 @@ export class ProxyProcess {
   /** Notifies the router that the store confirmed its view `ageMs` milliseconds ago. */
   confirmView(ageMs: number): void {
     const atNs = process.hrtime.bigint() - BigInt(Math.round(ageMs * 1e6));
-    this.#control?.send({ kind: 'view-confirmed', atNs } satisfies ToProxy);
+    this.#control?.send({ kind: 'view-confirmed', atNs } satisfies MessageToProxy);
   }
 
   /** Applies new options to the running proxy and to any restarted one. The address, the number of workers and the router's login are kept. */
   reload(options: ProxyOptions): void {
     this.#proxy = { ...options, host: this.#proxy.host, port: this.#proxy.port, workers: this.#proxy.workers, router: this.#proxy.router };
-    this.#control?.send({ kind: 'reload', options: this.#proxy } satisfies ToProxy);
+    this.#control?.send({ kind: 'reload', options: this.#proxy } satisfies MessageToProxy);
   }
 
   /** Sets the password of the router's role. Some servers may still, or already, expect one of `otherPasswords`. */
-  usePasswords(password: string, otherPasswords: readonly string[]): void {
+  setPasswords(password: string, otherPasswords: readonly string[]): void {
     this.#proxy = { ...this.#proxy, router: { ...this.#proxy.router, password, otherPasswords } };
     this.reload(this.#proxy);
   }
@@ -98,64 +98,64 @@ export class ProxyProcess {
   /** Sends samples of routed statements to the listener until the returned function is called. The router samples only while there is a listener. */
   watchStatements(listener: (sample: StatementSample) => void): () => void {
     this.#watchers.add(listener);
-    if (this.#watchers.size === 1) this.#control?.send({ kind: 'watch', active: true } satisfies ToProxy);
+    if (this.#watchers.size === 1) this.#control?.send({ kind: 'watch', active: true } satisfies MessageToProxy);
     return () => {
       if (this.#watchers.delete(listener) && this.#watchers.size === 0)
-        this.#control?.send({ kind: 'watch', active: false } satisfies ToProxy);
+        this.#control?.send({ kind: 'watch', active: false } satisfies MessageToProxy);
     };
   }
 
   /** Stops the proxy, giving clients `drainMs` to finish their work. */
   async stop(drainMs = 0): Promise<void> {
-    this.#giveUpListening('the router was stopped');
-    this.#control?.send({ kind: 'stop', drainMs } satisfies ToProxy);
-    await this.#child.stop(drainMs + STOP_DEADLINE_MS);
+    this.#rejectListening('the router was stopped');
+    this.#control?.send({ kind: 'stop', drainMs } satisfies MessageToProxy);
+    await this.#child.stop(drainMs + STOP_TIMEOUT_MS);
   }
 
-  #begin(link: Link): void {
+  #onStart(link: IpcLink): void {
     const { failover, viewTtlMs, membersDirectory, store } = this.#options;
-    const listenFd = this.#options.listenFd === null ? null : FIRST_HANDED_FD;
-    const control = channel(link, 'control');
+    const listenFd = this.#options.listenFd === null ? null : FIRST_INHERITED_FD;
+    const control = openChannel(link, 'control');
     this.#control = control;
-    control.onMessage(message => this.#hear(message as FromProxy));
+    control.onMessage(message => this.#onMessage(message as MessageFromProxy));
     // This must be the first message, because the proxy needs it to process the others.
-    control.send({ kind: 'begin', options: this.#proxy, listenFd, failover, viewTtlMs, membersDirectory } satisfies ToProxy);
-    serveStore(store, channel(link, 'store'));
-    if (this.#watchers.size > 0) control.send({ kind: 'watch', active: true } satisfies ToProxy);
+    control.send({ kind: 'begin', options: this.#proxy, listenFd, failover, viewTtlMs, membersDirectory } satisfies MessageToProxy);
+    serveStore(store, openChannel(link, 'store'));
+    if (this.#watchers.size > 0) control.send({ kind: 'watch', active: true } satisfies MessageToProxy);
   }
 
-  #giveUpListening(why: string): void {
+  #rejectListening(why: string): void {
     this.#settleListening?.reject(new UnderstudyError('supervisor-failed', { why, log: this.#options.logDirectory }));
   }
 
-  #hear(said: FromProxy): void {
+  #onMessage(message: MessageFromProxy): void {
     const { onEvent, onDrained } = this.#options;
-    switch (said.kind) {
+    switch (message.kind) {
       case 'listening':
         this.#isListening = true;
         this.#settleListening?.resolve();
         return;
       case 'stats':
-        this.#stats = said.stats;
+        this.#stats = message.stats;
         return;
       case 'statements':
-        tellAll(this.#watchers, watcher => watcher(said.sample));
+        notifyListeners(this.#watchers, watcher => watcher(message.sample));
         return;
       case 'event':
-        onEvent(said.event);
+        onEvent(message.event);
         return;
       case 'drained':
-        onDrained(said.intentId);
+        onDrained(message.intentId);
         return;
       case 'reload-failed':
-        onEvent(draft('router-warning', null, `The router keeps its previous settings: ${said.message}`));
+        onEvent(createEventDraft('router-warning', null, `The router keeps its previous settings: ${message.message}`));
         return;
       case 'failed':
-        this.#giveUpListening(said.message);
-        onEvent(draft('router-warning', null, said.message));
+        this.#rejectListening(message.message);
+        onEvent(createEventDraft('router-warning', null, message.message));
         return;
       default:
-        said satisfies never;
+        message satisfies never;
     }
   }
 }

@@ -1,7 +1,7 @@
 // The runtime file, through which CLI commands find the address and the token of the running supervisor or member service.
 
 import { existsSync, readFileSync, rmSync } from 'node:fs';
-import { writeDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 
 /** What a command needs to reach the running supervisor. */
 export interface RuntimeInfo {
@@ -17,12 +17,12 @@ export interface RuntimeInfo {
   readonly startedAtMs: number;
 }
 
-export function writeRuntime(path: string, info: RuntimeInfo): void {
-  writeDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
+export function writeRuntimeFile(path: string, info: RuntimeInfo): void {
+  writeFileDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
 }
 
 /** Returns null if the file is missing or unreadable. */
-export function readRuntime(path: string): RuntimeInfo | null {
+export function readRuntimeFile(path: string): RuntimeInfo | null {
   if (!existsSync(path)) return null;
   try {
     return JSON.parse(readFileSync(path, 'utf8')) as RuntimeInfo;
@@ -31,6 +31,6 @@ export function readRuntime(path: string): RuntimeInfo | null {
   }
 }
 
-export function removeRuntime(path: string): void {
+export function removeRuntimeFile(path: string): void {
   rmSync(path, { force: true });
 }

@@ -5,10 +5,10 @@ import { existsSync, readFileSync } from 'node:fs';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import { SUPERUSER } from '../postgres/credentials.ts';
-import { writeDurably } from '../store/durable-file.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 
 /** The generated passwords of the three roles, the superuser's name and the API token. Stored in one file with mode 0600. */
-export interface Secrets {
+export interface ClusterSecrets {
   readonly superuser: string;
   readonly superuserRole: string;
   readonly replication: string;
@@ -17,74 +17,74 @@ export interface Secrets {
 }
 
 /** Matches role names that need no quoting in SQL, pg_hba.conf or a URL. */
-export const ROLE_NAME: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
+export const ROLE_NAME_PATTERN: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
 
 /** The content of a secrets file, which may have been rotated. */
-export interface Generations {
+export interface SecretGenerations {
   /** The generation number of `newest`, which equals the number of rotations. */
   readonly generation: number;
-  readonly newest: Secrets;
+  readonly newest: ClusterSecrets;
   /** Previous generations, newest first. The cluster may still be using one of them. */
-  readonly earlier: readonly Secrets[];
+  readonly earlier: readonly ClusterSecrets[];
 }
 
-const EARLIER_KEPT = 4;
+const MAX_EARLIER_GENERATIONS = 4;
 
-const ofOne = z.strictObject({
+const generationSchema = z.strictObject({
   superuser: z.string().min(1),
-  superuserRole: z.string().regex(ROLE_NAME).default(SUPERUSER),
+  superuserRole: z.string().regex(ROLE_NAME_PATTERN).default(SUPERUSER),
   replication: z.string().min(1),
   router: z.string().min(1),
   token: z.string().min(1),
 });
-const schema = ofOne.extend({
+const schema = generationSchema.extend({
   generation: z.number().int().nonnegative().default(0),
-  earlier: z.array(ofOne).max(EARLIER_KEPT).default([]),
+  earlier: z.array(generationSchema).max(MAX_EARLIER_GENERATIONS).default([]),
 });
 
 /** Generates 144 random bits as letters and digits, so that a URL needs no escaping. */
-function password(): string {
+function generatePassword(): string {
   return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
 }
 
 /** Creates the secrets file. `roles` supplies the passwords of the cluster whose data this one will have; the token is always new. */
-export function createSecrets(path: string, superuserRole: string = SUPERUSER, roles: Omit<Secrets, 'token'> | null = null): Secrets {
-  const own = roles ?? { superuser: password(), superuserRole, replication: password(), router: password() };
-  const secrets: Secrets = {
-    superuser: own.superuser,
-    superuserRole: own.superuserRole,
-    replication: own.replication,
-    router: own.router,
-    token: password(),
+export function createSecrets(path: string, superuserRole: string = SUPERUSER, roles: Omit<ClusterSecrets, 'token'> | null = null): ClusterSecrets {
+  const passwords = roles ?? { superuser: generatePassword(), superuserRole, replication: generatePassword(), router: generatePassword() };
+  const secrets: ClusterSecrets = {
+    superuser: passwords.superuser,
+    superuserRole: passwords.superuserRole,
+    replication: passwords.replication,
+    router: passwords.router,
+    token: generatePassword(),
   };
-  writeDurably(path, `${JSON.stringify(secrets, null, 2)}\n`, 0o600);
+  writeFileDurably(path, `${JSON.stringify(secrets, null, 2)}\n`, 0o600);
   return secrets;
 }
 
 /** Adds a new generation to the file. `own` keeps the superuser's password, which applications may be using. Throws `state-corrupt`. */
 export function rotateSecrets(path: string, which: 'own' | 'all' = 'own'): void {
-  const { generation, newest, earlier } = readGenerations(path);
-  const superuser = which === 'all' ? password() : newest.superuser;
-  const next = { ...newest, superuser, replication: password(), router: password(), token: password() };
-  const content = { ...next, generation: generation + 1, earlier: [newest, ...earlier].slice(0, EARLIER_KEPT) };
-  writeDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
+  const { generation, newest, earlier } = readSecretGenerations(path);
+  const superuser = which === 'all' ? generatePassword() : newest.superuser;
+  const next = { ...newest, superuser, replication: generatePassword(), router: generatePassword(), token: generatePassword() };
+  const content = { ...next, generation: generation + 1, earlier: [newest, ...earlier].slice(0, MAX_EARLIER_GENERATIONS) };
+  writeFileDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
 }
 
 /** Returns the generation that the cluster uses, or the newest if the file does not have that generation. */
-export function secretsInForce(
-  { generation, newest, earlier }: Generations,
+export function selectActiveSecrets(
+  { generation, newest, earlier }: SecretGenerations,
   { secretsGeneration = 0 }: Pick<ClusterState, 'secretsGeneration'>,
-): Secrets {
+): ClusterSecrets {
   return earlier[generation - secretsGeneration - 1] ?? newest;
 }
 
 /** Returns the newest generation. Throws like `readSecretGenerations`. */
-export function readSecrets(path: string): Secrets {
-  return readGenerations(path).newest;
+export function readSecrets(path: string): ClusterSecrets {
+  return readSecretGenerations(path).newest;
 }
 
 /** Reads all generations. Throws `state-corrupt` if the file is missing or unreadable. */
-export function readGenerations(path: string): Generations {
+export function readSecretGenerations(path: string): SecretGenerations {
   try {
     if (!existsSync(path)) throw new Error('it is missing');
     const { generation, earlier, ...newest } = schema.parse(JSON.parse(readFileSync(path, 'utf8')));

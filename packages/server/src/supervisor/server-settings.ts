@@ -1,9 +1,9 @@
 // Applies reloaded PostgreSQL settings to the agents on this machine.
 
 import type { EventDraft, PostgresSettings, Settings } from '@understudy/core/cluster';
-import { draft, type MemberProcess } from './member-process.ts';
+import { createEventDraft, type MemberProcess } from './member-process.ts';
 
-export interface ServerSettingsPorts {
+export interface PostgresReloaderDeps {
   /** Throws if PostgreSQL would reject the settings. */
   readonly check: (settings: Settings) => Promise<void>;
   readonly members: () => readonly MemberProcess[];
@@ -11,14 +11,14 @@ export interface ServerSettingsPorts {
 }
 
 /** Tracks the PostgreSQL settings of this machine's servers and reloads them. */
-export class ServerSettings {
-  readonly #ports: ServerSettingsPorts;
+export class PostgresReloader {
+  readonly #deps: PostgresReloaderDeps;
   #current: PostgresSettings;
-  #last: Promise<void> = Promise.resolve();
+  #queue: Promise<void> = Promise.resolve();
 
-  constructor(current: PostgresSettings, ports: ServerSettingsPorts) {
+  constructor(current: PostgresSettings, deps: PostgresReloaderDeps) {
     this.#current = current;
-    this.#ports = ports;
+    this.#deps = deps;
   }
 
   get current(): PostgresSettings {
@@ -27,20 +27,20 @@ export class ServerSettings {
 
   /** Sends changed settings to the agents. Reloads run one at a time, and invalid settings are reported as an event. */
   reload(load: () => Settings): Promise<void> {
-    this.#last = this.#last
+    this.#queue = this.#queue
       .then(() => this.#reload(load()))
-      .catch((error: Error) => this.#ports.onEvent(draft('decision', null, `PostgreSQL keeps its previous settings: ${error.message}`)));
-    return this.#last;
+      .catch((error: Error) => this.#deps.onEvent(createEventDraft('decision', null, `PostgreSQL keeps its previous settings: ${error.message}`)));
+    return this.#queue;
   }
 
   async #reload(settings: Settings): Promise<void> {
     const names = changedNames(this.#current, settings.postgres);
     if (names.length === 0) return;
-    await this.#ports.check(settings);
+    await this.#deps.check(settings);
     this.#current = settings.postgres;
-    for (const member of this.#ports.members()) member.useSettings(settings.postgres);
+    for (const member of this.#deps.members()) member.setSettings(settings.postgres);
     const message = `PostgreSQL gets changed settings: ${names.join(', ')}. \`understudy status\` shows which of them need a restart.`;
-    this.#ports.onEvent(draft('settings-reloaded', null, message));
+    this.#deps.onEvent(createEventDraft('settings-reloaded', null, message));
   }
 }
 

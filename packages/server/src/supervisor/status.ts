@@ -10,29 +10,29 @@ import {
   type MemberReport,
   type MemberSpec,
   type PrimaryServer,
-  parseFollowName,
+  parseReplicationName,
   parseStreamName,
   type ServerReport,
   type Settings,
 } from '@understudy/core/cluster';
-import { type AlarmCode, ALARMS, isToCount, isHoldingBack, majorOf } from '@understudy/core/failover';
+import { type AlarmCode, ALARMS, shouldBeInCohort, isDelayingReplay, toMajorVersion } from '@understudy/core/failover';
 import type { LagStages, MemberStatus, StageLag, StatusDocument } from '../api/types.ts';
-import { lagMs, replayedOf, type StatusInputs } from './status-inputs.ts';
-import { seenOfSource, standbyStatus, standbySummary, standbyVerdict } from './standby-status.ts';
+import { lagMs, visibleLsn, type StatusInputs } from './status-inputs.ts';
+import { latestSourcePosition, buildStandbyStatus, formatStandbySummary, computeStandbyVerdict } from './standby-status.ts';
 
 const ROUTER_DOWN = ' The router is not listening yet: clients cannot connect.';
 
-export function statusDocument(inputs: StatusInputs): StatusDocument {
+export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const { state, topology } = inputs;
   const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
   const members = Object.values(state.members).map(spec => memberStatus(inputs, spec, primaryId));
   const isProtected = (state.rule?.acks ?? 0) > 0;
-  const verdict = verdictOf(inputs, members);
+  const verdict = computeVerdict(inputs, members);
   return {
     schema: 1,
     cluster: state.name,
     verdict: inputs.isRouterDown && verdict === 'healthy' ? 'degraded' : verdict,
-    summary: `${summaryOf(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN : ''}`,
+    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN : ''}`,
     term: state.rule?.term ?? 0,
     primary: primaryId,
     paused: state.paused !== null,
@@ -40,15 +40,15 @@ export function statusDocument(inputs: StatusInputs): StatusDocument {
     endpoints: inputs.endpoints,
     members,
     router: inputs.router,
-    ...(state.standby ? { standby: standbyStatus(inputs, state.standby) } : {}),
+    ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
-    alarms: [...deafness(inputs), ...members.flatMap(({ id }) => alarmsOf(inputs, id))],
+    alarms: [...storeAlarms(inputs), ...members.flatMap(({ id }) => memberAlarms(inputs, id))],
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
   };
 }
 
-function alarmsOf({ reports }: StatusInputs, member: MemberId): StatusDocument['alarms'] {
+function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocument['alarms'] {
   const { alarms = [], findings = [] } = reports.get(member)?.report ?? {};
   return [
     ...alarms.map(code => ({ member, code, message: describeAlarm(code) })),
@@ -57,58 +57,58 @@ function alarmsOf({ reports }: StatusInputs, member: MemberId): StatusDocument['
 }
 
 /** True if this member has lost contact with etcd. Its information about other members is then stale, and it cannot take part in an election. */
-function isDeaf({ hearing, unreachableMs: limitMs }: StatusInputs): boolean {
-  return hearing !== null && hearing.silentMs > limitMs;
+function hasLostStore({ storeContact, unreachableMs: limitMs }: StatusInputs): boolean {
+  return storeContact !== null && storeContact.sinceContactMs > limitMs;
 }
 
-function deafness(inputs: StatusInputs): StatusDocument['alarms'] {
+function storeAlarms(inputs: StatusInputs): StatusDocument['alarms'] {
   const code: AlarmCode = 'store-unheard';
-  return inputs.hearing && isDeaf(inputs) ? [{ member: inputs.hearing.member, code, message: describeAlarm(code) }] : [];
+  return inputs.storeContact && hasLostStore(inputs) ? [{ member: inputs.storeContact.member, code, message: describeAlarm(code) }] : [];
 }
 
-function verdictOf(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {
+function computeVerdict(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {
   const { state, topology } = inputs;
-  if (state.standby) return standbyVerdict(inputs, members);
+  if (state.standby) return computeStandbyVerdict(inputs, members);
   if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
   const wantsProtection = state.durability.mode === 'quorum' && members.length > 1;
-  if (isDeaf(inputs)) return 'degraded';
-  const complete = members.every(m => isWell(inputs, m));
+  if (hasLostStore(inputs)) return 'degraded';
+  const complete = members.every(m => isMemberHealthy(inputs, m));
   return complete && (!wantsProtection || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
 }
 
 /** A replica that is not a synchronous standby must at least be streaming, because a running server may not be receiving any WAL. */
-function isWell({ state, reports }: StatusInputs, member: MemberStatus): boolean {
+function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus): boolean {
   if (reports.get(member.id)?.report.diskFullForMs !== undefined) return false;
   if (member.role === 'primary') return member.state === 'running';
   if (member.role !== 'replica' || member.state !== 'running') return false;
   const spec = state.members[member.id];
-  if (spec && isToCount(state, state.rule, spec)) return member.inCohort;
+  if (spec && shouldBeInCohort(state, state.rule, spec)) return member.inCohort;
   const server = reports.get(member.id)?.report.server;
-  return server?.kind === 'replica' && (server.receiver?.streaming === true || (server.followsAs !== null && isHoldingBack(spec, server)));
+  return server?.kind === 'replica' && (server.receiver?.streaming === true || (server.followsAs !== null && isDelayingReplay(spec, server)));
 }
 
-function summaryOf(inputs: StatusInputs, verdict: StatusDocument['verdict'], members: readonly MemberStatus[]): string {
+function formatSummary(inputs: StatusInputs, verdict: StatusDocument['verdict'], members: readonly MemberStatus[]): string {
   const { state, topology } = inputs;
   const paused = state.paused ? ' Paused: there are no automatic actions.' : '';
-  if (state.standby) return `${standbySummary(inputs, state.standby, members)}${paused}`;
+  if (state.standby) return `${formatStandbySummary(inputs, state.standby, members)}${paused}`;
   if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}.${paused}`;
   const primary = topology.primary.server.id;
-  if (inputs.hearing && isDeaf(inputs)) {
-    const since = Number.isFinite(inputs.hearing.silentMs)
-      ? ` for ${formatDuration(Math.floor(inputs.hearing.silentMs / 1000) * 1000)}`
+  if (inputs.storeContact && hasLostStore(inputs)) {
+    const since = Number.isFinite(inputs.storeContact.sinceContactMs)
+      ? ` for ${formatDuration(Math.floor(inputs.storeContact.sinceContactMs / 1000) * 1000)}`
       : '';
-    return `${inputs.hearing.member} has heard nothing from etcd${since}. Before that, ${primary} was the primary of term ${topology.term}. This member does not know whether it still is. Without etcd there is no failover.${paused}`;
+    return `${inputs.storeContact.member} has heard nothing from etcd${since}. Before that, ${primary} was the primary of term ${topology.term}. This member does not know whether it still is. Without etcd there is no failover.${paused}`;
   }
   if (topology.primary.kind === 'unconfirmed')
     return `No primary: ${primary} was elected in term ${topology.term} and is waiting for its replicas.${paused}`;
   const replicas = members.filter(m => m.role === 'replica' && m.state === 'running').length;
   const lead = `${primary} is the primary of term ${topology.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
-  if (verdict === 'healthy') return `${lead}; ${protectionOf(state)}.${paused}`;
-  const troubles = members.filter(m => !isWell(inputs, m)).map(m => `${m.id} is ${m.detail ?? m.state}`);
-  return `${lead}; ${[...troubles, protectionOf(state)].join('; ')}.${paused}`;
+  if (verdict === 'healthy') return `${lead}; ${describeProtection(state)}.${paused}`;
+  const problems = members.filter(m => !isMemberHealthy(inputs, m)).map(m => `${m.id} is ${m.detail ?? m.state}`);
+  return `${lead}; ${[...problems, describeProtection(state)].join('; ')}.${paused}`;
 }
 
-function protectionOf(state: ClusterState): string {
+function describeProtection(state: ClusterState): string {
   const acks = state.rule?.acks ?? 0;
   if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
   return state.durability.mode === 'async'
@@ -117,86 +117,86 @@ function protectionOf(state: ClusterState): string {
 }
 
 function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
-  const heard = inputs.reports.get(spec.id);
-  const server = heard?.report.server;
-  const away = !heard || heard.agentEnded || heard.ageMs > inputs.unreachableMs + (heard.report.restMs ?? 0);
-  const lag = lagOf(inputs, spec.id, server);
-  const stages = away || server?.kind !== 'replica' ? null : stagesOf(inputs, spec.id);
+  const latest = inputs.reports.get(spec.id);
+  const server = latest?.report.server;
+  const isUnreachable = !latest || latest.agentEnded || latest.ageMs > inputs.unreachableMs + (latest.report.restMs ?? 0);
+  const lag = computeLag(inputs, spec.id, server);
+  const stages = isUnreachable || server?.kind !== 'replica' ? null : computeLagStages(inputs, spec.id);
   return {
     id: spec.id,
-    role: away ? 'none' : spec.id === primaryId ? 'primary' : server?.kind === 'replica' ? 'replica' : 'none',
-    state: away ? 'unreachable' : stateOf(heard.report),
+    role: isUnreachable ? 'none' : spec.id === primaryId ? 'primary' : server?.kind === 'replica' ? 'replica' : 'none',
+    state: isUnreachable ? 'unreachable' : memberState(latest.report),
     host: spec.host,
     port: spec.port,
     ...(spec.zone === null ? {} : { zone: spec.zone }),
-    postmasterPid: heard?.report.postmasterPid ?? null,
+    postmasterPid: latest?.report.postmasterPid ?? null,
     timeline: server && 'timeline' in server ? server.timeline : null,
-    receiveLsn: textOf(server?.kind === 'replica' ? server.receiveLsn : server?.kind === 'primary' ? server.flushLsn : null),
-    replayLsn: textOf(replayedOf(server)),
+    receiveLsn: formatOptionalLsn(server?.kind === 'replica' ? server.receiveLsn : server?.kind === 'primary' ? server.flushLsn : null),
+    replayLsn: formatOptionalLsn(visibleLsn(server)),
     lagBytes: lag?.bytes ?? null,
     lagMs: lag?.ms ?? null,
     ...(stages ? { lagStages: stages } : {}),
     ...(server?.kind === 'replica' && server.replayPaused ? { replayPaused: true as const } : {}),
-    ...restartOf(heard?.report),
+    ...restartStatus(latest?.report),
     ...(spec.applyDelayMs > 0 ? { applyDelayMs: spec.applyDelayMs } : {}),
     ...(spec.follows !== null && spec.id !== primaryId && !inputs.state.standby
-      ? { cascade: { upstream: spec.follows, from: away ? null : streamsFrom(inputs, server) } }
+      ? { cascade: { upstream: spec.follows, from: isUnreachable ? null : streamsFrom(inputs, server) } }
       : {}),
     ...(inputs.state.standby && inputs.state.rule?.primary === spec.id ? { standbyLeader: true as const } : {}),
     inCohort: inputs.state.rule?.cohort.includes(spec.id) ?? false,
-    ...(away ? {} : stepOf(heard.report)),
-    detail: heard?.agentEnded ? 'without its agent, which is restarting' : away ? 'not responding' : detailOf(heard.report, spec),
+    ...(isUnreachable ? {} : startupProgress(latest.report)),
+    detail: latest?.agentEnded ? 'without its agent, which is restarting' : isUnreachable ? 'not responding' : describeMember(latest.report, spec),
     agentPid: inputs.agentPids.get(spec.id) ?? null,
   };
 }
 
 /** Returns the progress of a clone or a recovery. */
-function stepOf({ operation, server }: MemberReport): Pick<MemberStatus, 'copied' | 'replaying'> {
+function startupProgress({ operation, server }: MemberReport): Pick<MemberStatus, 'copied' | 'replaying'> {
   if (operation?.kind === 'cloning') return { copied: { bytes: operation.bytesDone, totalBytes: operation.bytesTotal } };
   return server.kind === 'starting' && server.replaying !== undefined ? { replaying: server.replaying } : {};
 }
 
 /** Returns the running version, and what a restart would change. */
-function restartOf(report: MemberReport | undefined): Pick<MemberStatus, 'version' | 'installedVersion' | 'pendingRestart'> {
+function restartStatus(report: MemberReport | undefined): Pick<MemberStatus, 'version' | 'installedVersion' | 'pendingRestart'> {
   const { serverVersion = null, installedVersion = null, pendingRestart = [] } = report ?? {};
   return {
-    ...(serverVersion === null ? {} : { version: versionText(serverVersion) }),
+    ...(serverVersion === null ? {} : { version: formatVersion(serverVersion) }),
     // Show the installed version only if a running server has a different one.
     ...(installedVersion === null || serverVersion === null || installedVersion === serverVersion
       ? {}
-      : { installedVersion: versionText(installedVersion) }),
+      : { installedVersion: formatVersion(installedVersion) }),
     ...(pendingRestart.length === 0 ? {} : { pendingRestart }),
   };
 }
 
 /** Formats a server_version_num: 180004 becomes 18.4. */
-function versionText(version: number): string {
-  return `${majorOf(version)}.${version % 10_000}`;
+function formatVersion(version: number): string {
+  return `${toMajorVersion(version)}.${version % 10_000}`;
 }
 
 function streamsFrom({ state }: StatusInputs, server: ServerReport | undefined): MemberId | null {
   if (server?.kind !== 'replica' || !server.receiver?.streaming) return null;
-  const name = parseFollowName(server.receiver.applicationName);
+  const name = parseReplicationName(server.receiver.applicationName);
   if (name === null || name.upstream === 'source') return null;
   return name.upstream?.member ?? state.rule?.primary ?? null;
 }
 
-function lagOf(inputs: StatusInputs, id: MemberId, server: ServerReport | undefined): { bytes: number; ms: number } | null {
-  const primary = inputs.state.standby ? (seenOfSource(inputs)?.lsn ?? null) : (primaryServer(inputs)?.flushLsn ?? null);
-  const replayed = replayedOf(server);
+function computeLag(inputs: StatusInputs, id: MemberId, server: ServerReport | undefined): { bytes: number; ms: number } | null {
+  const primary = inputs.state.standby ? (latestSourcePosition(inputs)?.lsn ?? null) : (primaryServer(inputs)?.flushLsn ?? null);
+  const replayed = visibleLsn(server);
   if (server?.kind === 'primary' && inputs.state.rule?.primary === id) return { bytes: 0, ms: 0 };
   if (primary === null || replayed === null) return null;
   return { bytes: lagBytes(primary, replayed), ms: lagMs(inputs, id, replayed) };
 }
 
 /** Returns the replica's lag at each replication stage, as reported by the primary's walsender. */
-function stagesOf(inputs: StatusInputs, id: MemberId): LagStages | null {
+function computeLagStages(inputs: StatusInputs, id: MemberId): LagStages | null {
   const primary = primaryServer(inputs);
   const sender = primary?.senders.find(({ applicationName }) => parseStreamName(applicationName)?.id === id);
-  const speaker = inputs.state.rule?.primary;
-  if (!primary || !sender || speaker === undefined) return null;
+  const primaryId = inputs.state.rule?.primary;
+  if (!primary || !sender || primaryId === undefined) return null;
   const stage = (lsn: Lsn | null): StageLag | null =>
-    lsn === null ? null : { bytes: lagBytes(primary.flushLsn, lsn), ms: lagMs(inputs, speaker, lsn) };
+    lsn === null ? null : { bytes: lagBytes(primary.flushLsn, lsn), ms: lagMs(inputs, primaryId, lsn) };
   return {
     sent: stage(sender.sentLsn),
     written: stage(sender.writeLsn),
@@ -211,11 +211,11 @@ function primaryServer({ state, reports }: StatusInputs): PrimaryServer | null {
   return server?.kind === 'primary' ? server : null;
 }
 
-function textOf(lsn: Lsn | null | undefined): string | null {
+function formatOptionalLsn(lsn: Lsn | null | undefined): string | null {
   return lsn === null || lsn === undefined ? null : formatLsn(lsn);
 }
 
-function stateOf(report: MemberReport): MemberStatus['state'] {
+function memberState(report: MemberReport): MemberStatus['state'] {
   switch (report.operation?.kind) {
     case 'cloning':
       return 'cloning';
@@ -244,7 +244,7 @@ function stateOf(report: MemberReport): MemberStatus['state'] {
   }
 }
 
-function detailOf(report: MemberReport, spec: MemberSpec): string | null {
+function describeMember(report: MemberReport, spec: MemberSpec): string | null {
   const { operation, server } = report;
   if (operation?.kind === 'cloning') {
     const done = megabytes(operation.bytesDone);
@@ -262,7 +262,7 @@ function detailOf(report: MemberReport, spec: MemberSpec): string | null {
       if (server.replayPaused) return 'replay is paused by an operator';
       if (server.receiver?.streaming) return null;
       if (server.followsAs === null) return 'not following any server';
-      return isHoldingBack(spec, server) ? null : 'not streaming';
+      return isDelayingReplay(spec, server) ? null : 'not streaming';
     case 'starting':
       if (server.closed) return 'closed until a transaction with more than 64 savepoints ends on the primary';
       return server.replaying === undefined ? server.kind : `starting, replaying WAL file ${server.replaying}`;

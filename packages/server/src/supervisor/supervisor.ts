@@ -13,40 +13,40 @@ import {
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServer } from './adopted-server.ts';
-import { archivedServers, archiverOptions } from './archive.ts';
+import { selectArchivedServers, buildArchiverOptions } from './archive.ts';
 import { ArchiverProcess } from './archiver-process.ts';
 import { EventLog } from './event-log.ts';
-import { Hearing } from './hearing.ts';
-import { draft, MemberProcess } from './member-process.ts';
+import { ClusterView } from './hearing.ts';
+import { createEventDraft, MemberProcess } from './member-process.ts';
 import { Operator } from './operator.ts';
-import { tellRecovered } from './origin.ts';
+import { describeRecoveredData } from './origin.ts';
 import { stopOrphans, stopServers } from './orphans.ts';
-import { BINARY_COPIES, memberDirectory } from './paths.ts';
-import { authority } from './ports.ts';
-import { notHealthyYet, Patience, STALL_LIMIT_MS } from './patience.ts';
-import { type PreparedCluster, requireSettings } from './prepare-cluster.ts';
-import { ProgressTeller } from './progress-teller.ts';
+import { BINARY_COPY_DIRECTORY, memberDirectory } from './paths.ts';
+import { formatHostPort } from './ports.ts';
+import { createNotHealthyError, StallTimeout, STALL_TIMEOUT_MS } from './patience.ts';
+import { type PreparedCluster, requireValidPostgresSettings } from './prepare-cluster.ts';
+import { ProgressReporter } from './progress-teller.ts';
 import type { ProgressListener } from './progress.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
-import { pause } from '../waiting.ts';
-import { proxyOptions } from './proxy-options.ts';
-import { routerCertificates, tlsMaterial } from './tls.ts';
+import { sleep } from '../waiting.ts';
+import { buildProxyOptions } from './proxy-options.ts';
+import { listRouterCertificates, loadRouterTls } from './tls.ts';
 import { ProxyProcess } from './proxy-process.ts';
-import { RouterSettings } from './router-settings.ts';
-import { ServerSettings } from './server-settings.ts';
-import { removeRuntime, writeRuntime } from './runtime-file.ts';
-import { sourcePassword } from './standby-source.ts';
-import { isCutOffStandby } from './standby-status.ts';
+import { RouterReloader } from './router-settings.ts';
+import { PostgresReloader } from './server-settings.ts';
+import { removeRuntimeFile, writeRuntimeFile } from './runtime-file.ts';
+import { readSourcePassword } from './standby-source.ts';
+import { isStandbyWithoutSource } from './standby-status.ts';
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
-const SHUTDOWN_DEADLINE_MS = 20_000;
+const SHUTDOWN_TIMEOUT_MS = 20_000;
 /** In a new cluster only the first member starts, until it reports or this time has passed. The others have nothing to do before then. */
-const FIRST_ALONE_MS = 2000;
+const FIRST_MEMBER_HEAD_START_MS = 2000;
 
 /** How often the waiting command is sent the reason for waiting. */
-const TELL_WAITING_MS = 5000;
+const WAIT_REPORT_INTERVAL_MS = 5000;
 /** The agents' intervals in idle mode. The supervisor sees an agent's exit directly, so nothing depends on heartbeats alone. With these values a primary that hangs while idle is still replaced within three seconds (G5). No failover waits for a replica's interval, because a new term or an overdue primary wakes the replica. */
-const REST_MS = { primary: 1000, replica: 2000 };
+const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
 /** After a release, the API stays up this long to send the response to the release request. */
 const RELEASE_GRACE_MS = 1000;
@@ -68,16 +68,16 @@ export class Supervisor {
   readonly #options: SupervisorOptions;
   readonly #adopted: AdoptedServer | null;
   readonly #events: EventLog;
-  readonly #hearing: Hearing;
+  readonly #view: ClusterView;
   readonly #members = new Map<MemberId, MemberProcess>();
   /** Members that are being removed. Their IDs must not be reused until the removal completes. */
   readonly #removals = new Map<MemberId, Promise<void>>();
-  readonly #progress: ProgressTeller;
+  readonly #progress: ProgressReporter;
   #proxy: ProxyProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  readonly #routerSettings: RouterSettings;
-  readonly #postgres: ServerSettings;
+  readonly #routerReloader: RouterReloader;
+  readonly #postgres: PostgresReloader;
   #api: ApiServer | null = null;
   #unwatch: (() => void) | null = null;
   #stopping: Promise<void> | null = null;
@@ -89,20 +89,20 @@ export class Supervisor {
     this.#options = options;
     this.#adopted = readAdoptedServer(cluster.paths);
     this.#events = new EventLog(cluster.paths.events);
-    this.#hearing = new Hearing(cluster.store, options.settings);
-    this.#progress = new ProgressTeller(progress);
-    this.#routerSettings = new RouterSettings({
+    this.#view = new ClusterView(cluster.store, options.settings);
+    this.#progress = new ProgressReporter(progress);
+    this.#routerReloader = new RouterReloader({
       settings: options.settings,
       port: cluster.ports.router,
       routerPassword: cluster.secrets.router,
       tlsDirectory: cluster.paths.tls,
       serverTls: () => null,
-      onEvent: event => this.#say(event),
+      onEvent: event => this.#emit(event),
     });
-    this.#postgres = new ServerSettings(options.settings.postgres, {
-      check: settings => requireSettings(cluster, settings, null),
+    this.#postgres = new PostgresReloader(options.settings.postgres, {
+      check: settings => requireValidPostgresSettings(cluster, settings, null),
       members: () => [...this.#members.values()],
-      onEvent: event => this.#say(event),
+      onEvent: event => this.#emit(event),
     });
     this.whenStopped = new Promise(resolve => {
       this.#markStopped = resolve;
@@ -115,12 +115,12 @@ export class Supervisor {
       major: cluster.provider.version.major,
       directory: cluster.paths.root,
       machineTls: null,
-      dependencies: { certificates: () => routerCertificates(options.settings, cluster.paths.tls), etcd: async () => [] },
+      dependencies: { certificates: () => listRouterCertificates(options.settings, cluster.paths.tls), etcd: async () => [] },
       router: () => ({ host: options.settings.host, port: cluster.ports.router }),
       newMembers: { where: 'here', takenPorts: () => [cluster.ports.router, cluster.ports.http] },
       status: () => this.status(),
-      heard: () => this.#hearing.recent(),
-      topology: () => this.#hearing.topology(),
+      reports: () => this.#view.recentReports(),
+      topology: () => this.#view.topology(),
       stop: () => void this.stop(),
       watchStatements: listener => this.#proxy?.watchStatements(listener) ?? (() => undefined),
     });
@@ -129,26 +129,26 @@ export class Supervisor {
   /** Starts all processes and resolves when the API and the proxy listen. The members start in the background. */
   async start(): Promise<void> {
     const { store, created, restored } = this.#cluster;
-    this.#say(
-      draft(
+    this.#emit(
+      createEventDraft(
         created ? 'decision' : 'cluster-resumed',
         null,
         created ? 'A new cluster is being created.' : 'An existing cluster is starting.',
       ),
     );
-    if (restored) this.#say(draft('cluster-restored', null, `The cluster starts with data from an archive: ${tellRecovered(restored)}.`));
+    if (restored) this.#emit(createEventDraft('cluster-restored', null, `The cluster starts with data from an archive: ${describeRecoveredData(restored)}.`));
     if (created) {
       this.#othersTimer = setTimeout(() => {
         this.#othersTimer = null;
-        this.#matchMembers(store.current.state);
-      }, FIRST_ALONE_MS);
+        this.#reconcileMembers(store.current.state);
+      }, FIRST_MEMBER_HEAD_START_MS);
     }
-    this.#unwatch = store.watch(this.#listener());
+    this.#unwatch = store.watch(this.#createStoreListener());
     await this.#startProxy();
     await this.#startApi();
     this.#startArchiver();
     await this.#proxy?.listening;
-    this.#progress.tell({
+    this.#progress.emit({
       kind: 'step',
       step: 'router',
       state: 'done',
@@ -157,44 +157,44 @@ export class Supervisor {
   }
 
   status(): StatusDocument {
-    return this.#hearing.status({
+    return this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
       router: this.#proxy?.status() ?? { clients: 0, reads: {}, writes: 0, held: 0, pid: null },
       isRouterDown: this.#proxy?.isListening !== true,
       endpoints: {
         router: this.facade.url('router'),
-        http: `http://${authority(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
+        http: `http://${formatHostPort(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
       },
       dataDirectory: this.#cluster.paths.root,
       archive: this.#archiver?.status ?? null,
-      hearing: null,
+      storeContact: null,
     });
   }
 
   /** Applies the settings that the router and the servers can change without a restart, and reports the result as events. No client is disconnected. */
   async reload(load: () => Settings, cause: ReloadCause): Promise<void> {
     await this.#postgres.reload(load);
-    if (this.#proxy !== null) await this.#routerSettings.reload(this.#proxy, load, cause);
+    if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, load, cause);
   }
 
   /** Waits until the cluster is healthy, for as long as it makes progress. Throws `not-healthy-yet`. */
-  async whenHealthy(stallLimitMs: number = STALL_LIMIT_MS): Promise<StatusDocument> {
-    const patience = new Patience(monotonicMs(), stallLimitMs);
-    let toldAtMs = monotonicMs();
+  async whenHealthy(stallTimeoutMs: number = STALL_TIMEOUT_MS): Promise<StatusDocument> {
+    const stallTimeout = new StallTimeout(monotonicMs(), stallTimeoutMs);
+    let reportedAtMs = monotonicMs();
     for (;;) {
       const status = this.status();
       const nowMs = monotonicMs();
-      if (status.verdict === 'healthy' || isCutOffStandby(status)) {
-        this.#progress.tell({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
+      if (status.verdict === 'healthy' || isStandbyWithoutSource(status)) {
+        this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
         return status;
       }
-      if (patience.isOver(status, nowMs)) throw notHealthyYet(status, stallLimitMs);
-      if (nowMs - toldAtMs > TELL_WAITING_MS) {
-        toldAtMs = nowMs;
-        this.#progress.tell({ kind: 'step', step: 'ready', state: 'progress', message: `still waiting: ${status.summary}` });
+      if (stallTimeout.hasStalled(status, nowMs)) throw createNotHealthyError(status, stallTimeoutMs);
+      if (nowMs - reportedAtMs > WAIT_REPORT_INTERVAL_MS) {
+        reportedAtMs = nowMs;
+        this.#progress.emit({ kind: 'step', step: 'ready', state: 'progress', message: `still waiting: ${status.summary}` });
       }
       if (this.#stopping) throw new UnderstudyError('supervisor-failed', { why: 'it was stopped', log: this.#cluster.paths.log });
-      await pause(20);
+      await sleep(20);
     }
   }
 
@@ -212,7 +212,7 @@ export class Supervisor {
 
   async #stop(): Promise<void> {
     const { store, paths, lock } = this.#cluster;
-    this.#say(draft('cluster-stopping', null, 'The cluster is stopped.'));
+    this.#emit(createEventDraft('cluster-stopping', null, 'The cluster is stopped.'));
     if (this.#othersTimer !== null) clearTimeout(this.#othersTimer);
     try {
       await this.#proxy?.stop();
@@ -224,7 +224,7 @@ export class Supervisor {
       await this.#api?.close();
       await store.close();
     } finally {
-      removeRuntime(paths.runtime);
+      removeRuntimeFile(paths.runtime);
       lock.release();
     }
   }
@@ -237,27 +237,27 @@ export class Supervisor {
       return;
     }
     const primary = store.current.state.rule?.primary;
-    const leader = primary === undefined ? undefined : this.#members.get(primary);
+    const primaryProcess = primary === undefined ? undefined : this.#members.get(primary);
     // Otherwise the agents would fail over from a primary that is slow to stop.
     for (const member of this.#members.values()) member.retire();
-    await leader?.stop(SHUTDOWN_DEADLINE_MS);
-    await Promise.all([...this.#members.values()].filter(member => member !== leader).map(member => member.stop(SHUTDOWN_DEADLINE_MS)));
+    await primaryProcess?.stop(SHUTDOWN_TIMEOUT_MS);
+    await Promise.all([...this.#members.values()].filter(member => member !== primaryProcess).map(member => member.stop(SHUTDOWN_TIMEOUT_MS)));
     await Promise.all(this.#removals.values());
     // Stop any server whose agent was down just now, or was killed after its timeout.
-    await stopOrphans(paths.root, SHUTDOWN_DEADLINE_MS);
+    await stopOrphans(paths.root, SHUTDOWN_TIMEOUT_MS);
   }
 
-  #listener(): StoreListener {
+  #createStoreListener(): StoreListener {
     return {
       state: ({ state }) => {
-        this.#matchMembers(state);
-        this.#tellArchiver();
+        this.#reconcileMembers(state);
+        this.#updateArchiver();
       },
       report: report => {
-        this.#hearing.note(report);
+        this.#view.recordReport(report);
         this.#startOthers();
         this.#progress.report(report);
-        this.#tellArchiver();
+        this.#updateArchiver();
       },
     };
   }
@@ -267,11 +267,11 @@ export class Supervisor {
     if (this.#othersTimer === null) return;
     clearTimeout(this.#othersTimer);
     this.#othersTimer = null;
-    this.#matchMembers(this.#cluster.store.current.state);
+    this.#reconcileMembers(this.#cluster.store.current.state);
   }
 
   /** Runs one agent for each member in the state. A member starts only after any previous member with its ID has been removed completely. */
-  #matchMembers(state: ClusterState): void {
+  #reconcileMembers(state: ClusterState): void {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
     if (this.#stopping) return;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
@@ -296,18 +296,18 @@ export class Supervisor {
           port: spec.port,
           directory: memberDirectory(paths, spec.id),
           provider: provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
-          binaryCopies: BINARY_COPIES,
-          credentials: { superuser, superuserRole, replication, router, ...sourcePassword(this.#options.settings) },
+          binaryCopies: BINARY_COPY_DIRECTORY,
+          credentials: { superuser, superuserRole, replication, router, ...readSourcePassword(this.#options.settings) },
           failover: this.#options.settings.failover,
-          restMs: REST_MS,
+          idleDelayMs: IDLE_INTERVAL_MS,
           postgres: this.#postgres.current,
           repository: this.#options.settings.repository,
           applyDelayMs: spec.applyDelayMs,
           tls: null,
         },
-        onEvent: event => this.#say(event),
+        onEvent: event => this.#emit(event),
         onReleased: () => void setTimeout(() => void this.stop(), RELEASE_GRACE_MS).unref(),
-        onEnded: () => this.#hearing.noteEnd(spec.id),
+        onAgentExit: () => this.#view.recordAgentExit(spec.id),
       }),
     );
   }
@@ -315,30 +315,30 @@ export class Supervisor {
   #removeMember(id: MemberId): void {
     const member = this.#members.get(id);
     this.#members.delete(id);
-    const removal = this.#takeDown(id, member)
-      .catch((error: Error) => this.#say(draft('decision', id, `${id} could not be removed: ${error.message}`)))
+    const removal = this.#stopAndDelete(id, member)
+      .catch((error: Error) => this.#emit(createEventDraft('decision', id, `${id} could not be removed: ${error.message}`)))
       .finally(() => {
         this.#removals.delete(id);
-        this.#matchMembers(this.#cluster.store.current.state);
+        this.#reconcileMembers(this.#cluster.store.current.state);
       });
     this.#removals.set(id, removal);
   }
 
   /** Stops the processes and deletes the directory of a member that the agents have removed from the state. */
-  async #takeDown(id: MemberId, member: MemberProcess | undefined): Promise<void> {
+  async #stopAndDelete(id: MemberId, member: MemberProcess | undefined): Promise<void> {
     const directory = memberDirectory(this.#cluster.paths, id);
-    await member?.stop(SHUTDOWN_DEADLINE_MS);
-    await stopServers([directory], SHUTDOWN_DEADLINE_MS);
-    this.#hearing.forget(id);
+    await member?.stop(SHUTDOWN_TIMEOUT_MS);
+    await stopServers([directory], SHUTDOWN_TIMEOUT_MS);
+    this.#view.removeMember(id);
     await rm(directory, { recursive: true, force: true });
   }
 
   async #startProxy(): Promise<void> {
     const { store, paths, secrets, ports } = this.#cluster;
     const { settings } = this.#options;
-    const tls = await tlsMaterial(settings, paths.tls, Date.now());
+    const tls = await loadRouterTls(settings, paths.tls, Date.now());
     this.#proxy = new ProxyProcess({
-      proxy: proxyOptions(settings, ports.router, secrets.router, tls, null),
+      proxy: buildProxyOptions(settings, ports.router, secrets.router, tls, null),
       failover: settings.failover,
       viewTtlMs: null,
       // An adopted server's pg_hba.conf usually requires `peer` for Unix sockets, which would lock out the router's clients.
@@ -346,23 +346,23 @@ export class Supervisor {
       listenFd: null,
       store,
       logDirectory: paths.log,
-      onEvent: event => this.#say(event),
+      onEvent: event => this.#emit(event),
       onDrained: intentId => {
-        for (const member of this.#members.values()) member.drained(intentId);
+        for (const member of this.#members.values()) member.notifyDrained(intentId);
       },
     });
   }
 
   #startArchiver(): void {
     const { store, paths } = this.#cluster;
-    const archiver = archiverOptions(store.current.state, this.#options.settings, { ...this.#cluster, tls: null });
+    const archiver = buildArchiverOptions(store.current.state, this.#options.settings, { ...this.#cluster, tls: null });
     if (archiver === null) return;
-    this.#archiver = new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent: event => this.#say(event) });
-    this.#tellArchiver();
+    this.#archiver = new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent: event => this.#emit(event) });
+    this.#updateArchiver();
   }
 
-  #tellArchiver(): void {
-    this.#archiver?.use(archivedServers(this.#cluster.store.current.state, this.#hearing.reports(), null));
+  #updateArchiver(): void {
+    this.#archiver?.setServers(selectArchivedServers(this.#cluster.store.current.state, this.#view.reports(), null));
   }
 
   async #startApi(): Promise<void> {
@@ -370,17 +370,17 @@ export class Supervisor {
     const { settings, version, dashboardDirectory } = this.#options;
     const app = createApi(this.facade, { host: settings.httpHost, dashboardDirectory, version });
     this.#api = await serveApi(app, { host: settings.httpHost, port: ports.http });
-    writeRuntime(paths.runtime, {
+    writeRuntimeFile(paths.runtime, {
       pid: process.pid,
       http: { host: settings.httpHost, port: this.#api.port },
       router: { host: settings.host, port: ports.router },
       token: secrets.token,
       startedAtMs: Date.now(),
     });
-    this.#progress.tell({ kind: 'step', step: 'api', state: 'done', message: `the API listens on port ${this.#api.port}` });
+    this.#progress.emit({ kind: 'step', step: 'api', state: 'done', message: `the API listens on port ${this.#api.port}` });
   }
 
-  #say(event: EventDraft): void {
+  #emit(event: EventDraft): void {
     this.#events.append(event);
   }
 }

@@ -5,9 +5,9 @@ import { hostname, networkInterfaces } from 'node:os';
 import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
-import type { CertifiedKey } from '../certificates/authority.ts';
-import type { TlsMaterial } from '../proxy/door/client-tls.ts';
-import { writeDurably } from '../store/durable-file.ts';
+import type { CertificateWithKey } from '../certificates/authority.ts';
+import type { ClientTlsOptions } from '../proxy/door/client-tls.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
 
 const LOOPBACK = /^(localhost|127\.\d+\.\d+\.\d+|::1)$/;
 
@@ -24,13 +24,13 @@ export function isWildcard(host: string): boolean {
 }
 
 /** Returns the router's certificate, key and client CA, or null if it offers no TLS. Throws `bad-certificate`. */
-export async function tlsMaterial({ tls, host, cluster }: Settings, directory: string, nowMs: number): Promise<TlsMaterial | null> {
+export async function loadRouterTls({ tls, host, cluster }: Settings, directory: string, nowMs: number): Promise<ClientTlsOptions | null> {
   const { mode, cert, key, clientCa } = tls;
   const wanted = mode !== 'off' && (mode !== 'auto' || cert !== null || clientCa !== null || !isLoopback(host));
   if (!wanted) return null;
-  const own: CertifiedKey =
-    cert !== null && key !== null ? { cert: read(cert), key: read(key) } : await generated(directory, cluster, host, nowMs);
-  const material = { ...own, clientCa: clientCa === null ? null : read(clientCa), required: mode === 'require' };
+  const keyPair: CertificateWithKey =
+    cert !== null && key !== null ? { cert: readPem(cert), key: readPem(key) } : await ensureGeneratedCertificate(directory, cluster, host, nowMs);
+  const material = { ...keyPair, clientCa: clientCa === null ? null : readPem(clientCa), required: mode === 'require' };
   try {
     createSecureContext({ cert: material.cert, key: material.key, ...(material.clientCa === null ? {} : { ca: material.clientCa }) });
   } catch (error) {
@@ -40,11 +40,11 @@ export async function tlsMaterial({ tls, host, cluster }: Settings, directory: s
 }
 
 /** Returns the certificate files that `loadRouterTls` uses. They may not exist if TLS is off. */
-export function routerCertificates({ tls }: Settings, directory: string): readonly string[] {
+export function listRouterCertificates({ tls }: Settings, directory: string): readonly string[] {
   return [tls.cert ?? join(directory, 'server.crt'), ...(tls.clientCa === null ? [] : [tls.clientCa])];
 }
 
-function read(path: string): string {
+function readPem(path: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {
@@ -53,45 +53,45 @@ function read(path: string): string {
 }
 
 /** Returns a certificate signed by the cluster's own authority. It is generated once, and again when the machine gets a new name or address. */
-async function generated(directory: string, cluster: string, host: string, nowMs: number): Promise<CertifiedKey> {
-  const { createAuthority, issueCertificate, namesOf } = await import('../certificates/authority.ts');
+async function ensureGeneratedCertificate(directory: string, cluster: string, host: string, nowMs: number): Promise<CertificateWithKey> {
+  const { createAuthority, issueCertificate, getSubjectAltNames } = await import('../certificates/authority.ts');
   if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
   // Clients need to copy the authority's certificate. The keys next to it have mode 0600.
   chmodSync(directory, 0o755);
-  const authority = await kept(
+  const authority = await loadOrCreate(
     directory,
     'ca',
     () => true,
     () => createAuthority(cluster, nowMs),
   );
-  const names = ownNames(host);
-  return kept(
+  const names = listLocalNames(host);
+  return loadOrCreate(
     directory,
     'server',
-    cert => isSubset(names, namesOf(cert)),
+    cert => isSubset(names, getSubjectAltNames(cert)),
     () => issueCertificate(authority, names, nowMs),
   );
 }
 
-async function kept(
+async function loadOrCreate(
   directory: string,
   name: string,
-  fits: (cert: string) => boolean,
-  make: () => Promise<CertifiedKey>,
-): Promise<CertifiedKey> {
+  isValid: (cert: string) => boolean,
+  create: () => Promise<CertificateWithKey>,
+): Promise<CertificateWithKey> {
   const [certPath, keyPath] = [join(directory, `${name}.crt`), join(directory, `${name}.key`)];
   if (existsSync(certPath) && existsSync(keyPath)) {
-    const found = { cert: read(certPath), key: read(keyPath) };
+    const found = { cert: readPem(certPath), key: readPem(keyPath) };
     try {
-      if (fits(found.cert)) return found;
+      if (isValid(found.cert)) return found;
     } catch (error) {
       throw new UnderstudyError('bad-certificate', { path: certPath, why: (error as Error).message }, { cause: error });
     }
   }
-  const made = await make();
-  writeDurably(keyPath, made.key, 0o600);
-  writeDurably(certPath, made.cert, 0o644);
-  return made;
+  const created = await create();
+  writeFileDurably(keyPath, created.key, 0o600);
+  writeFileDurably(certPath, created.cert, 0o644);
+  return created;
 }
 
 function isSubset(wanted: readonly string[], found: ReadonlySet<string>): boolean {
@@ -99,7 +99,7 @@ function isSubset(wanted: readonly string[], found: ReadonlySet<string>): boolea
 }
 
 /** Returns the names and addresses by which clients may reach this machine. */
-function ownNames(host: string): readonly string[] {
+function listLocalNames(host: string): readonly string[] {
   const addresses = Object.values(networkInterfaces()).flatMap(list =>
     (list ?? []).filter(a => a.scopeid === undefined || a.scopeid === 0),
   );

@@ -1,6 +1,6 @@
 // Batches spans and exports them to an OpenTelemetry collector.
 
-import { otlpBody } from './otlp.ts';
+import { encodeOtlpRequest } from './otlp.ts';
 import type { TraceSettings } from './settings.ts';
 import type { Span } from './spans.ts';
 
@@ -18,7 +18,7 @@ export class TraceExporter {
   #queue: Span[] = [];
   #dropped = 0;
   #sending: Promise<void> | null = null;
-  #works = true;
+  #isHealthy = true;
 
   constructor(settings: TraceSettings, version: string, warn: (message: string) => void) {
     this.#settings = settings;
@@ -28,9 +28,9 @@ export class TraceExporter {
   }
 
   add(spans: readonly Span[]): void {
-    const room = QUEUE_LIMIT - this.#queue.length;
-    this.#queue.push(...spans.slice(0, room));
-    this.#dropped += Math.max(0, spans.length - room);
+    const capacity = QUEUE_LIMIT - this.#queue.length;
+    this.#queue.push(...spans.slice(0, capacity));
+    this.#dropped += Math.max(0, spans.length - capacity);
   }
 
   /** Sends the queued spans. Never rejects. */
@@ -53,21 +53,21 @@ export class TraceExporter {
   async #send(spans: readonly Span[]): Promise<void> {
     const { endpoint, headers, resource } = this.#settings;
     try {
-      const answer = await fetch(endpoint, {
+      const response = await fetch(endpoint, {
         method: 'POST',
         headers: { ...headers, 'content-type': 'application/json' },
-        body: otlpBody(spans, resource, this.#version),
+        body: encodeOtlpRequest(spans, resource, this.#version),
         signal: AbortSignal.timeout(TIMEOUT_MS),
       });
-      await answer.arrayBuffer();
-      if (!answer.ok) throw new Error(`it answers ${answer.status}`);
-      if (!this.#works) this.#warn(`Traces are sent again; ${this.#dropped} spans were dropped meanwhile.`);
-      this.#works = true;
+      await response.arrayBuffer();
+      if (!response.ok) throw new Error(`it answers ${response.status}`);
+      if (!this.#isHealthy) this.#warn(`Traces are sent again; ${this.#dropped} spans were dropped meanwhile.`);
+      this.#isHealthy = true;
       this.#dropped = 0;
     } catch (error) {
       this.#dropped += spans.length;
-      if (this.#works) this.#warn(`Traces cannot be sent: ${(error as Error).message}`);
-      this.#works = false;
+      if (this.#isHealthy) this.#warn(`Traces cannot be sent: ${(error as Error).message}`);
+      this.#isHealthy = false;
     }
   }
 }

@@ -5,36 +5,36 @@ import type { Span, SpanKind } from './spans.ts';
 const KINDS: Readonly<Record<SpanKind, number>> = { internal: 1, client: 3 };
 
 /** Returns the body of an OTLP export request, with IDs in hex and 64-bit numbers as strings. */
-export function otlpBody(spans: readonly Span[], resource: Readonly<Record<string, string>>, version: string): string {
+export function encodeOtlpRequest(spans: readonly Span[], resource: Readonly<Record<string, string>>, version: string): string {
   return JSON.stringify({
     resourceSpans: [
       {
-        resource: { attributes: attributesOf(resource) },
-        scopeSpans: [{ scope: { name: 'understudy', version }, spans: spans.map(spanOf) }],
+        resource: { attributes: encodeAttributes(resource) },
+        scopeSpans: [{ scope: { name: 'understudy', version }, spans: spans.map(encodeSpan) }],
       },
     ],
   });
 }
 
-function spanOf({ traceId, spanId, parentSpanId, name, kind, startMs, endMs, attributes }: Span): object {
+function encodeSpan({ traceId, spanId, parentSpanId, name, kind, startMs, endMs, attributes }: Span): object {
   return {
     traceId,
     spanId,
     ...(parentSpanId === null ? {} : { parentSpanId }),
     name,
     kind: KINDS[kind],
-    startTimeUnixNano: nanoseconds(startMs),
-    endTimeUnixNano: nanoseconds(endMs),
-    attributes: attributesOf(attributes),
+    startTimeUnixNano: toNanoseconds(startMs),
+    endTimeUnixNano: toNanoseconds(endMs),
+    attributes: encodeAttributes(attributes),
   };
 }
 
 /** Rounds to microseconds, which is the clock's resolution. */
-function nanoseconds(ms: number): string {
+function toNanoseconds(ms: number): string {
   return `${Math.round(ms * 1000)}000`;
 }
 
-function attributesOf(values: Readonly<Record<string, string | number>>): readonly object[] {
+function encodeAttributes(values: Readonly<Record<string, string | number>>): readonly object[] {
   return Object.entries(values).map(([key, value]) => ({
     key,
     value:

@@ -10,27 +10,27 @@ export interface TraceSettings {
 type Environment = Readonly<Record<string, string | undefined>>;
 
 /** Reads the variables as the OpenTelemetry specification defines them. Returns null if tracing is disabled or no endpoint is set. */
-export function traceSettings(env: Environment): TraceSettings | null {
+export function readTraceSettings(env: Environment): TraceSettings | null {
   if (env['OTEL_SDK_DISABLED']?.toLowerCase() === 'true' || env['OTEL_TRACES_EXPORTER'] === 'none') return null;
   const base = env['OTEL_EXPORTER_OTLP_ENDPOINT'];
   const endpoint = env['OTEL_EXPORTER_OTLP_TRACES_ENDPOINT'] || (base ? `${base.replace(/\/+$/, '')}/v1/traces` : '');
   if (endpoint === '' || !URL.canParse(endpoint)) return null;
-  const headers = { ...pairs(env['OTEL_EXPORTER_OTLP_HEADERS']), ...pairs(env['OTEL_EXPORTER_OTLP_TRACES_HEADERS']) };
-  const resource = { 'service.name': 'understudy', ...pairs(env['OTEL_RESOURCE_ATTRIBUTES']) };
+  const headers = { ...parseKeyValueList(env['OTEL_EXPORTER_OTLP_HEADERS']), ...parseKeyValueList(env['OTEL_EXPORTER_OTLP_TRACES_HEADERS']) };
+  const resource = { 'service.name': 'understudy', ...parseKeyValueList(env['OTEL_RESOURCE_ATTRIBUTES']) };
   const name = env['OTEL_SERVICE_NAME'];
   return { endpoint, headers, resource: name ? { ...resource, 'service.name': name } : resource };
 }
 
 /** Parses `a=b,c=d` with percent-encoded values. Malformed entries are skipped. */
-function pairs(text: string | undefined): Record<string, string> {
+function parseKeyValueList(text: string | undefined): Record<string, string> {
   const found = (text ?? '').split(',').flatMap(pair => {
     const at = pair.indexOf('=');
-    return at > 0 ? [[pair.slice(0, at).trim(), decoded(pair.slice(at + 1).trim())] as const] : [];
+    return at > 0 ? [[pair.slice(0, at).trim(), percentDecode(pair.slice(at + 1).trim())] as const] : [];
   });
   return Object.fromEntries(found);
 }
 
-function decoded(text: string): string {
+function percentDecode(text: string): string {
   try {
     return decodeURIComponent(text);
   } catch {

@@ -2,7 +2,7 @@
 
 import type { TermRecord } from '@understudy/core/cluster';
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
-import { phasesMs } from '../api/failover-meter.ts';
+import { computePhaseDurations } from '../api/failover-meter.ts';
 
 export type SpanKind = 'internal' | 'client';
 
@@ -19,11 +19,11 @@ export interface Span {
 }
 
 /** Returns a random ID of the given number of bytes, in hex. */
-export type NewId = (bytes: 8 | 16) => string;
+export type TraceIdGenerator = (bytes: 8 | 16) => string;
 
 /** Returns a root span for a change of primary, and a child span for each phase. */
-export function spansOfTerm(record: TermRecord, newId: NewId): readonly Span[] {
-  const phases = Object.entries(phasesMs(record)).flatMap(([name, ms]) => (ms === null ? [] : [[name, ms] as const]));
+export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator): readonly Span[] {
+  const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) => (ms === null ? [] : [[name, ms] as const]));
   const root = {
     traceId: newId(16),
     spanId: newId(8),
@@ -50,14 +50,14 @@ export function spansOfTerm(record: TermRecord, newId: NewId): readonly Span[] {
 }
 
 /** Returns, for each sampled statement, a root span from its arrival to its response, with child spans for the wait (if any) and the execution. */
-export function spansOfSample({ statements, seen }: StatementSample, newId: NewId): readonly Span[] {
-  return statements.flatMap(statement => spansOfStatement(statement, seen / statements.length, newId));
+export function buildSampleSpans({ statements, seen }: StatementSample, newId: TraceIdGenerator): readonly Span[] {
+  return statements.flatMap(statement => buildStatementSpans(statement, seen / statements.length, newId));
 }
 
-function spansOfStatement(
+function buildStatementSpans(
   { text, kind, member, reason, waitMs, runMs, endedAtMs }: RoutedStatement,
-  standsFor: number,
-  newId: NewId,
+  sampleWeight: number,
+  newId: TraceIdGenerator,
 ): readonly Span[] {
   const startMs = endedAtMs - runMs - waitMs;
   const root = {
@@ -68,12 +68,12 @@ function spansOfStatement(
     kind: 'internal',
     startMs,
     endMs: endedAtMs,
-    attributes: { 'understudy.member': member, 'understudy.reason': reason, 'understudy.stands_for': standsFor },
+    attributes: { 'understudy.member': member, 'understudy.reason': reason, 'understudy.stands_for': sampleWeight },
   } satisfies Span;
-  const below = { ...root, parentSpanId: root.spanId };
-  const wait: Span = { ...below, spanId: newId(8), name: 'wait', endMs: startMs + waitMs, attributes: {} };
+  const child = { ...root, parentSpanId: root.spanId };
+  const wait: Span = { ...child, spanId: newId(8), name: 'wait', endMs: startMs + waitMs, attributes: {} };
   const run: Span = {
-    ...below,
+    ...child,
     spanId: newId(8),
     name: `run on ${member}`,
     kind: 'client',

@@ -3,10 +3,10 @@
 import { randomBytes } from 'node:crypto';
 import type { MemberId, TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../api/facade.ts';
-import { TermWatch } from '../api/term-watch.ts';
+import { CompletedTermTracker } from '../api/term-watch.ts';
 import { TraceExporter } from './exporter.ts';
 import type { TraceSettings } from './settings.ts';
-import { type NewId, spansOfSample, spansOfTerm } from './spans.ts';
+import { type TraceIdGenerator, buildSampleSpans, buildFailoverSpans } from './spans.ts';
 
 export interface TraceOptions {
   readonly settings: TraceSettings;
@@ -16,20 +16,20 @@ export interface TraceOptions {
   readonly warn: (message: string) => void;
 }
 
-const newId: NewId = bytes => randomBytes(bytes).toString('hex');
+const newId: TraceIdGenerator = bytes => randomBytes(bytes).toString('hex');
 
 /** Exports a trace for every change of primary and for a representative sample of routed statements. The router samples only while there is a subscriber, so it has no overhead without tracing. Returns a function that flushes the remaining spans and stops. */
-export function startTraces(
+export function startTracing(
   facade: Pick<ClusterFacade, 'state' | 'subscribe' | 'watchStatements'>,
   { settings, version, member, warn }: TraceOptions,
 ): () => Promise<void> {
   const exporter = new TraceExporter(settings, version, warn);
-  const terms = new TermWatch(facade);
-  const isOurs = (record: TermRecord): boolean => member === null || record.primary === member;
+  const terms = new CompletedTermTracker(facade);
+  const shouldExport = (record: TermRecord): boolean => member === null || record.primary === member;
   const unsubscribe = facade.subscribe(() => {
-    for (const record of terms.take(facade.state().history)) if (isOurs(record)) exporter.add(spansOfTerm(record, newId));
+    for (const record of terms.takeCompleted(facade.state().history)) if (shouldExport(record)) exporter.add(buildFailoverSpans(record, newId));
   });
-  const unwatch = facade.watchStatements(sample => exporter.add(spansOfSample(sample, newId)));
+  const unwatch = facade.watchStatements(sample => exporter.add(buildSampleSpans(sample, newId)));
   return async () => {
     unsubscribe();
     unwatch();

@@ -1,41 +1,41 @@
 // The tour's chapter that shows how asynchronous replication loses acknowledged writes in a failover.
 
-import { Ledger, type LedgerResult, whileWriting } from './ledger.ts';
+import { TrackedWriter, type WriterResult, whileWriting } from './ledger.ts';
 import { memberUrl, withClient } from './connections.ts';
-import { primaryOf, requireReplicas, type Stage, until } from './stage.ts';
+import { requirePrimary, requireReplicas, type ChapterContext, waitFor } from './stage.ts';
 
-const LIMIT_MS = 120_000;
+const TIMEOUT_MS = 120_000;
 /** The number of acknowledged writes to wait for in each phase: before the WAL stops, after it stops, and on the new primary. */
 const WRITES = 20;
 
 /** Kills the primary while two clients write, one with synchronous commits and one without. Just before, the primary stops sending WAL, as if its machine had lost the network a moment before dying. */
-export async function asyncLoss({ facade, found }: Stage): Promise<void> {
+export async function runAsyncLossChapter({ facade, report }: ChapterContext): Promise<void> {
   const before = facade.status();
   requireReplicas(before, 1);
-  const primary = primaryOf(before);
-  const patient = new Ledger(facade.url('router'));
-  const hasty = new Ledger(facade.url('router'), 'async');
-  const written = (ledger: Ledger): Promise<true> => {
-    const reached = ledger.acknowledged + WRITES;
-    return until('more writes', LIMIT_MS, () => (ledger.acknowledged >= reached ? true : null));
+  const primary = requirePrimary(before);
+  const syncWriter = new TrackedWriter(facade.url('router'));
+  const asyncWriter = new TrackedWriter(facade.url('router'), 'async');
+  const waitForWrites = (writer: TrackedWriter): Promise<true> => {
+    const reached = writer.acknowledged + WRITES;
+    return waitFor('more writes', TIMEOUT_MS, () => (writer.acknowledged >= reached ? true : null));
   };
-  await whileWriting([patient, hasty], async () => {
-    await Promise.all([written(patient), written(hasty)]);
-    await killCutOff(memberUrl(facade, primary.id), primary.postmasterPid, () => written(hasty));
-    found('killed', `${primary.id}, the primary, just after its replicas had stopped hearing from it`);
-    const next = await until('an open primary of a new term', LIMIT_MS, () => {
+  await whileWriting([syncWriter, asyncWriter], async () => {
+    await Promise.all([waitForWrites(syncWriter), waitForWrites(asyncWriter)]);
+    await isolateAndKill(memberUrl(facade, primary.id), primary.postmasterPid, () => waitForWrites(asyncWriter));
+    report('killed', `${primary.id}, the primary, just after its replicas had stopped hearing from it`);
+    const next = await waitFor('an open primary of a new term', TIMEOUT_MS, () => {
       const status = facade.status();
       return status.term > before.term && status.verdict !== 'no-primary' ? status : null;
     });
-    found('led by', `${next.primary} in term ${next.term}`);
-    await Promise.all([written(patient), written(hasty)]);
-    found('commits wait for a replica (the default)', inWords(await patient.finish()));
-    found('commits do not wait (async)', inWords(await hasty.finish()));
+    report('led by', `${next.primary} in term ${next.term}`);
+    await Promise.all([waitForWrites(syncWriter), waitForWrites(asyncWriter)]);
+    report('commits wait for a replica (the default)', formatResult(await syncWriter.finish()));
+    report('commits do not wait (async)', formatResult(await asyncWriter.finish()));
   });
 }
 
 /** Suspends the walsenders, runs `action`, and then kills the server along with them. If `action` fails, the walsenders are resumed. */
-async function killCutOff(url: string, postmasterPid: number | null, use: () => Promise<unknown>): Promise<void> {
+async function isolateAndKill(url: string, postmasterPid: number | null, action: () => Promise<unknown>): Promise<void> {
   const senders = await withClient(url, async client => {
     const { rows } = await client.query<{ pid: number }>("select pid from pg_stat_activity where backend_type = 'walsender'");
     return rows.map(row => row.pid);
@@ -50,7 +50,7 @@ async function killCutOff(url: string, postmasterPid: number | null, use: () => 
   };
   for (const pid of senders) signal(pid, 'SIGSTOP');
   try {
-    await use();
+    await action();
     // Kill the postmaster first, because it would restart the server if one of its children were killed.
     for (const pid of [...(postmasterPid === null ? [] : [postmasterPid]), ...senders]) signal(pid, 'SIGKILL');
   } finally {
@@ -58,6 +58,6 @@ async function killCutOff(url: string, postmasterPid: number | null, use: () => 
   }
 }
 
-function inWords({ acknowledged, lost }: LedgerResult): string {
+function formatResult({ acknowledged, lost }: WriterResult): string {
   return `${acknowledged} writes acknowledged, ${lost} of them lost`;
 }

@@ -5,7 +5,7 @@ import pg from 'pg';
 import type { TourWorkload } from '../api/types.ts';
 import { withClient } from './connections.ts';
 
-export const SCHEMA = 'understudy_tour';
+export const TOUR_SCHEMA = 'understudy_tour';
 const POSTS = 200;
 /** These rates give about 100 reads per write, with a load light enough not to slow the user's machine. */
 const READERS = 4;
@@ -15,15 +15,15 @@ const RECONNECT_MS = 100;
 const RATE_WINDOW_MS = 2000;
 
 const TABLES = `
-create schema if not exists ${SCHEMA};
-create table if not exists ${SCHEMA}.posts(id int primary key, title text not null, body text not null);
-create table if not exists ${SCHEMA}.comments(id bigserial primary key, post int not null, words text not null);
-create table if not exists ${SCHEMA}.ledger(run text not null, n int not null, primary key (run, n));
-insert into ${SCHEMA}.posts select i, 'Post ' || i, repeat('word ', 50) from generate_series(1, ${POSTS}) i on conflict do nothing;
-analyze ${SCHEMA}.posts`;
+create schema if not exists ${TOUR_SCHEMA};
+create table if not exists ${TOUR_SCHEMA}.posts(id int primary key, title text not null, body text not null);
+create table if not exists ${TOUR_SCHEMA}.comments(id bigserial primary key, post int not null, words text not null);
+create table if not exists ${TOUR_SCHEMA}.ledger(run text not null, n int not null, primary key (run, n));
+insert into ${TOUR_SCHEMA}.posts select i, 'Post ' || i, repeat('word ', 50) from generate_series(1, ${POSTS}) i on conflict do nothing;
+analyze ${TOUR_SCHEMA}.posts`;
 
 /** Runs clients that read posts and one client that writes comments, all through the router. */
-export class Blog {
+export class BlogWorkload {
   readonly #url: string;
   readonly #stop = new AbortController();
   readonly #recent: { readonly kind: 'read' | 'write'; readonly atMs: number }[] = [];
@@ -38,11 +38,11 @@ export class Blog {
   }
 
   /** Creates the tables and starts the clients. Server errors propagate. */
-  static async start(url: string): Promise<Blog> {
+  static async start(url: string): Promise<BlogWorkload> {
     await withClient(url, client => client.query(TABLES));
-    const blog = new Blog(url);
-    const readers = Array.from({ length: READERS }, () => blog.#work('read', READ_EVERY_MS));
-    blog.#workers = Promise.all([...readers, blog.#work('write', WRITE_EVERY_MS)]);
+    const blog = new BlogWorkload(url);
+    const readers = Array.from({ length: READERS }, () => blog.#runClient('read', READ_EVERY_MS));
+    blog.#workers = Promise.all([...readers, blog.#runClient('write', WRITE_EVERY_MS)]);
     return blog;
   }
 
@@ -50,11 +50,11 @@ export class Blog {
   async stop(): Promise<void> {
     this.#stop.abort();
     await this.#workers;
-    await withClient(this.#url, client => client.query(`drop schema if exists ${SCHEMA} cascade`));
+    await withClient(this.#url, client => client.query(`drop schema if exists ${TOUR_SCHEMA} cascade`));
   }
 
   get workload(): TourWorkload {
-    this.#forget();
+    this.#pruneRecent();
     const rate = (kind: 'read' | 'write'): number =>
       Math.round((this.#recent.filter(each => each.kind === kind).length * 10_000) / RATE_WINDOW_MS) / 10;
     return {
@@ -68,42 +68,42 @@ export class Blog {
   }
 
   /** Runs one client, which reconnects when its connection is lost. */
-  async #work(kind: 'read' | 'write', everyMs: number): Promise<void> {
+  async #runClient(kind: 'read' | 'write', everyMs: number): Promise<void> {
     const { signal } = this.#stop;
     while (!signal.aborted) {
       await withClient(this.#url, async client => {
         while (!signal.aborted) {
-          await this.#one(client, kind);
+          await this.#runStatement(client, kind);
           await pause(everyMs, undefined, { signal }).catch(() => undefined);
         }
-      }).catch((error: Error) => this.#fail(error));
+      }).catch((error: Error) => this.#recordFailure(error));
       await pause(RECONNECT_MS, undefined, { signal }).catch(() => undefined);
     }
   }
 
-  async #one(client: pg.Client, kind: 'read' | 'write'): Promise<void> {
+  async #runStatement(client: pg.Client, kind: 'read' | 'write'): Promise<void> {
     const post = 1 + Math.floor(Math.random() * POSTS);
     try {
-      if (kind === 'read') await client.query(`select title, body from ${SCHEMA}.posts where id = $1`, [post]);
-      else await client.query(`insert into ${SCHEMA}.comments(post, words) values ($1, $2)`, [post, 'Well said.']);
+      if (kind === 'read') await client.query(`select title, body from ${TOUR_SCHEMA}.posts where id = $1`, [post]);
+      else await client.query(`insert into ${TOUR_SCHEMA}.comments(post, words) values ($1, $2)`, [post, 'Well said.']);
     } catch (error) {
       // A server error leaves the connection usable; any other error means that it is broken.
       if (!(error instanceof pg.DatabaseError)) throw error;
-      return this.#fail(error);
+      return this.#recordFailure(error);
     }
     if (kind === 'read') this.#reads += 1;
     else this.#writes += 1;
     this.#recent.push({ kind, atMs: performance.now() });
-    this.#forget();
+    this.#pruneRecent();
   }
 
-  #fail(error: Error): void {
+  #recordFailure(error: Error): void {
     if (this.#stop.signal.aborted) return;
     this.#failed += 1;
     this.#lastFailure = error.message;
   }
 
-  #forget(): void {
+  #pruneRecent(): void {
     const from = performance.now() - RATE_WINDOW_MS;
     while (this.#recent.length > 0 && this.#recent[0]!.atMs < from) this.#recent.shift();
   }

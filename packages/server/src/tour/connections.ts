@@ -37,7 +37,7 @@ export function memberUrl(facade: ClusterFacade, id: string): string {
 }
 
 /** Returns which server ran this client's last statement and why, such as `n2: a read, …`. */
-export async function lastRoute(client: pg.Client): Promise<string> {
+export async function queryLastRoute(client: pg.Client): Promise<string> {
   const { rows } = await client.query<Record<string, string>>('show understudy.last_route');
   return Object.values(rows[0] ?? {})[0] ?? 'nobody';
 }

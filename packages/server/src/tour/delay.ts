@@ -6,20 +6,20 @@ import type { ClusterFacade } from '../api/facade.ts';
 import { memberUrl, withClient } from './connections.ts';
 
 const DELAY_MS = 4000;
-const LOOK_EVERY_MS = 200;
+const POLL_INTERVAL_MS = 200;
 
 /** Runs `action` while the replica replays each commit late. The replica still receives and acknowledges WAL, so durability is unaffected. The setting is always reset afterwards. */
-export async function delayed(facade: ClusterFacade, id: string, use: () => Promise<void>): Promise<void> {
+export async function withReplayDelay(facade: ClusterFacade, id: string, action: () => Promise<void>): Promise<void> {
   await withClient(memberUrl(facade, id), async client => {
     let isOver = false;
     try {
       await setDelay(client);
-      const kept = keepDelay(client, () => isOver);
+      const keeper = keepDelay(client, () => isOver);
       // The error is rethrown below, after `action` has finished.
-      kept.catch(() => undefined);
-      await use().finally(() => {
+      keeper.catch(() => undefined);
+      await action().finally(() => {
         isOver = true;
-        return kept;
+        return keeper;
       });
     } finally {
       await client.query('alter system reset recovery_min_apply_delay');
@@ -36,7 +36,7 @@ async function setDelay(client: pg.Client): Promise<void> {
 /** Sets the delay again whenever it disappears. The member's agent removes unknown overrides (`removeOverrides`) within seconds, which on a slow machine is before the chapter has observed anything. */
 async function keepDelay(client: pg.Client, isOver: () => boolean): Promise<void> {
   while (!isOver()) {
-    await pause(LOOK_EVERY_MS);
+    await pause(POLL_INTERVAL_MS);
     const { rows } = await client.query<{ ms: string }>("select setting as ms from pg_settings where name = 'recovery_min_apply_delay'");
     if (Number(rows[0]?.ms) !== DELAY_MS && !isOver()) await setDelay(client);
   }

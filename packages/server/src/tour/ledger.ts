@@ -3,12 +3,12 @@
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import pg from 'pg';
-import { SCHEMA } from './blog.ts';
+import { TOUR_SCHEMA } from './blog.ts';
 import { withClient } from './connections.ts';
 
 const RECONNECT_MS = 20;
 
-export interface LedgerResult {
+export interface WriterResult {
   readonly acknowledged: number;
   /** Writes that were acknowledged but are missing. */
   readonly lost: number;
@@ -21,21 +21,21 @@ export interface LedgerResult {
 }
 
 /** Whether commits use the cluster's durability, or are acknowledged before any replica has them, as with `durability: async`. */
-export type Haste = 'as-configured' | 'async';
+export type CommitMode = 'as-configured' | 'async';
 
 /** Runs `action` while the writers write, and stops them afterwards even if it fails. */
-export async function whileWriting<T>(ledgers: readonly Ledger[], use: () => Promise<T>): Promise<T> {
+export async function whileWriting<T>(writers: readonly TrackedWriter[], action: () => Promise<T>): Promise<T> {
   try {
-    return await use();
+    return await action();
   } finally {
-    await Promise.all(ledgers.map(ledger => ledger.stop()));
+    await Promise.all(writers.map(writer => writer.stop()));
   }
 }
 
 /** Inserts numbered rows as fast as they are acknowledged, and records the acknowledged numbers. */
-export class Ledger {
+export class TrackedWriter {
   readonly #url: string;
-  readonly #haste: Haste;
+  readonly #commitMode: CommitMode;
   readonly #run = randomUUID();
   readonly #acknowledged: number[] = [];
   readonly #done: Promise<void>;
@@ -46,10 +46,10 @@ export class Ledger {
   #lastAckMs = performance.now();
   #longestGapMs = 0;
 
-  constructor(url: string, haste: Haste = 'as-configured') {
+  constructor(url: string, commitMode: CommitMode = 'as-configured') {
     this.#url = url;
-    this.#haste = haste;
-    this.#done = this.#work();
+    this.#commitMode = commitMode;
+    this.#done = this.#writeLoop();
   }
 
   get acknowledged(): number {
@@ -62,12 +62,12 @@ export class Ledger {
   }
 
   /** Stops writing and compares the acknowledged rows with those on the primary. */
-  async finish(): Promise<LedgerResult> {
+  async finish(): Promise<WriterResult> {
     await this.stop();
-    const there = await withClient(this.#url, client =>
-      client.query<{ n: number }>(`/* understudy:primary */ select n from ${SCHEMA}.ledger where run = $1`, [this.#run]),
+    const result = await withClient(this.#url, client =>
+      client.query<{ n: number }>(`/* understudy:primary */ select n from ${TOUR_SCHEMA}.ledger where run = $1`, [this.#run]),
     );
-    const found = new Set(there.rows.map(row => row.n));
+    const found = new Set(result.rows.map(row => row.n));
     return {
       acknowledged: this.#acknowledged.length,
       lost: this.#acknowledged.filter(n => !found.has(n)).length,
@@ -77,10 +77,10 @@ export class Ledger {
     };
   }
 
-  async #work(): Promise<void> {
+  async #writeLoop(): Promise<void> {
     while (!this.#stopped) {
       await withClient(this.#url, async client => {
-        if (this.#haste === 'async') await client.query('set synchronous_commit = local');
+        if (this.#commitMode === 'async') await client.query('set synchronous_commit = local');
         while (!this.#stopped) await this.#write(client);
       }).catch(() => (this.#reconnects += 1));
       if (!this.#stopped) await pause(RECONNECT_MS);
@@ -90,7 +90,7 @@ export class Ledger {
   async #write(client: pg.Client): Promise<void> {
     const n = this.#next++;
     try {
-      await client.query(`insert into ${SCHEMA}.ledger values ($1, $2)`, [this.#run, n]);
+      await client.query(`insert into ${TOUR_SCHEMA}.ledger values ($1, $2)`, [this.#run, n]);
     } catch (error) {
       this.#errors += 1;
       if (!(error instanceof pg.DatabaseError)) throw error;

@@ -1,7 +1,7 @@
 // The texts and quiz questions of the guided tour.
 
 /** The text of one chapter. Its action is in chapter-actions.ts, under the same ID. */
-export interface ChapterWords {
+export interface ChapterText {
   readonly id: ChapterId;
   readonly title: string;
   readonly idea: string;
@@ -32,7 +32,7 @@ export const CHAPTER_IDS = [
 export type ChapterId = (typeof CHAPTER_IDS)[number];
 
 /** The chapters in the order in which they are played. */
-export const SCRIPT: readonly ChapterWords[] = [
+export const CHAPTER_TEXTS: readonly ChapterText[] = [
   {
     id: 'reads-and-writes',
     title: 'Where writes and reads go',

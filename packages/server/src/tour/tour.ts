@@ -1,35 +1,35 @@
 // Runs the guided tour inside a single-machine cluster. The dashboard and `understudy demo` control it through the HTTP API.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { asUnderstudyError, errorAnswer } from '../api/errors.ts';
-import type { ClusterFacade, TourDoor } from '../api/facade.ts';
-import type { TourChapter, TourDocument, TourFinding } from '../api/types.ts';
-import { ACTS } from './acts.ts';
-import { Blog } from './blog.ts';
-import { CHAPTER_IDS, type ChapterId, SCRIPT } from './script.ts';
+import { asUnderstudyError, toErrorResponse } from '../api/errors.ts';
+import type { ClusterFacade, TourController } from '../api/facade.ts';
+import type { TourChapter, TourDocument, TourMeasurement } from '../api/types.ts';
+import { CHAPTER_ACTIONS } from './acts.ts';
+import { BlogWorkload } from './blog.ts';
+import { CHAPTER_IDS, type ChapterId, CHAPTER_TEXTS } from './script.ts';
 
 /** A chapter reports about a dozen results. The limit keeps a faulty one from exhausting memory. */
-const FINDINGS_LIMIT = 100;
+const MAX_FINDINGS = 100;
 
-interface Played {
+interface ChapterRun {
   state: TourChapter['state'];
-  findings: TourFinding[];
+  findings: TourMeasurement[];
   failure: TourChapter['failure'];
 }
 
 /** The guided tour of a running cluster: a small real workload, and chapters that the user plays one at a time. */
-export class Tour implements TourDoor {
+export class Tour implements TourController {
   readonly #facade: ClusterFacade;
   /** Chapters kill processes by PID, so the tour needs all members on this machine. */
-  readonly #members: 'here' | 'elsewhere';
-  readonly #played = new Map<ChapterId, Played>();
+  readonly #placement: 'here' | 'elsewhere';
+  readonly #runs = new Map<ChapterId, ChapterRun>();
   #state: TourDocument['state'] = 'off';
-  #blog: Blog | null = null;
+  #blog: BlogWorkload | null = null;
   #playing = false;
 
-  constructor(facade: ClusterFacade, members: 'here' | 'elsewhere') {
+  constructor(facade: ClusterFacade, placement: 'here' | 'elsewhere') {
     this.#facade = facade;
-    this.#members = members;
+    this.#placement = placement;
   }
 
   document(): TourDocument {
@@ -38,15 +38,15 @@ export class Tour implements TourDoor {
 
   async start(): Promise<TourDocument> {
     if (this.#state === 'on') return this.document();
-    if (this.#members === 'elsewhere') {
+    if (this.#placement === 'elsewhere') {
       const why = 'The tour kills servers, so it is played only on a cluster whose members all run on this machine.';
       throw new UnderstudyError('intent-refused', { why });
     }
     if (this.#state !== 'off') throw new UnderstudyError('intent-pending', { kind: 'start or end of the tour' });
     this.#state = 'starting';
-    this.#played.clear();
+    this.#runs.clear();
     try {
-      this.#blog = await Blog.start(this.#facade.url('router'));
+      this.#blog = await BlogWorkload.start(this.#facade.url('router'));
       this.#state = 'on';
     } catch (error) {
       this.#state = 'off';
@@ -63,20 +63,20 @@ export class Tour implements TourDoor {
     const chapter = CHAPTER_IDS.find(each => each === id);
     if (!chapter) throw new UnderstudyError('no-such-chapter', { id, chapters: CHAPTER_IDS.join(', ') });
     if (this.#playing) throw new UnderstudyError('intent-pending', { kind: 'chapter' });
-    const played: Played = { state: 'running', findings: [], failure: null };
+    const run: ChapterRun = { state: 'running', findings: [], failure: null };
     this.#playing = true;
     try {
       await this.start();
-      this.#played.set(chapter, played);
-      const found = (label: string, value: string): void => {
-        if (played.findings.length < FINDINGS_LIMIT) played.findings.push({ label, value });
+      this.#runs.set(chapter, run);
+      const report = (label: string, value: string): void => {
+        if (run.findings.length < MAX_FINDINGS) run.findings.push({ label, value });
       };
-      await ACTS[chapter]({ facade: this.#facade, found });
-      played.state = 'done';
+      await CHAPTER_ACTIONS[chapter]({ facade: this.#facade, report });
+      run.state = 'done';
     } catch (error) {
-      played.state = 'failed';
+      run.state = 'failed';
       const known = asUnderstudyError(error);
-      played.failure = errorAnswer(known).error;
+      run.failure = toErrorResponse(known).error;
       throw known;
     } finally {
       this.#playing = false;
@@ -101,8 +101,8 @@ export class Tour implements TourDoor {
   }
 
   #chapter(id: ChapterId): TourChapter {
-    const words = SCRIPT.find(each => each.id === id)!;
-    const { state, findings, failure } = this.#played.get(id) ?? { state: 'ready', findings: [], failure: null };
-    return { ...words, state, findings: [...findings], failure };
+    const text = CHAPTER_TEXTS.find(each => each.id === id)!;
+    const { state, findings, failure } = this.#runs.get(id) ?? { state: 'ready', findings: [], failure: null };
+    return { ...text, state, findings: [...findings], failure };
   }
 }

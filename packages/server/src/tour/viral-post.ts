@@ -2,9 +2,9 @@
 
 import { availableParallelism } from 'node:os';
 import type pg from 'pg';
-import { SCHEMA } from './blog.ts';
-import { lastRoute, withClient } from './connections.ts';
-import { requireReplicas, type Stage } from './stage.ts';
+import { TOUR_SCHEMA } from './blog.ts';
+import { queryLastRoute, withClient } from './connections.ts';
+import { requireReplicas, type ChapterContext } from './stage.ts';
 
 const READERS = 8;
 const READS_PER_WRITE = 100;
@@ -12,28 +12,28 @@ const READS_PER_WRITE = 100;
 const WARM_UP_READS = 100;
 const MEASURED_MS = 1000;
 
-const READ = `select title, body from ${SCHEMA}.posts where id = 1`;
-const WRITE = `insert into ${SCHEMA}.comments(post, words) values (1, 'Well said.')`;
+const READ = `select title, body from ${TOUR_SCHEMA}.posts where id = 1`;
+const WRITE = `insert into ${TOUR_SCHEMA}.comments(post, words) values (1, 'Well said.')`;
 
 /** Measures the same load twice: with all reads on the primary, like a single server, and with reads on the replicas. */
-export async function viralPost(stage: Stage): Promise<void> {
-  const { facade, found } = stage;
+export async function runViralPostChapter(context: ChapterContext): Promise<void> {
+  const { facade, report } = context;
   const replicas = requireReplicas(facade.status(), 1);
-  found(
+  report(
     'the crowd',
     `${READERS} clients read one post and ask who answered, over and over; one comment for every ${READS_PER_WRITE} reads`,
   );
-  const alone = await crowd(facade.url('router'), 'primary');
-  found('the primary alone', ratesOf(alone));
-  const spread = await crowd(facade.url('router'), 'auto');
-  found(`with ${replicas.map(({ id }) => id).join(', ')}`, ratesOf(spread));
+  const alone = await measureCrowd(facade.url('router'), 'primary');
+  report('the primary alone', formatRates(alone));
+  const spread = await measureCrowd(facade.url('router'), 'auto');
+  report(`with ${replicas.map(({ id }) => id).join(', ')}`, formatRates(spread));
   const { members, primary } = facade.status();
   for (const { id } of members)
-    found(
+    report(
       id === primary ? `${id}, the primary` : id,
       `${perSecond(alone.readsBy.get(id) ?? 0)} → ${perSecond(spread.readsBy.get(id) ?? 0)} reads a second`,
     );
-  found(
+  report(
     'keep in mind',
     `all servers and clients share this machine (CPU cores: ${availableParallelism()}), so the total may even fall. It grows when each replica has its own machine`,
   );
@@ -46,10 +46,10 @@ interface Tally {
 }
 
 const perSecond = (count: number): number => Math.round((count * 1000) / MEASURED_MS);
-const ratesOf = ({ reads, writes }: Tally): string => `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
+const formatRates = ({ reads, writes }: Tally): string => `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
 
 /** Counts the statements completed during the measurement. All clients have finished when the promise settles, even if one failed. */
-async function crowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
+async function measureCrowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
   const tally: Tally = { reads: 0, writes: 0, readsBy: new Map() };
   let coldClients = READERS;
   let untilMs = Number.POSITIVE_INFINITY;
@@ -59,7 +59,7 @@ async function crowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
     for (let reads = 1; performance.now() < untilMs; reads++) {
       await client.query(READ);
       // Ask for the route, because the router's counters arrive in batches and include the blog's other readers.
-      const [member = ''] = (await lastRoute(client)).split(':');
+      const [member = ''] = (await queryLastRoute(client)).split(':');
       if (reads === WARM_UP_READS && --coldClients === 0) untilMs = performance.now() + MEASURED_MS;
       if (coldClients > 0 || performance.now() > untilMs) continue;
       tally.readsBy.set(member, (tally.readsBy.get(member) ?? 0) + 1);

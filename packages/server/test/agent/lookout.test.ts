@@ -1,11 +1,11 @@
 import { once } from 'node:events';
 import { createServer } from 'node:net';
-import { DEFAULT_FAILOVER, type MemberSpec } from '@understudy/core/cluster';
+import { DEFAULT_FAILOVER_CONFIG, type MemberSpec } from '@understudy/core/cluster';
 import { expect, onTestFinished, test } from 'vitest';
-import { attemptToConnect, Lookout } from '../../src/agent/lookout.ts';
-import { newMember } from '../../src/supervisor/members.ts';
+import { probeTcpPort, PeerProbe } from '../../src/agent/lookout.ts';
+import { createMemberSpec } from '../../src/supervisor/members.ts';
 
-async function listener(): Promise<number> {
+async function listeningPort(): Promise<number> {
   const server = createServer(socket => socket.destroy());
   onTestFinished(() => void server.close());
   server.listen(0, '127.0.0.1');
@@ -13,7 +13,7 @@ async function listener(): Promise<number> {
   return (server.address() as { port: number }).port;
 }
 
-async function nobody(): Promise<number> {
+async function closedPort(): Promise<number> {
   const server = createServer().listen(0, '127.0.0.1');
   await once(server, 'listening');
   const { port } = server.address() as { port: number };
@@ -22,23 +22,23 @@ async function nobody(): Promise<number> {
 }
 
 test('an open port is reached, a closed port refuses, and an unresolvable name is inconclusive', async () => {
-  expect(await attemptToConnect('127.0.0.1', await listener(), 1000)).toBe('reached');
-  expect(await attemptToConnect('127.0.0.1', await nobody(), 1000)).toBe('refused');
-  expect(await attemptToConnect('no-such-host.invalid', 5432, 1000)).toBe('untried');
+  expect(await probeTcpPort('127.0.0.1', await listeningPort(), 1000)).toBe('reached');
+  expect(await probeTcpPort('127.0.0.1', await closedPort(), 1000)).toBe('refused');
+  expect(await probeTcpPort('no-such-host.invalid', 5432, 1000)).toBe('untried');
 });
 
 test('the probe reports reachability while it has targets, and discards it afterwards', async () => {
-  const [there, gone]: MemberSpec[] = [newMember('n1', '127.0.0.1', await listener()), newMember('n3', '127.0.0.1', await nobody())];
-  let news: () => void = () => undefined;
-  const heard = new Promise<void>(resolve => (news = resolve));
-  const lookout = new Lookout(
-    DEFAULT_FAILOVER,
-    () => lookout.sight(0)?.reached.length === 1 && lookout.sight(0)?.refused?.length === 1 && news(),
+  const [reachable, refusing]: MemberSpec[] = [createMemberSpec('n1', '127.0.0.1', await listeningPort()), createMemberSpec('n3', '127.0.0.1', await closedPort())];
+  let onProbed: () => void = () => undefined;
+  const probed = new Promise<void>(resolve => (onProbed = resolve));
+  const probe = new PeerProbe(
+    DEFAULT_FAILOVER_CONFIG,
+    () => probe.reachability(0)?.reached.length === 1 && probe.reachability(0)?.refused?.length === 1 && onProbed(),
   );
-  expect(lookout.sight(0)).toBeNull();
-  lookout.watch([there!, gone!]);
-  await heard;
-  expect(lookout.sight(12.3)).toEqual({ silentMs: 12, reached: ['n1'], refused: ['n3'], lost: [] });
-  lookout.watch([]);
-  expect(lookout.sight(0)).toBeNull();
+  expect(probe.reachability(0)).toBeNull();
+  probe.setTargets([reachable!, refusing!]);
+  await probed;
+  expect(probe.reachability(12.3)).toEqual({ silentMs: 12, reached: ['n1'], refused: ['n3'], lost: [] });
+  probe.setTargets([]);
+  expect(probe.reachability(0)).toBeNull();
 });

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
-import type { Vitals } from '../../src/postgres/index.ts';
-import { countedMs, SilenceMeter } from '../../src/agent/silence.ts';
+import type { ProcessVitals } from '../../src/postgres/index.ts';
+import { weightedHangMs, HangTimer } from '../../src/agent/silence.ts';
 
-const vitals = (waitedMs: number, stopped = false, others: Readonly<Record<string, number>> = {}): Vitals => ({
+const vitals = (waitedMs: number, stopped = false, others: Readonly<Record<string, number>> = {}): ProcessVitals => ({
   stopped,
   waitsForDisk: false,
   waitedForCpuMs: new Map([['postmaster', waitedMs], ...Object.entries(others)]),
@@ -28,30 +28,30 @@ test.each([
   ['neither of them ran', 10_000, vitals(100), vitals(9000), 62.5],
   ['the clock stands still', 0, vitals(100), vitals(100), 0],
 ])('hang time is weighted when %s', (_name, spanMs, before, after, expected) => {
-  expect(countedMs(spanMs, 500, before, after, false)).toBe(expected);
+  expect(weightedHangMs(spanMs, 500, before, after, false)).toBe(expected);
 });
 
 test('a server that responds to pings counts as waiting for a lock, unless it waits for its disk', () => {
   const onDisk = { ...vitals(100), waitsForDisk: true };
-  expect(countedMs(200, 500, null, null, true)).toBe(10);
-  expect(countedMs(200, 500, vitals(100), vitals(100), true)).toBe(10);
-  expect(countedMs(200, 500, onDisk, onDisk, true)).toBe(200);
+  expect(weightedHangMs(200, 500, null, null, true)).toBe(10);
+  expect(weightedHangMs(200, 500, vitals(100), vitals(100), true)).toBe(10);
+  expect(weightedHangMs(200, 500, onDisk, onDisk, true)).toBe(200);
 });
 
 test('hang time accumulates from the last response', () => {
-  const meter = new SilenceMeter(500);
+  const meter = new HangTimer(500);
   meter.measure(1000, null, false);
-  expect(meter.countedMs).toBe(0);
+  expect(meter.weightedHangMs).toBe(0);
   meter.restart(1000);
   meter.measure(1250, null, false);
   meter.measure(1500, vitals(10), false);
   meter.measure(1750, vitals(110), false);
-  expect(meter.countedMs).toBe(250 + 250 + 250 / 8);
+  expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8);
   meter.measure(2000, vitals(110, true), false);
-  expect(meter.countedMs).toBe(250 + 250 + 250 / 8 + 250);
+  expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8 + 250);
   meter.measure(2100, vitals(110, true), false);
-  expect(meter.countedMs).toBe(250 + 250 + 250 / 8 + 250 + 8 * 100);
+  expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8 + 250 + 8 * 100);
   meter.restart(2100);
   meter.measure(2200, vitals(110), false);
-  expect(meter.countedMs).toBe(100);
+  expect(meter.weightedHangMs).toBe(100);
 });

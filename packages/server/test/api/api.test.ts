@@ -1,20 +1,20 @@
 import { EVENT_KINDS, UnderstudyError } from '@understudy/core/cluster';
-import { newHistogram, observe, type RouterTraffic } from '@understudy/core/routing';
+import { newHistogram, recordDuration, type RouterTraffic } from '@understudy/core/routing';
 import { describe, expect, it } from 'vitest';
 import { createApi, serveApi, type StatusDocument } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics-catalogue.ts';
-import { ANSWER_SCHEMAS } from '../../src/api/openapi.ts';
-import type { PlanAnswer, TopologyAnswer } from '../../src/api/types.ts';
+import { RESPONSE_SCHEMAS } from '../../src/api/openapi.ts';
+import type { PlanResponse, TopologyResponse } from '../../src/api/types.ts';
 import { member, status } from '../support/status.ts';
 import { threeMembers } from '../store/fixture.ts';
-import { RecordedCluster } from './facade.ts';
+import { FakeClusterFacade } from './facade.ts';
 
 const TOKEN = { authorization: 'Bearer right-token' };
 
 const hold = newHistogram();
-for (const ms of [300, 400]) observe(hold, ms);
+for (const ms of [300, 400]) recordDuration(hold, ms);
 const quick = newHistogram();
-observe(quick, 0.7);
+recordDuration(quick, 0.7);
 
 /** Router statistics beyond reads and writes. */
 const TRAFFIC: RouterTraffic = {
@@ -33,7 +33,7 @@ const TRAFFIC: RouterTraffic = {
 };
 
 function setup(host = '127.0.0.1') {
-  const cluster = new RecordedCluster();
+  const cluster = new FakeClusterFacade();
   const app = createApi(cluster, { host, dashboardDirectory: null, version: '1.2.3', keepAliveMs: 20 });
   const post = async (path: string, body: unknown, headers: Record<string, string> = TOKEN, method = 'POST') =>
     await app.request(path, {
@@ -44,39 +44,39 @@ function setup(host = '127.0.0.1') {
   return { cluster, app, post };
 }
 
-async function errorOf(answer: Response): Promise<{ status: number; code: string; message: string; action: string }> {
-  const { error } = (await answer.json()) as { error: { code: string; message: string; action: string } };
-  return { ...error, status: answer.status };
+async function readError(response: Response): Promise<{ status: number; code: string; message: string; action: string }> {
+  const { error } = (await response.json()) as { error: { code: string; message: string; action: string } };
+  return { ...error, status: response.status };
 }
 
 describe('read-only routes', () => {
   it('shows the status without any password', async () => {
     const { app } = setup();
-    const answer = await app.request('/status');
-    expect(answer.headers.get('cache-control')).toBe('no-store');
-    const text = await answer.text();
+    const response = await app.request('/status');
+    expect(response.headers.get('cache-control')).toBe('no-store');
+    const text = await response.text();
     expect(text).not.toContain('secret');
     expect((JSON.parse(text) as StatusDocument).endpoints.router).toBe('postgres://postgres@127.0.0.1:5432/postgres');
   });
 
   it('returns the password only with the token', async () => {
     const { app } = setup();
-    expect(await errorOf(await app.request('/url'))).toMatchObject({ status: 401, code: 'bad-token' });
-    expect(await errorOf(await app.request('/url', { headers: { authorization: 'Bearer wrong' } }))).toMatchObject({ status: 401 });
+    expect(await readError(await app.request('/url'))).toMatchObject({ status: 401, code: 'bad-token' });
+    expect(await readError(await app.request('/url', { headers: { authorization: 'Bearer wrong' } }))).toMatchObject({ status: 401 });
     expect(await (await app.request('/url?role=replica', { headers: TOKEN })).json()).toEqual({
       url: 'postgres://postgres:secret@127.0.0.1:5432/postgres?role=replica',
     });
-    expect(await errorOf(await app.request('/url?role=king', { headers: TOKEN }))).toMatchObject({ status: 400, code: 'bad-request' });
+    expect(await readError(await app.request('/url?role=king', { headers: TOKEN }))).toMatchObject({ status: 400, code: 'bad-request' });
   });
 
   it('returns the topology, and long-polls for the next change', async () => {
     const { app, cluster } = setup();
-    const first = (await (await app.request('/topology')).json()) as TopologyAnswer;
+    const first = (await (await app.request('/topology')).json()) as TopologyResponse;
     expect(first.topology).toMatchObject({ term: 1, primary: { kind: 'absent' }, history: [{ timeline: 1, endLsn: '0/3000060' }] });
     const waiting = app.request(`/topology?wait=60000&after=${encodeURIComponent(first.version)}`);
     const server = { id: 'n2', host: '127.0.0.1', port: 5433, timeline: 2, weight: 100, zone: null };
-    cluster.known = { ...cluster.known, term: 2, primary: { kind: 'open', server } };
-    const next = (await (await waiting).json()) as TopologyAnswer;
+    cluster.currentTopology = { ...cluster.currentTopology, term: 2, primary: { kind: 'open', server } };
+    const next = (await (await waiting).json()) as TopologyResponse;
     expect(next.topology).toMatchObject({ term: 2, primary: { kind: 'open', server } });
     expect(next.version).not.toBe(first.version);
     // A client with an outdated version gets a response immediately.
@@ -93,7 +93,7 @@ describe('read-only routes', () => {
 
   it('returns 404 for an unknown path', async () => {
     const { app } = setup();
-    expect(await errorOf(await app.request('/nowhere'))).toMatchObject({
+    expect(await readError(await app.request('/nowhere'))).toMatchObject({
       status: 404,
       code: 'no-such-path',
       message: 'There is nothing at /nowhere.',
@@ -105,7 +105,7 @@ describe('read-only routes', () => {
     cluster.status = () => {
       throw new TypeError('x is undefined');
     };
-    expect(await errorOf(await app.request('/status'))).toMatchObject({ status: 500, code: 'internal-error' });
+    expect(await readError(await app.request('/status'))).toMatchObject({ status: 500, code: 'internal-error' });
   });
 });
 
@@ -125,21 +125,21 @@ describe('operations', () => {
     ['/shutdown', {}, { kind: 'shutdown' }, 30_000],
   ])('POST %s %j', async (path, body, request, timeoutMs) => {
     const { cluster, post } = setup();
-    const answer = await post(path, body);
-    expect([answer.status, await answer.json()]).toEqual([path === '/replicas' ? 201 : 200, { message: 'Done.', member: null, term: 2 }]);
-    expect(cluster.asked).toEqual([{ request, timeoutMs }]);
+    const response = await post(path, body);
+    expect([response.status, await response.json()]).toEqual([path === '/replicas' ? 201 : 200, { message: 'Done.', member: null, term: 2 }]);
+    expect(cluster.requests).toEqual([{ request, timeoutMs }]);
   });
 
   it('removes a replica', async () => {
     const { cluster, post } = setup();
     expect((await post('/replicas/n3', '', TOKEN, 'DELETE')).status).toBe(200);
-    expect(cluster.asked[0]?.request).toEqual({ kind: 'remove-replica', id: 'n3' });
+    expect(cluster.requests[0]?.request).toEqual({ kind: 'remove-replica', id: 'n3' });
   });
 
   it('returns a refusal with its advice', async () => {
     const { cluster, post } = setup();
     cluster.refusal = new UnderstudyError('remove-primary', { id: 'n1' });
-    expect(await errorOf(await post('/replicas/n1', '', TOKEN, 'DELETE'))).toEqual({
+    expect(await readError(await post('/replicas/n1', '', TOKEN, 'DELETE'))).toEqual({
       status: 409,
       code: 'remove-primary',
       message: 'n1 is the primary.',
@@ -161,8 +161,8 @@ describe('operations', () => {
     ['/pause', { timeoutMs: 'x'.repeat(20_000) }, 400, 'bad-request'],
   ])('refuses POST %s %j', async (path, body, code, error) => {
     const { cluster, post } = setup();
-    expect(await errorOf(await post(path, body))).toMatchObject({ status: code, code: error });
-    expect(cluster.asked).toEqual([]);
+    expect(await readError(await post(path, body))).toMatchObject({ status: code, code: error });
+    expect(cluster.requests).toEqual([]);
   });
 
   const paths = ['/switchover', '/failover', '/replicas', '/pause', '/resume', '/shutdown'];
@@ -174,9 +174,9 @@ describe('operations', () => {
       { authorization: 'Bearer right-toke' },
       { authorization: 'Basic right-token' },
     ]) {
-      expect(await errorOf(await post(path, {}, headers as Record<string, string>))).toMatchObject({ status: 401, code: 'bad-token' });
+      expect(await readError(await post(path, {}, headers as Record<string, string>))).toMatchObject({ status: 401, code: 'bad-token' });
     }
-    expect(cluster.asked).toEqual([]);
+    expect(cluster.requests).toEqual([]);
   });
 });
 
@@ -189,10 +189,10 @@ describe('the statement stream', () => {
 
   it('requires the token, and subscribes only while a client is reading', async () => {
     const { app, cluster } = setup();
-    expect(await errorOf(await app.request('/statements'))).toMatchObject({ status: 401 });
+    expect(await readError(await app.request('/statements'))).toMatchObject({ status: 401 });
     expect(cluster.statementWatchers.size).toBe(0);
-    const answer = await app.request('/statements', { headers: TOKEN });
-    const reader = new EventReader(answer);
+    const response = await app.request('/statements', { headers: TOKEN });
+    const reader = new EventReader(response);
     for (const watcher of cluster.statementWatchers) watcher(sample(7));
     await reader.until(text => text.includes('"seen":7'));
     await reader.cancel();
@@ -201,10 +201,10 @@ describe('the statement stream', () => {
 
   it('drops the oldest samples for a client that does not read', async () => {
     const { app, cluster } = setup();
-    const answer = await app.request('/statements', { headers: TOKEN });
+    const response = await app.request('/statements', { headers: TOKEN });
     const [watcher] = cluster.statementWatchers;
     for (let i = 1; i <= 1000; i++) watcher!(sample(i));
-    const reader = new EventReader(answer);
+    const reader = new EventReader(response);
     await reader.until(text => text.includes('"seen":1000'));
     expect(reader.text).not.toContain('"seen":500,');
     await reader.cancel();
@@ -215,10 +215,10 @@ describe('the tour', () => {
   it('can be read without the token, but not played', async () => {
     const { app, post } = setup();
     expect(await (await app.request('/tour')).json()).toMatchObject({ state: 'off', chapters: [{ id: 'lag' }] });
-    expect(await errorOf(await post('/tour', {}, {}))).toMatchObject({ status: 401 });
-    expect(await errorOf(await post('/tour/chapters/lag', {}, { ...TOKEN, origin: 'http://evil.example' }))).toMatchObject({ status: 403 });
+    expect(await readError(await post('/tour', {}, {}))).toMatchObject({ status: 401 });
+    expect(await readError(await post('/tour/chapters/lag', {}, { ...TOKEN, origin: 'http://evil.example' }))).toMatchObject({ status: 403 });
     expect(await (await post('/tour/chapters/lag', {})).json()).toMatchObject({ state: 'done', findings: [{ label: 'n2 is behind' }] });
-    expect(await errorOf(await post('/tour/chapters/love', {}))).toMatchObject({ status: 404, code: 'no-such-chapter' });
+    expect(await readError(await post('/tour/chapters/love', {}))).toMatchObject({ status: 404, code: 'no-such-chapter' });
   });
 });
 
@@ -231,11 +231,11 @@ describe('cross-site requests', () => {
     [{ origin: 'null' }],
   ])('are refused: %j', async headers => {
     const { cluster, post } = setup();
-    expect(await errorOf(await post('/pause', {}, { ...TOKEN, ...headers } as Record<string, string>))).toMatchObject({
+    expect(await readError(await post('/pause', {}, { ...TOKEN, ...headers } as Record<string, string>))).toMatchObject({
       status: 403,
       code: 'cross-site',
     });
-    expect(cluster.asked).toEqual([]);
+    expect(cluster.requests).toEqual([]);
   });
 
   it('do not include requests from the dashboard itself', async () => {
@@ -257,7 +257,7 @@ describe('cross-site requests', () => {
 describe('events', () => {
   it('come as JSON, the newest ones, in order', async () => {
     const { app, cluster } = setup();
-    for (const kind of ['cluster-created', 'server-started', 'following'] as const) cluster.happen(kind);
+    for (const kind of ['cluster-created', 'server-started', 'following'] as const) cluster.emit(kind);
     const read = async (query: string) =>
       ((await (await app.request(`/events${query}`)).json()) as { events: { id: number }[] }).events.map(event => event.id);
     expect(await read('')).toEqual([1, 2, 3]);
@@ -270,13 +270,13 @@ describe('events', () => {
   it('are streamed, resume after Last-Event-ID, and are kept alive with comments', async () => {
     const { app, cluster } = setup();
     const listeners = cluster.listeners.size;
-    for (const kind of ['cluster-created', 'server-started', 'following'] as const) cluster.happen(kind);
-    const answer = await app.request('/events', { headers: { accept: 'text/event-stream', 'last-event-id': '2' } });
-    expect(answer.headers.get('content-type')).toContain('text/event-stream');
-    const reader = new EventReader(answer);
+    for (const kind of ['cluster-created', 'server-started', 'following'] as const) cluster.emit(kind);
+    const response = await app.request('/events', { headers: { accept: 'text/event-stream', 'last-event-id': '2' } });
+    expect(response.headers.get('content-type')).toContain('text/event-stream');
+    const reader = new EventReader(response);
     await reader.until(text => text.includes('id: 3\n'));
     expect(reader.text).not.toContain('id: 2\n');
-    cluster.happen('paused');
+    cluster.emit('paused');
     await reader.until(text => text.includes('id: 4\n') && text.includes('"kind":"paused"'));
     await reader.until(text => text.includes(': keep-alive\n\n'));
     await reader.cancel();
@@ -285,7 +285,7 @@ describe('events', () => {
 
   it('include a gap message for a client that has missed some', async () => {
     const { app, cluster } = setup();
-    for (let i = 0; i < 10; i++) cluster.happen('decision');
+    for (let i = 0; i < 10; i++) cluster.emit('decision');
     cluster.events.splice(0, 6);
     const reader = new EventReader(await app.request('/events', { headers: { accept: 'text/event-stream', 'last-event-id': '3' } }));
     await reader.until(text => text.includes('event: gap\ndata: {"missed":3}\n\nid: 7\n'));
@@ -294,9 +294,9 @@ describe('events', () => {
 
   it('are not queued for a client that does not read', async () => {
     const { app, cluster } = setup();
-    const answer = await app.request('/events', { headers: { accept: 'text/event-stream' } });
-    for (let i = 0; i < 5000; i++) cluster.happen('decision');
-    const reader = new EventReader(answer);
+    const response = await app.request('/events', { headers: { accept: 'text/event-stream' } });
+    for (let i = 0; i < 5000; i++) cluster.emit('decision');
+    const reader = new EventReader(response);
     await reader.until(text => text.includes('id: 5000\n'));
     expect(reader.chunks).toBeLessThan(10);
     await reader.cancel();
@@ -305,8 +305,8 @@ describe('events', () => {
   it('end when the server closes', async () => {
     const { app } = setup();
     const server = await serveApi(app, { host: '127.0.0.1', port: 0 });
-    const answer = await fetch(`http://127.0.0.1:${server.port}/events`, { headers: { accept: 'text/event-stream' } });
-    const ended = answer.text().catch(() => 'cut off');
+    const response = await fetch(`http://127.0.0.1:${server.port}/events`, { headers: { accept: 'text/event-stream' } });
+    const ended = response.text().catch(() => 'cut off');
     await server.close();
     await ended;
     await expect(fetch(`http://127.0.0.1:${server.port}/status`)).rejects.toThrow();
@@ -361,7 +361,7 @@ describe('metrics', () => {
       conflicts: 3,
       checkpoints: { timed: 5, requested: 6 },
     };
-    cluster.loaded = {
+    cluster.currentLoad = {
       members: new Map([['n1', load]]),
       disk: { freeBytes: 10, sizeBytes: 100 },
       certificates: [{ file: 'machine.crt', endsAtMs: 5000 }],
@@ -421,10 +421,10 @@ describe('metrics', () => {
     );
     const under = { ...cluster.history.at(-1)!, term: 3, trigger: 'switchover', establishedAtMs: null } as const;
     cluster.history.push(under);
-    cluster.happen('term-raised');
+    cluster.emit('term-raised');
     expect(await lines()).toContain('understudy_failovers_total{trigger="switchover"} 0');
     cluster.history[cluster.history.length - 1] = { ...under, establishedAtMs: 2180 };
-    cluster.happen('primary-established');
+    cluster.emit('primary-established');
     await lines();
     expect(await lines()).toEqual(
       expect.arrayContaining([
@@ -459,7 +459,7 @@ describe('restarts and moves', () => {
     for (const body of [{}, { all: true }, { member: 'n2' }]) expect((await post(app, '/restart', body)).status).toBe(200);
     await post(app, '/upgrade', {});
     await post(app, '/move', { from: 'n2', to: 'n4' });
-    expect(cluster.asked.map(({ request }) => request)).toEqual([
+    expect(cluster.requests.map(({ request }) => request)).toEqual([
       { kind: 'restart', which: { kind: 'pending' } },
       { kind: 'restart', which: { kind: 'all' } },
       { kind: 'restart', which: { kind: 'member', id: 'n2' } },
@@ -472,8 +472,8 @@ describe('restarts and moves', () => {
 
   it('plans the steps, or gives the reason for a refusal', async () => {
     const { app, cluster } = setup();
-    const plan = async (query: string): Promise<PlanAnswer> =>
-      (await (await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).json()) as PlanAnswer;
+    const plan = async (query: string): Promise<PlanResponse> =>
+      (await (await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).json()) as PlanResponse;
     // A lagging replica catches up when the primary shuts down, so priority decides, then the name.
     cluster.document = status({
       members: [member('n1', { role: 'primary', inCohort: false }), member('n2', { lagBytes: 999 }), member('n3')],
@@ -508,7 +508,7 @@ describe('the OpenAPI document', () => {
 
   it('matches every actual response', async () => {
     const { app, cluster } = setup();
-    for (const kind of Object.keys(EVENT_KINDS).slice(0, 3) as (keyof typeof EVENT_KINDS)[]) cluster.happen(kind);
+    for (const kind of Object.keys(EVENT_KINDS).slice(0, 3) as (keyof typeof EVENT_KINDS)[]) cluster.emit(kind);
     const document = (await (await app.request('/openapi.json')).json()) as Document;
     const asked: string[] = [];
     for (const [path, methods] of Object.entries(document.paths)) {
@@ -517,13 +517,13 @@ describe('the OpenAPI document', () => {
         const url = path.replace('/chapters/{id}', '/chapters/lag').replace('{id}', 'n2').replace('/plan', '/plan?kind=switchover');
         const content: Record<string, object> = { '/move': { from: 'n2', to: 'n4' }, '/demote': { standbyOf: 'host=a' } };
         const body = content[path] ? { body: JSON.stringify(content[path]) } : {};
-        const answer = await app.request(url, { method: method.toUpperCase(), headers: { ...TOKEN, host: 'localhost' }, ...body });
-        const described = operation.responses[answer.status]?.content['application/json']?.schema.$ref?.split('/').at(-1);
-        asked.push(`${method} ${path} ${answer.status}`);
+        const response = await app.request(url, { method: method.toUpperCase(), headers: { ...TOKEN, host: 'localhost' }, ...body });
+        const described = operation.responses[response.status]?.content['application/json']?.schema.$ref?.split('/').at(-1);
+        asked.push(`${method} ${path} ${response.status}`);
         if (described === undefined) {
           expect(['/metrics', '/statements']).toContain(path);
-          await answer.body?.cancel();
-        } else ANSWER_SCHEMAS[described]!.parse(await answer.json());
+          await response.body?.cancel();
+        } else RESPONSE_SCHEMAS[described]!.parse(await response.json());
       }
     }
     expect(asked).toEqual(
@@ -550,8 +550,8 @@ class EventReader {
   chunks = 0;
   readonly #reader: ReadableStreamDefaultReader<Uint8Array>;
 
-  constructor(answer: Response) {
-    this.#reader = answer.body!.getReader();
+  constructor(response: Response) {
+    this.#reader = response.body!.getReader();
   }
 
   async until(condition: (text: string) => boolean): Promise<void> {

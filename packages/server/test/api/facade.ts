@@ -1,13 +1,13 @@
 // A fake `ClusterFacade` for the tests of the HTTP API, the CLI and tracing.
 
 import { type ClusterEvent, type ClusterState, type EventKind, type TermRecord, UnderstudyError } from '@understudy/core/cluster';
-import type { PromotionVerdict, RestartStep } from '@understudy/core/failover';
+import type { PromotionCheck, RestartStep } from '@understudy/core/failover';
 import type { Topology } from '@understudy/core/routing';
 import type { ClusterFacade, OperationRequest, StatusDocument } from '../../src/api/index.ts';
 import type { StatementSample } from '@understudy/core/routing';
-import type { TourDocument, TourDoor } from '../../src/api/index.ts';
+import type { TourDocument, TourController } from '../../src/api/index.ts';
 import type { ClusterLoad } from '../../src/api/facade.ts';
-import { sampleOf } from '../../src/api/status-samples.ts';
+import { toStatusSample } from '../../src/api/status-samples.ts';
 import type { StatusSample } from '../../src/api/types.ts';
 import { status } from '../support/status.ts';
 
@@ -32,10 +32,10 @@ const TOUR: TourDocument = {
 };
 
 /** A cluster made of plain data. Tests set its fields and inspect the requests that it has recorded. */
-export class RecordedCluster implements ClusterFacade {
+export class FakeClusterFacade implements ClusterFacade {
   readonly token = 'right-token';
   newMembers: 'here' | 'elsewhere' = 'here';
-  readonly asked: { readonly request: OperationRequest; readonly timeoutMs: number }[] = [];
+  readonly requests: { readonly request: OperationRequest; readonly timeoutMs: number }[] = [];
   readonly events: ClusterEvent[] = [];
   readonly listeners = new Set<(event: ClusterEvent) => void>();
   document: StatusDocument = status();
@@ -45,7 +45,7 @@ export class RecordedCluster implements ClusterFacade {
     return this.document;
   }
 
-  known: Topology = {
+  currentTopology: Topology = {
     term: 1,
     primary: { kind: 'absent', reason: 'nobody yet' },
     replicas: [],
@@ -53,11 +53,11 @@ export class RecordedCluster implements ClusterFacade {
   };
 
   topology(): Topology {
-    return this.known;
+    return this.currentTopology;
   }
 
   samples(): readonly StatusSample[] {
-    return [sampleOf(this.document, 1000)];
+    return [toStatusSample(this.document, 1000)];
   }
 
   readonly history: TermRecord[] = [
@@ -117,9 +117,9 @@ export class RecordedCluster implements ClusterFacade {
     return this.steps;
   }
 
-  verdict: PromotionVerdict = { kind: 'refused', why: 'This is no standby cluster', remedy: 'Nothing.' };
+  verdict: PromotionCheck = { kind: 'refused', why: 'This is no standby cluster', remedy: 'Nothing.' };
 
-  promotion(): Extract<PromotionVerdict, { kind: 'ready' }> {
+  promotion(): Extract<PromotionCheck, { kind: 'ready' }> {
     if (this.verdict.kind === 'ready') return this.verdict;
     throw new UnderstudyError('promotion-refused', { why: this.verdict.why, remedy: '' });
   }
@@ -127,7 +127,7 @@ export class RecordedCluster implements ClusterFacade {
   checkDemotion(): void {}
 
   async perform(request: OperationRequest, timeoutMs: number): Promise<{ message: string; member: string | null; term: number | null }> {
-    this.asked.push({ request, timeoutMs });
+    this.requests.push({ request, timeoutMs });
     if (this.refusal) throw this.refusal;
     return { message: 'Done.', member: null, term: 2 };
   }
@@ -140,10 +140,10 @@ export class RecordedCluster implements ClusterFacade {
     return `postgres://postgres:secret@127.0.0.1:5432/postgres?role=${role}`;
   }
 
-  loaded: ClusterLoad = { members: new Map(), disk: null, certificates: [], etcd: [] };
+  currentLoad: ClusterLoad = { members: new Map(), disk: null, certificates: [], etcd: [] };
 
   async load(): Promise<ClusterLoad> {
-    return this.loaded;
+    return this.currentLoad;
   }
 
   lost: readonly string[] = [];
@@ -152,7 +152,7 @@ export class RecordedCluster implements ClusterFacade {
     return this.lost;
   }
 
-  readonly tour: TourDoor = {
+  readonly tour: TourController = {
     document: () => TOUR,
     start: async () => ({ ...TOUR, state: 'on' }),
     play: async id => {
@@ -170,7 +170,7 @@ export class RecordedCluster implements ClusterFacade {
     return () => this.statementWatchers.delete(listener);
   }
 
-  happen(kind: EventKind, message: string = kind): ClusterEvent {
+  emit(kind: EventKind, message: string = kind): ClusterEvent {
     const event = { id: (this.events.at(-1)?.id ?? 0) + 1, atMs: 1_700_000_000_000, kind, member: 'n1', term: 1, message, inputs: {} };
     this.events.push(event);
     for (const listener of this.listeners) listener(event);

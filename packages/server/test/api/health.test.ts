@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest';
 import { createApi, serveApi, type StatusDocument } from '../../src/api/index.ts';
 import { member, status } from '../support/status.ts';
-import { RecordedCluster } from './facade.ts';
+import { FakeClusterFacade } from './facade.ts';
 
-async function codeOf(path: string, document: StatusDocument = status(), method = 'GET'): Promise<number> {
-  const cluster = new RecordedCluster();
+async function statusCode(path: string, document: StatusDocument = status(), method = 'GET'): Promise<number> {
+  const cluster = new FakeClusterFacade();
   cluster.document = document;
   const app = createApi(cluster, { host: '127.0.0.1', dashboardDirectory: null, version: '0.0.0' });
   return (await app.request(path, { method })).status;
@@ -17,7 +17,7 @@ const lagging = status({
     member('n3', { state: 'stopped', role: 'none' }),
   ],
 });
-const headless = status({
+const noPrimary = status({
   verdict: 'no-primary',
   primary: null,
   members: [member('n1', { role: 'none', state: 'stopped' }), member('n2'), member('n3')],
@@ -38,15 +38,15 @@ describe('health checks of the cluster', () => {
     ['/readiness', 200],
     ['/liveness', 200],
   ])('%s of a healthy cluster is %i', async (path, code) => {
-    expect(await codeOf(path)).toBe(code);
+    expect(await statusCode(path)).toBe(code);
   });
 
   it.each([
-    ['/primary', headless, 503],
+    ['/primary', noPrimary, 503],
     ['/primary', unconfirmed, 503],
-    ['/replica', headless, 200],
-    ['/readiness', headless, 200],
-    ['/liveness', headless, 200],
+    ['/replica', noPrimary, 200],
+    ['/readiness', noPrimary, 200],
+    ['/liveness', noPrimary, 200],
     ['/replica', lagging, 200],
     ['/replica?lag=10MB', lagging, 503],
     ['/replica?lag=20971520', lagging, 200],
@@ -54,7 +54,7 @@ describe('health checks of the cluster', () => {
     ['/read-only?lag=10MB', lagging, 200],
     ['/replica?lag=ten', lagging, 400],
   ])("%s depends on the members' states", async (path, document, code) => {
-    expect(await codeOf(path, document)).toBe(code);
+    expect(await statusCode(path, document)).toBe(code);
   });
 });
 
@@ -74,15 +74,15 @@ describe('health checks of one member', () => {
     ['/primary?member=n9', 404],
     ['/members/..%2f/health', 404],
   ])('%s is %i', async (path, code) => {
-    expect(await codeOf(path, lagging)).toBe(code);
+    expect(await statusCode(path, lagging)).toBe(code);
   });
 
   it('explains a failed check', async () => {
-    const cluster = new RecordedCluster();
+    const cluster = new FakeClusterFacade();
     cluster.document = lagging;
     const app = createApi(cluster, { host: '127.0.0.1', dashboardDirectory: null, version: '0.0.0' });
-    const answer = await app.request('/members/n2/replica?lag=1MB');
-    expect(await answer.json()).toEqual({
+    const response = await app.request('/members/n2/replica?lag=1MB');
+    expect(await response.json()).toEqual({
       member: 'n2',
       role: 'replica',
       state: 'running',
@@ -95,16 +95,16 @@ describe('health checks of one member', () => {
 
 describe('health checks from HAProxy', () => {
   it.each(['GET', 'HEAD', 'OPTIONS'])('%s gets the same status code', async method => {
-    expect(await codeOf('/primary', status(), method)).toBe(200);
-    expect(await codeOf('/primary', headless, method)).toBe(503);
+    expect(await statusCode('/primary', status(), method)).toBe(200);
+    expect(await statusCode('/primary', noPrimary, method)).toBe(503);
   });
 
   it('answers HTTP/1.0 without a Host header', async () => {
     const { connect } = await import('node:net');
-    const app = createApi(new RecordedCluster(), { host: '127.0.0.1', dashboardDirectory: null, version: '0.0.0' });
+    const app = createApi(new FakeClusterFacade(), { host: '127.0.0.1', dashboardDirectory: null, version: '0.0.0' });
     const server = await serveApi(app, { host: '127.0.0.1', port: 0 });
     try {
-      const answer = await new Promise<string>((resolve, reject) => {
+      const response = await new Promise<string>((resolve, reject) => {
         let text = '';
         const socket = connect(server.port, '127.0.0.1', () => socket.write('OPTIONS /primary HTTP/1.0\r\n\r\n'));
         socket.on('data', chunk => {
@@ -113,7 +113,7 @@ describe('health checks from HAProxy', () => {
         socket.on('end', () => resolve(text));
         socket.on('error', reject);
       });
-      expect(answer).toMatch(/^HTTP\/1\.[01] 200 /);
+      expect(response).toMatch(/^HTTP\/1\.[01] 200 /);
     } finally {
       await server.close();
     }

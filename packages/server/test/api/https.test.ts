@@ -5,25 +5,25 @@ import { connect } from 'node:tls';
 import { once } from 'node:events';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { createAuthority } from '../../src/certificates/authority.ts';
-import { fetchTrusting } from '../../src/cli/https-fetch.ts';
+import { createFetch } from '../../src/cli/https-fetch.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
-import { clientOf } from '../../src/cli/target.ts';
-import { apiTls, followApiCertificate } from '../../src/service/api-certificate.ts';
+import { createLocalClient } from '../../src/cli/target.ts';
+import { loadApiTls, watchApiCertificate } from '../../src/service/api-certificate.ts';
 import { clusterPaths } from '../../src/supervisor/paths.ts';
 import { testDirectory } from '../store/fixture.ts';
-import { HttpsApi } from '../support/https-api.ts';
+import { HttpsApiFixture } from '../support/https-api.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
-let api: HttpsApi;
+let api: HttpsApiFixture;
 
 beforeAll(async () => {
-  api = await HttpsApi.start();
+  api = await HttpsApiFixture.start();
 });
 afterAll(() => api.close());
 
 async function understudy(args: readonly string[], env: Record<string, string> = {}): Promise<{ code: number; out: string; err: string }> {
   const terminal = new RecordedTerminal();
-  const context = { terminal, env, cwd: '/', confirm: null, ask: null, takeInterrupts: () => new AbortController().signal };
+  const context = { terminal, env, cwd: '/', confirm: null, ask: null, trapInterrupts: () => new AbortController().signal };
   const code = await runCommandLine(args, context);
   return { code, out: terminal.outText, err: terminal.errText };
 }
@@ -43,11 +43,11 @@ describe('commands against an HTTPS API', () => {
 
   test('perform operations with the token, and get the same errors as without TLS', async () => {
     const env = { UNDERSTUDY_URL: api.url, UNDERSTUDY_CA: api.files.ca };
-    const asked = api.cluster.asked.length;
+    const asked = api.cluster.requests.length;
     expect((await understudy(['pause', '--json'], { ...env, UNDERSTUDY_TOKEN: 'right-token' })).code).toBe(0);
-    expect(api.cluster.asked.slice(asked)).toMatchObject([{ request: { kind: 'pause' } }]);
+    expect(api.cluster.requests.slice(asked)).toMatchObject([{ request: { kind: 'pause' } }]);
     expect((await understudy(['replica', 'remove', 'n3', '--json'], { ...env, UNDERSTUDY_TOKEN: 'right-token' })).err).toBe('');
-    expect(api.cluster.asked.slice(asked + 1)).toMatchObject([{ request: { kind: 'remove-replica', id: 'n3' } }]);
+    expect(api.cluster.requests.slice(asked + 1)).toMatchObject([{ request: { kind: 'remove-replica', id: 'n3' } }]);
     const refused = await understudy(['pause', '--json'], { ...env, UNDERSTUDY_TOKEN: 'wrong-token' });
     expect(JSON.parse(refused.err)).toMatchObject({ error: { code: 'bad-token' } });
   });
@@ -55,14 +55,14 @@ describe('commands against an HTTPS API', () => {
   test('do not send the token to a server with an untrusted certificate, and report that', async () => {
     const other = join(testDirectory(), 'other.crt');
     writeFileSync(other, (await createAuthority('main', Date.now())).cert);
-    const asked = api.cluster.asked.length;
+    const asked = api.cluster.requests.length;
     for (const trust of [['--ca', other], []]) {
       const { code, err } = await understudy(['pause', '--url', api.url, ...trust], { UNDERSTUDY_TOKEN: 'right-token' });
       expect(code).toBe(1);
       expect(err).toContain(`The certificate of ${api.url} is not trusted`);
       expect(err).toContain('--ca FILE');
     }
-    expect(api.cluster.asked).toHaveLength(asked);
+    expect(api.cluster.requests).toHaveLength(asked);
   });
 
   test('reject a missing CA file', async () => {
@@ -75,7 +75,7 @@ describe('commands against an HTTPS API', () => {
 test("commands on a member's machine trust the CA named in the runtime file", async () => {
   const http = { host: '127.0.0.1', port: api.server.port, ca: api.files.ca };
   const runtime = { pid: process.pid, http, router: http, token: 'right-token', startedAtMs: 0 };
-  const client = clientOf({ paths: clusterPaths('/nowhere'), runtime, supervisorPid: process.pid });
+  const client = createLocalClient({ paths: clusterPaths('/nowhere'), runtime, supervisorPid: process.pid });
   expect(client.url).toBe(api.url);
   expect(await client.connectionUrl('router')).toMatch(/^postgres/);
 });
@@ -85,18 +85,18 @@ test('a plain HTTP request gets no response', async () => {
 });
 
 test('health checks and event streams work over HTTPS', async () => {
-  const ask = fetchTrusting(api.authority.cert);
+  const ask = createFetch(api.authority.cert);
   const signal = AbortSignal.timeout(20_000);
   expect((await ask(`${api.url}/primary`, { method: 'OPTIONS', headers: {}, signal })).status).toBe(200);
-  const answer = await ask(`${api.url}/events`, { headers: { accept: 'text/event-stream' }, signal });
-  expect(answer.headers.get('content-type')).toMatch('text/event-stream');
-  await answer.body!.cancel();
+  const response = await ask(`${api.url}/events`, { headers: { accept: 'text/event-stream' }, signal });
+  expect(response.headers.get('content-type')).toMatch('text/event-stream');
+  await response.body!.cancel();
 });
 
 describe('a renewed certificate', () => {
   afterEach(() => void vi.useRealTimers());
 
-  async function shown(): Promise<string> {
+  async function presentedFingerprint(): Promise<string> {
     const socket = connect({ host: '127.0.0.1', port: api.server.port, ca: api.authority.cert });
     await once(socket, 'secureConnect');
     const { raw } = socket.getPeerCertificate();
@@ -108,19 +108,19 @@ describe('a renewed certificate', () => {
   test('is used for new connections, and an invalid one is ignored with a single warning', async () => {
     vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
     const warnings: string[] = [];
-    const end = followApiCertificate(api.server, api.files, apiTls(api.files), message => warnings.push(message));
+    const end = watchApiCertificate(api.server, api.files, loadApiTls(api.files), message => warnings.push(message));
     const renewed = await api.renew();
-    expect(await shown()).not.toBe(fingerprint(renewed));
+    expect(await presentedFingerprint()).not.toBe(fingerprint(renewed));
     vi.advanceTimersByTime(10_000);
-    expect(await shown()).toBe(fingerprint(renewed));
+    expect(await presentedFingerprint()).toBe(fingerprint(renewed));
     writeFileSync(api.files.cert, 'half a certif');
     vi.advanceTimersByTime(20_000);
-    expect(await shown()).toBe(fingerprint(renewed));
+    expect(await presentedFingerprint()).toBe(fingerprint(renewed));
     expect(warnings).toHaveLength(1);
     expect(warnings[0]).toContain('as it was');
     const last = await api.renew();
     vi.advanceTimersByTime(10_000);
-    expect(await shown()).toBe(fingerprint(last));
+    expect(await presentedFingerprint()).toBe(fingerprint(last));
     end();
   });
 });

@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest';
 import type { ClusterLoad } from '../../src/api/facade.ts';
-import { warningsOf } from '../../src/api/warnings.ts';
+import { findResourceWarnings } from '../../src/api/warnings.ts';
 import type { ServerLoad } from '../../src/postgres/server-load.ts';
 
 const DAY_MS = 86_400_000;
 const NOW_MS = 1000 * DAY_MS;
-const WELL: ServerLoad = {
+const HEALTHY: ServerLoad = {
   databases: [{ name: 'shop', bytes: 10 ** 12, transactionIdAge: 200_000_000 }],
   walBytes: 10 ** 9,
   sessions: { active: 10, idle: 70 },
@@ -28,20 +28,20 @@ const node = {
   trouble: null,
 } as const;
 
-function codesOf(load: Partial<ClusterLoad>, server: Partial<ServerLoad> = {}, lastBackupAtMs: number | null = null): readonly string[] {
-  const whole: ClusterLoad = {
-    members: new Map([['n1', { ...WELL, ...server }]]),
+function warningCodes(load: Partial<ClusterLoad>, server: Partial<ServerLoad> = {}, lastBackupAtMs: number | null = null): readonly string[] {
+  const clusterLoad: ClusterLoad = {
+    members: new Map([['n1', { ...HEALTHY, ...server }]]),
     disk: { freeBytes: 50, sizeBytes: 100 },
     certificates: [{ file: 'machine.crt', endsAtMs: NOW_MS + 100 * DAY_MS }],
     etcd: [node],
     ...load,
   };
-  const archive = { lastBackupAtMs } as NonNullable<Parameters<typeof warningsOf>[1]['archive']>;
-  return warningsOf(whole, { archive }, NOW_MS).map(({ code, member }) => `${member ?? '-'} ${code}`);
+  const archive = { lastBackupAtMs } as NonNullable<Parameters<typeof findResourceWarnings>[1]['archive']>;
+  return findResourceWarnings(clusterLoad, { archive }, NOW_MS).map(({ code, member }) => `${member ?? '-'} ${code}`);
 }
 
 test('a busy but healthy cluster has no warnings', () => {
-  expect(codesOf({}, {}, NOW_MS - DAY_MS)).toEqual([]);
+  expect(warningCodes({}, {}, NOW_MS - DAY_MS)).toEqual([]);
 });
 
 test.each([
@@ -55,9 +55,9 @@ test.each([
   ['n1 transaction-ids', {}, { databases: [{ name: 'shop', bytes: 1, transactionIdAge: 1_100_000_000 }] }],
   ['n1 slot-holds-wal', {}, { slots: [{ name: 'left', heldBytes: 3 * 1024 ** 3 }] }],
 ])('%s', (code, load, server) => {
-  expect(codesOf(load, server)).toEqual([code]);
+  expect(warningCodes(load, server)).toEqual([code]);
 });
 
 test('an old base backup causes a warning', () => {
-  expect(codesOf({}, {}, NOW_MS - 3 * DAY_MS)).toEqual(['- backup-old']);
+  expect(warningCodes({}, {}, NOW_MS - 3 * DAY_MS)).toEqual(['- backup-old']);
 });

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Archive } from '../../src/archive/archive.ts';
-import { openPlace } from '../../src/archive/open-place.ts';
+import { openArchiveStorage } from '../../src/archive/open-place.ts';
 import { WalWriter } from '../../src/archive/wal-writer.ts';
 
 const SEGMENT = 1024 * 1024;
@@ -16,7 +16,7 @@ describe('an archive that is written to while it is read', () => {
   beforeAll(async () => {
     directory = mkdtempSync(join(tmpdir(), 'understudy-archive-'));
     const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: SEGMENT } as const;
-    archive = await Archive.claim(await openPlace(directory), owner, true);
+    archive = await Archive.claim(await openArchiveStorage(directory), owner, true);
   });
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
@@ -26,7 +26,7 @@ describe('an archive that is written to while it is read', () => {
     const write = async (from: number, to: number): Promise<void> => {
       writer.write(BigInt(from), content.subarray(from, to));
       writer.flush();
-      await writer.settled();
+      await writer.waitForUploads();
     };
     await write(0, 1000);
     await write(1000, 1500);

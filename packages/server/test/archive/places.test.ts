@@ -5,18 +5,18 @@ import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { LimitedPlace } from '../../src/archive/limited-place.ts';
-import { openPlace } from '../../src/archive/open-place.ts';
-import type { ArchivePlace } from '../../src/archive/place.ts';
+import { TimeoutStorage } from '../../src/archive/limited-place.ts';
+import { openArchiveStorage } from '../../src/archive/open-place.ts';
+import type { ArchiveStorage } from '../../src/archive/place.ts';
 import { parseS3Address } from '../../src/archive/s3-address.ts';
-import { type BucketServer, startBucketServer } from '../support/bucket-server.ts';
+import { type S3TestServer, startS3TestServer } from '../support/bucket-server.ts';
 
 let directory: string;
-let store: BucketServer;
+let store: S3TestServer;
 
 beforeAll(async () => {
   directory = mkdtempSync(join(tmpdir(), 'understudy-places-'));
-  store = await startBucketServer(join(directory, 'buckets'));
+  store = await startS3TestServer(join(directory, 'buckets'));
 });
 
 afterAll(async () => {
@@ -25,58 +25,58 @@ afterAll(async () => {
 });
 
 describe.each(['a directory', 'a bucket'])('an archive in %s', kind => {
-  let place: ArchivePlace;
+  let storage: ArchiveStorage;
 
   beforeAll(async () => {
-    place = await openPlace(kind === 'a directory' ? join(directory, 'archive') : store.address('some/where'));
+    storage = await openArchiveStorage(kind === 'a directory' ? join(directory, 'archive') : store.address('some/where'));
   });
 
   it('is empty at first', async () => {
-    expect(await place.list('wal/')).toEqual([]);
-    expect(await place.read('wal/a')).toBeNull();
-    await place.remove('wal/a');
+    expect(await storage.list('wal/')).toEqual([]);
+    expect(await storage.read('wal/a')).toBeNull();
+    await storage.remove('wal/a');
   });
 
   it('keeps the first write of a name, byte for byte', async () => {
     const content = randomBytes(3_000_000);
-    expect(await place.create('wal/1/a.gz', content)).toBe(true);
-    expect(await place.create('wal/1/a.gz', Buffer.from('other'))).toBe(false);
-    expect(content.equals((await place.read('wal/1/a.gz'))!)).toBe(true);
-    expect(await place.create('wal/1/empty', Buffer.alloc(0))).toBe(true);
-    expect(await place.read('wal/1/empty')).toHaveLength(0);
+    expect(await storage.create('wal/1/a.gz', content)).toBe(true);
+    expect(await storage.create('wal/1/a.gz', Buffer.from('other'))).toBe(false);
+    expect(content.equals((await storage.read('wal/1/a.gz'))!)).toBe(true);
+    expect(await storage.create('wal/1/empty', Buffer.alloc(0))).toBe(true);
+    expect(await storage.read('wal/1/empty')).toHaveLength(0);
   });
 
   it('lists the objects below a prefix, except removed ones', async () => {
-    await place.create('wal/2/b', Buffer.from('b'));
-    await place.create('base/b', Buffer.from('b'));
-    expect([...(await place.list('wal/'))].sort()).toEqual(['wal/1/a.gz', 'wal/1/empty', 'wal/2/b']);
-    await place.remove('wal/2/b');
-    expect(await place.list('wal/2/')).toEqual([]);
-    expect(await place.create('wal/2/b', Buffer.from('again'))).toBe(true);
+    await storage.create('wal/2/b', Buffer.from('b'));
+    await storage.create('base/b', Buffer.from('b'));
+    expect([...(await storage.list('wal/'))].sort()).toEqual(['wal/1/a.gz', 'wal/1/empty', 'wal/2/b']);
+    await storage.remove('wal/2/b');
+    expect(await storage.list('wal/2/')).toEqual([]);
+    expect(await storage.create('wal/2/b', Buffer.from('again'))).toBe(true);
   });
 
   it('overwrites an object with replace', async () => {
-    await place.replace('position.json', Buffer.from('1'));
-    await place.replace('position.json', Buffer.from('2'));
-    expect((await place.read('position.json'))?.toString()).toBe('2');
+    await storage.replace('position.json', Buffer.from('1'));
+    await storage.replace('position.json', Buffer.from('2'));
+    expect((await storage.read('position.json'))?.toString()).toBe('2');
   });
 });
 
 describe('a directory', () => {
   it('lets only one of many concurrent writers create a name', async () => {
-    const place = await openPlace(join(directory, 'race'));
+    const storage = await openArchiveStorage(join(directory, 'race'));
     const contents = Array.from({ length: 20 }, (_, i) => Buffer.from(`writer ${i}`));
-    const won = await Promise.all(contents.map(content => place.create('wal/x', content)));
+    const won = await Promise.all(contents.map(content => storage.create('wal/x', content)));
     expect(won.filter(Boolean)).toHaveLength(1);
-    expect(await place.read('wal/x')).toEqual(contents[won.indexOf(true)]);
-    expect(await place.list('')).toEqual(['wal/x']);
+    expect(await storage.read('wal/x')).toEqual(contents[won.indexOf(true)]);
+    expect(await storage.list('')).toEqual(['wal/x']);
   });
 
   it('is reported as unreachable if its path is not a directory', async () => {
     const file = join(directory, 'file');
     writeFileSync(file, '');
     chmodSync(file, 0o600);
-    await expect((await openPlace(join(file, 'below'))).create('a', Buffer.from('a'))).rejects.toMatchObject({
+    await expect((await openArchiveStorage(join(file, 'below'))).create('a', Buffer.from('a'))).rejects.toMatchObject({
       code: 'archive-unreachable',
     });
   });
@@ -84,8 +84,8 @@ describe('a directory', () => {
 
 describe('a bucket', () => {
   it('is named in the error if it does not exist', async () => {
-    const place = await openPlace(store.address('x').replace(store.bucket, 'nobodys'));
-    await expect(place.create('a', Buffer.from('a'))).rejects.toMatchObject({
+    const storage = await openArchiveStorage(store.address('x').replace(store.bucket, 'nobodys'));
+    await expect(storage.create('a', Buffer.from('a'))).rejects.toMatchObject({
       code: 'archive-unreachable',
       message: expect.stringContaining('s3://nobodys/x/a: NoSuchBucket') as string,
     });
@@ -103,8 +103,8 @@ describe('a bucket', () => {
     );
     const { port } = server.address() as AddressInfo;
     const base = `s3://b/p?endpoint=http://127.0.0.1:${port}&path-style=true`;
-    await (await openPlace(`${base}&sse=aws:kms&kms-key=mine`)).replace('a', Buffer.from('a'));
-    await (await openPlace(`${base}&key-file=${key}`)).replace('a', Buffer.from('a'));
+    await (await openArchiveStorage(`${base}&sse=aws:kms&kms-key=mine`)).replace('a', Buffer.from('a'));
+    await (await openArchiveStorage(`${base}&key-file=${key}`)).replace('a', Buffer.from('a'));
     server.close();
     expect(asked).toMatchObject([
       { 'x-amz-server-side-encryption': 'aws:kms', 'x-amz-server-side-encryption-aws-kms-key-id': 'mine' },
@@ -124,20 +124,20 @@ describe('storage that hangs', () => {
   it('times out, and gets no further calls until it has responded', async () => {
     let answer: (content: Buffer) => void = () => undefined;
     let asked = 0;
-    const hanging = await openPlace(join(directory, 'hanging'));
+    const hanging = await openArchiveStorage(join(directory, 'hanging'));
     const read = (): Promise<Buffer> => {
       asked += 1;
       return new Promise(resolve => {
         answer = resolve;
       });
     };
-    const place = new LimitedPlace({ ...hanging, title: 'the share', read }, 10);
-    await expect(place.read('a')).rejects.toMatchObject({ code: 'archive-unreachable', message: 'the share has not answered for 0.01 s' });
-    await expect(place.read('a')).rejects.toMatchObject({ message: 'the share does not answer' });
+    const storage = new TimeoutStorage({ ...hanging, displayName: 'the share', read }, 10);
+    await expect(storage.read('a')).rejects.toMatchObject({ code: 'archive-unreachable', message: 'the share has not answered for 0.01 s' });
+    await expect(storage.read('a')).rejects.toMatchObject({ message: 'the share does not answer' });
     expect(asked).toBe(1);
     answer(Buffer.from('late'));
     await new Promise(setImmediate);
-    expect(await place.list('')).toEqual([]);
+    expect(await storage.list('')).toEqual([]);
   });
 });
 

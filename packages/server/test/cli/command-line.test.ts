@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { type ApiServer, createApi, serveApi } from '../../src/api/index.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
-import { RecordedCluster } from '../api/facade.ts';
+import { FakeClusterFacade } from '../api/facade.ts';
 import { status } from '../support/status.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
@@ -21,7 +21,7 @@ interface Outcome {
 
 async function understudy(args: readonly string[], env: Record<string, string> = {}): Promise<Outcome> {
   const terminal = new RecordedTerminal();
-  const context = { terminal, env, cwd: directory, confirm: null, ask: null, takeInterrupts: () => new AbortController().signal };
+  const context = { terminal, env, cwd: directory, confirm: null, ask: null, trapInterrupts: () => new AbortController().signal };
   const code = await runCommandLine(args, context);
   return { code, out: terminal.outText, err: terminal.errText };
 }
@@ -109,7 +109,7 @@ describe('without a cluster', () => {
 });
 
 describe('with a remote cluster', () => {
-  const cluster = new RecordedCluster();
+  const cluster = new FakeClusterFacade();
   let server: ApiServer;
   let url = '';
 
@@ -146,20 +146,20 @@ describe('with a remote cluster', () => {
 
   it('sends operations to the API', async () => {
     expect(await withToken('switchover', '--to', 'n3')).toEqual({ code: 0, out: 'Done.\n', err: 'Switching over to n3…\n' });
-    expect(cluster.asked.at(-1)?.request).toEqual({ kind: 'switchover', to: 'n3' });
+    expect(cluster.requests.at(-1)?.request).toEqual({ kind: 'switchover', to: 'n3' });
     expect(JSON.parse((await withToken('replica', 'remove', 'n2', '--json')).out)).toMatchObject({ message: 'Done.' });
-    expect(cluster.asked.at(-1)?.request).toEqual({ kind: 'remove-replica', id: 'n2' });
+    expect(cluster.requests.at(-1)?.request).toEqual({ kind: 'remove-replica', id: 'n2' });
     await withToken('failover', '--accept-data-loss');
-    expect(cluster.asked.at(-1)?.request).toEqual({ kind: 'failover', to: null, acceptDataLoss: true });
+    expect(cluster.requests.at(-1)?.request).toEqual({ kind: 'failover', to: null, acceptDataLoss: true });
   });
 
   it('plans an operation without running it', async () => {
-    const before = cluster.asked.length;
+    const before = cluster.requests.length;
     const plan = await withToken('switchover', '--dry-run');
     expect([plan.code, plan.out]).toEqual([0, expect.stringMatching(/^1\. The router holds/)]);
     const refused = await withToken('replica', 'remove', 'n1', '--dry-run');
     expect([refused.code, refused.err]).toEqual([6, expect.stringContaining('n1 is the primary.')]);
-    expect(cluster.asked.length).toBe(before);
+    expect(cluster.requests.length).toBe(before);
   });
 
   it.each([
@@ -170,12 +170,12 @@ describe('with a remote cluster', () => {
     [['resume'], /^1\. Nothing: the cluster is not paused\./],
     [['backup', 'create'], /^1\. All data of n1 \(127\.0\.0\.1:5432\) is copied/],
   ])('%j --dry-run prints the steps and changes nothing', async (args, text) => {
-    const before = cluster.asked.length;
+    const before = cluster.requests.length;
     const plan = await withToken(...args, '--dry-run');
     expect(plan).toEqual({ code: 0, out: expect.stringMatching(text), err: 'nothing was done (--dry-run)\n' });
     const json = JSON.parse((await withToken(...args, '--dry-run', '--json')).out) as { allowed: boolean; steps: string[] };
     expect([json.allowed, json.steps.join(' ')]).toEqual([true, expect.stringMatching(new RegExp(text.source.slice(5)))]);
-    expect(cluster.asked.length).toBe(before);
+    expect(cluster.requests.length).toBe(before);
   });
 
   it('a dry run is refused whenever the operation would be', async () => {
@@ -193,8 +193,8 @@ describe('with a remote cluster', () => {
   });
 
   it('shows events, as lines and as JSON', async () => {
-    cluster.happen('cluster-created');
-    cluster.happen('primary-elected', 'n2 leads.');
+    cluster.emit('cluster-created');
+    cluster.emit('primary-elected', 'n2 leads.');
     const lines = (await withToken('events', '--limit', '1')).out;
     expect(lines).toMatch(/^\d\d:\d\d:\d\d\.\d{3} {2}n1 {2}t1 +primary-elected +n2 leads\.\n$/);
     const json = (await withToken('events', '--json')).out.trimEnd().split('\n');

@@ -16,7 +16,7 @@ interface Mention {
 }
 
 /** Finds `understudy …`, `npx understudy …` and `npm start -- …`, on a line of its own or in backticks. */
-function mentionsIn(markdown: string): readonly Mention[] {
+function findMentions(markdown: string): readonly Mention[] {
   const typed = markdown
     .split('\n')
     .map(line => /^(?: {4})?\$?\s*(?:sudo )?(?:npx )?(?:understudy (.+)|npm start -- (.+))$/.exec(line.trimEnd()));
@@ -36,17 +36,17 @@ function words(text: string): readonly string[] {
 /** Returns the real program with its actions disabled, so that it only parses. */
 function parser(): Command {
   const program = createProgram({} as CommandContext, () => undefined, '0');
-  const quieten = (command: Command): void => {
+  const silence = (command: Command): void => {
     command.exitOverride().configureOutput({ writeOut: () => undefined, writeErr: () => undefined });
     if (command.commands.length === 0) command.action(() => undefined);
-    for (const child of command.commands) quieten(child);
+    for (const child of command.commands) silence(child);
   };
-  quieten(program);
+  silence(program);
   return program;
 }
 
 /** Returns the program's parse error for the command, or null if it is valid. */
-function refusalOf({ args, inProse }: Mention): string | null {
+function findParseError({ args, inProse }: Mention): string | null {
   try {
     parser().parse([...args], { from: 'user' });
     return null;
@@ -65,8 +65,8 @@ const files = [
 
 describe('every command in the documentation parses', () => {
   it.each(files)('%s', file => {
-    const refused = mentionsIn(readFileSync(`${ROOT}${file}`, 'utf8')).flatMap(mention => {
-      const why = refusalOf(mention);
+    const refused = findMentions(readFileSync(`${ROOT}${file}`, 'utf8')).flatMap(mention => {
+      const why = findParseError(mention);
       return why === null ? [] : [`${mention.line}: ${why}`];
     });
     expect(refused).toEqual([]);
@@ -74,7 +74,7 @@ describe('every command in the documentation parses', () => {
 
   it('examples use HTTPS for remote machines, as `understudy init` configures', () => {
     const inTheClear = files.flatMap(file =>
-      mentionsIn(readFileSync(`${ROOT}${file}`, 'utf8')).filter(({ line }) => /--url http:\/\/10\./.test(line)),
+      findMentions(readFileSync(`${ROOT}${file}`, 'utf8')).filter(({ line }) => /--url http:\/\/10\./.test(line)),
     );
     expect(inTheClear).toEqual([]);
   });
@@ -89,8 +89,8 @@ describe('every command in the documentation parses', () => {
     ];
     expect(
       lines.map(line =>
-        mentionsIn(line)
-          .map(refusalOf)
+        findMentions(line)
+          .map(findParseError)
           .map(why => why !== null),
       ),
     ).toEqual([[true], [true], [false], [true], [true]]);

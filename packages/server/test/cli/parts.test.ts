@@ -1,14 +1,14 @@
 import { describe, expect, it } from 'vitest';
-import { completables, completionScript, SHELLS } from '../../src/cli/commands/completion.ts';
+import { listCompletionEntries, completionScript, SHELLS } from '../../src/cli/commands/completion.ts';
 import type { CommandContext } from '../../src/cli/context.ts';
 import { createProgram } from '../../src/cli/program.ts';
-import { progressView, stepText } from '../../src/cli/progress-view.ts';
+import { createProgressView, formatStep } from '../../src/cli/progress-view.ts';
 import { parsePsqlArguments } from '../../src/cli/psql-commands.ts';
-import { readMessages } from '../../src/cli/sse.ts';
-import { tableLines, wrap } from '../../src/cli/table.ts';
-import { commandText } from '../../src/cli/hints.ts';
-import { aboutCluster, tellingCommands } from '../../src/cli/telling-commands.ts';
-import { printReached } from '../../src/cli/up-result.ts';
+import { readSseMessages } from '../../src/cli/sse.ts';
+import { formatTable, wrapText } from '../../src/cli/table.ts';
+import { formatCommand } from '../../src/cli/hints.ts';
+import { contextForCluster, withCommandHints } from '../../src/cli/telling-commands.ts';
+import { printConnectionInfo } from '../../src/cli/up-result.ts';
 import { status } from '../support/status.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
@@ -20,16 +20,16 @@ describe('formatTable', () => {
   ] as const;
 
   it('leaves out columns, the highest rank first, until it fits', () => {
-    expect(tableLines(['row'], columns, 40)).toEqual(['A          WIDE  B', 'row  xxxxxxxxxx  1']);
-    expect(tableLines(['row'], columns, 10)).toEqual(['A    B', 'row  1']);
-    expect(tableLines(['row'], columns, 1)).toEqual(['A', 'row']);
+    expect(formatTable(['row'], columns, 40)).toEqual(['A          WIDE  B', 'row  xxxxxxxxxx  1']);
+    expect(formatTable(['row'], columns, 10)).toEqual(['A    B', 'row  1']);
+    expect(formatTable(['row'], columns, 1)).toEqual(['A', 'row']);
   });
 });
 
 describe('wrapText', () => {
   it('breaks at spaces only', () => {
-    expect(wrap('one two three', 7)).toEqual(['one two', 'three']);
-    expect(wrap('unbreakable', 3)).toEqual(['unbreakable']);
+    expect(wrapText('one two three', 7)).toEqual(['one two', 'three']);
+    expect(wrapText('unbreakable', 3)).toEqual(['unbreakable']);
   });
 });
 
@@ -43,7 +43,7 @@ describe('readSseMessages', () => {
       },
     });
     const messages = [];
-    for await (const message of readMessages(oneByOne)) messages.push(message);
+    for await (const message of readSseMessages(oneByOne)) messages.push(message);
     expect(messages).toEqual([
       { event: 'message', data: '{"a":"ä"}' },
       { event: 'gap', data: '{}' },
@@ -55,11 +55,11 @@ describe('a command that refers to another cluster', () => {
   it('suggests commands for that cluster, not the one it was invoked for', () => {
     const terminal = new RecordedTerminal();
     const caller = { program: 'understudy', data: '/srv/shop' };
-    const context = { terminal: tellingCommands(terminal, caller), caller } as Partial<CommandContext> as CommandContext;
-    const copy = aboutCluster(context, '/srv/copy');
+    const context = { terminal: withCommandHints(terminal, caller), caller } as Partial<CommandContext> as CommandContext;
+    const copy = contextForCluster(context, '/srv/copy');
     copy.terminal.err('Stop it with `understudy down`.');
     expect(terminal.errText).toBe('Stop it with `understudy down --data /srv/copy`.');
-    expect(commandText(copy.caller, 'down')).toBe('understudy down --data /srv/copy');
+    expect(formatCommand(copy.caller, 'down')).toBe('understudy down --data /srv/copy');
   });
 });
 
@@ -68,7 +68,7 @@ describe('progress', () => {
 
   it('is plain lines without bytes where there is no terminal', () => {
     const terminal = new RecordedTerminal();
-    const view = progressView(terminal);
+    const view = createProgressView(terminal);
     view.show({ ...copy, state: 'begin' });
     view.show({ ...copy, state: 'progress', bytesDone: 10, bytesTotal: 100 });
     view.show({ ...copy, state: 'done', message: 'n2: copy complete' });
@@ -78,7 +78,7 @@ describe('progress', () => {
 
   it('redraws on a terminal and keeps finished steps', () => {
     const terminal = new RecordedTerminal({ tty: true });
-    const view = progressView(terminal);
+    const view = createProgressView(terminal);
     view.show({ ...copy, state: 'begin' });
     view.show({ ...copy, state: 'done', message: 'n2: copy complete' });
     view.end();
@@ -87,21 +87,21 @@ describe('progress', () => {
 
   it('draws a bar where the length is known', () => {
     const bytes = { bytesDone: 12 * 1024 ** 2, bytesTotal: 24 * 1024 ** 2 };
-    expect(stepText({ ...copy, state: 'progress', ...bytes })).toBe('n2: copying the primary  ██████████░░░░░░░░░░ 12 MB of 24 MB');
-    expect(stepText({ ...copy, state: 'progress', bytesDone: 512 })).toBe('n2: copying the primary  512 B');
+    expect(formatStep({ ...copy, state: 'progress', ...bytes })).toBe('n2: copying the primary  ██████████░░░░░░░░░░ 12 MB of 24 MB');
+    expect(formatStep({ ...copy, state: 'progress', bytesDone: 512 })).toBe('n2: copying the primary  512 B');
   });
 });
 
 describe('the final output of up', () => {
-  const reached = {
+  const info = {
     status: status(),
     url: 'postgres://postgres:secret@127.0.0.1:5432/postgres',
     token: 'right-token',
     mode: 'detached',
   } as const;
   const print = (terminal: RecordedTerminal, json: boolean): string => {
-    printReached(
-      reached,
+    printConnectionInfo(
+      info,
       {
         terminal,
         env: {},
@@ -109,7 +109,7 @@ describe('the final output of up', () => {
         caller: { program: 'npx understudy', data: null },
         confirm: null,
         ask: null,
-        takeInterrupts: () => new AbortController().signal,
+        trapInterrupts: () => new AbortController().signal,
       },
       json,
     );
@@ -146,7 +146,7 @@ describe('completion', () => {
 
   it.each(SHELLS)('for %s includes every command and every visible flag', shell => {
     const script = completionScript(shell, program);
-    for (const { path, flags } of completables(program)) {
+    for (const { path, flags } of listCompletionEntries(program)) {
       for (const word of path.split(' ')) expect(script).toContain(word);
       for (const { name } of flags) expect(script).toContain(name.slice(2));
     }

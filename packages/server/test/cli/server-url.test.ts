@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest';
-import { endpointOf } from '../../src/cli/server-url.ts';
+import { parseServerUrl } from '../../src/cli/server-url.ts';
 
 describe('the URL of a server to copy', () => {
   it("uses PostgreSQL's defaults, and the environment's password if it has none", () => {
-    expect(endpointOf('postgres://db.example', 'secret')).toEqual({
+    expect(parseServerUrl('postgres://db.example', 'secret')).toEqual({
       host: 'db.example',
       port: 5432,
       user: 'postgres',
@@ -14,7 +14,7 @@ describe('the URL of a server to copy', () => {
   });
 
   it('is parsed with all its parts', () => {
-    expect(endpointOf('postgresql://cop%40y:p%2Fw@[::1]:6000/shop?sslmode=verify-full&sslrootcert=ca.crt', 'other', '/etc')).toEqual({
+    expect(parseServerUrl('postgresql://cop%40y:p%2Fw@[::1]:6000/shop?sslmode=verify-full&sslrootcert=ca.crt', 'other', '/etc')).toEqual({
       host: '::1',
       port: 6000,
       user: 'cop@y',
@@ -29,5 +29,5 @@ describe('the URL of a server to copy', () => {
     ['postgres://a,b/shop', 'must name one server'],
     ['postgres://a/shop?sslmode=sometimes', 'may set sslmode to'],
     ['postgres://a/shop?sslmode=verify-full', 'needs sslrootcert'],
-  ])('is refused: %s', (url, why) => expect(() => endpointOf(url)).toThrow(why));
+  ])('is refused: %s', (url, why) => expect(() => parseServerUrl(url)).toThrow(why));
 });

@@ -1,16 +1,16 @@
 import { readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { Archive, type BackupRecord, toBackup } from '../../src/archive/archive.ts';
-import { BackupKeeper } from '../../src/archive/backup-keeper.ts';
-import { DirectoryPlace } from '../../src/archive/directory-place.ts';
+import { Archive, type BackupRecord, toArchivedBackup } from '../../src/archive/archive.ts';
+import { BackupScheduler } from '../../src/archive/backup-keeper.ts';
+import { DirectoryStorage } from '../../src/archive/directory-place.ts';
 import { unpackBackup } from '../../src/archive/unpack-backup.ts';
 import { makePrivateDirectory } from '../../src/postgres/files.ts';
-import { clone } from '../../src/postgres/index.ts';
-import { type Bench, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { cloneServer } from '../../src/postgres/index.ts';
+import { type Sandbox, eventually, type TestMember, createSandbox, sql, startPrimary } from './postgres-fixture.ts';
 
-let bench: Bench;
-let source: Member;
+let sandbox: Sandbox;
+let source: TestMember;
 let archive: Archive;
 
 const run = async (...statements: string[]): Promise<void> => {
@@ -18,21 +18,21 @@ const run = async (...statements: string[]): Promise<void> => {
 };
 
 /** Takes the backup that the schedule would take next, and returns its record. */
-async function nextBackup(from: Member = source): Promise<BackupRecord> {
-  let tell: (kind: string, member: unknown, message: string) => void = () => undefined;
-  const told = new Promise(resolve => (tell = (_, __, message) => resolve(message)));
-  const keeper = new BackupKeeper({
-    everyMs: 0,
-    keepMs: 3_600_000,
-    proveMs: 0,
-    prove: async () => undefined,
+async function nextBackup(from: TestMember = source): Promise<BackupRecord> {
+  let emit: (kind: string, member: unknown, message: string) => void = () => undefined;
+  const eventMessage = new Promise(resolve => (emit = (_, __, message) => resolve(message)));
+  const keeper = new BackupScheduler({
+    backupIntervalMs: 0,
+    retentionMs: 3_600_000,
+    verifyIntervalMs: 0,
+    verify: async () => undefined,
     endpoint: () => from.server.endpoint,
-    tell,
+    emit,
   });
-  const primary = { id: 'n1', host: '127.0.0.1', port: source.spec.settings.port, isHere: true };
+  const primary = { id: 'n1', host: '127.0.0.1', port: source.spec.settings.port, isLocal: true };
   const { timeline, history } = await source.server.observe(60_000, 'fresh');
-  keeper.look(archive, { timeline, lsn: 0n, history, atMs: 0, sinceLsn: 0n }, { primary, replicas: [] });
-  expect(await told).toMatch(/was added to the archive/);
+  keeper.runIfDue(archive, { timeline, lsn: 0n, history, atMs: 0, sinceLsn: 0n }, { primary, replicas: [] });
+  expect(await eventMessage).toMatch(/was added to the archive/);
   await keeper.stop();
   return keeper.records.at(-1)!;
 }
@@ -40,11 +40,11 @@ async function nextBackup(from: Member = source): Promise<BackupRecord> {
 const TABLES = ['untouched', 'changed', 'shrunk', 'regrown', 'rewritten', 'far', 'dropped'];
 
 /** Starts a server from the backup and checks that it has the same rows as the source, at the same physical locations (ctid). */
-async function expectRestored(backup: BackupRecord, id: string): Promise<Member> {
-  const copy = await bench.member(id);
-  const side = copy.spec.paths.dataDirectory;
-  for (const directory of [copy.spec.paths.memberDirectory, side]) await makePrivateDirectory(bench.account, directory);
-  await unpackBackup(archive, toBackup(backup), { side, account: bench.account, onProgress: () => undefined, signal: undefined });
+async function expectRestored(backup: BackupRecord, id: string): Promise<TestMember> {
+  const copy = await sandbox.member(id);
+  const tempPath = copy.spec.paths.dataDirectory;
+  for (const directory of [copy.spec.paths.memberDirectory, tempPath]) await makePrivateDirectory(sandbox.account, directory);
+  await unpackBackup(archive, toArchivedBackup(backup), { tempPath, account: sandbox.account, onProgress: () => undefined, signal: undefined });
   await copy.server.start({ role: 'replica', upstream: null });
   await copy.server.waitUntilReady(60_000);
   for (const name of TABLES) {
@@ -55,14 +55,14 @@ async function expectRestored(backup: BackupRecord, id: string): Promise<Member>
 }
 
 beforeAll(async () => {
-  bench = await openBench('embedded');
-  source = await bench.member('n1', 30, { operator: { summarize_wal: 'on', autovacuum: 'off' } });
+  sandbox = await createSandbox('embedded');
+  source = await sandbox.member('n1', 30, { operator: { summarize_wal: 'on', autovacuum: 'off' } });
   await startPrimary(source);
   const owner = { schema: 1, id: 'a', cluster: 'main', systemId: await source.server.systemId(), segmentBytes: 4 * 1024 ** 2 } as const;
-  archive = await Archive.claim(new DirectoryPlace(join(bench.directory, 'archive')), owner, true);
-  await makePrivateDirectory(bench.account, join(bench.directory, 'far'));
+  archive = await Archive.claim(new DirectoryStorage(join(sandbox.directory, 'archive')), owner, true);
+  await makePrivateDirectory(sandbox.account, join(sandbox.directory, 'far'));
   await run(
-    `CREATE TABLESPACE far LOCATION '${join(bench.directory, 'far')}'`,
+    `CREATE TABLESPACE far LOCATION '${join(sandbox.directory, 'far')}'`,
     ...TABLES.map(
       name =>
         `CREATE TABLE ${name} (n int PRIMARY KEY, t text); INSERT INTO ${name} SELECT n, md5(n::text) FROM generate_series(1, 10000) n`,
@@ -73,7 +73,7 @@ beforeAll(async () => {
     'DELETE FROM far WHERE n = 4',
   );
 });
-afterAll(() => bench?.close());
+afterAll(() => sandbox?.close());
 
 test('an incremental backup stores only the changes, and restores everything', async () => {
   const full = await nextBackup();
@@ -99,7 +99,7 @@ test('a full backup is taken when the WAL summaries are missing', async () => {
   await source.server.stop(60_000);
   const summaries = join(source.spec.paths.dataDirectory, 'pg_wal', 'summaries');
   const [oldest] = await archive.backups();
-  const { startLsn } = toBackup(oldest!);
+  const { startLsn } = toArchivedBackup(oldest!);
   // A summary's file name consists of the timeline, the start LSN and the end LSN.
   for (const name of await readdir(summaries)) if (BigInt(`0x${name.slice(8, 24)}`) <= startLsn) await rm(join(summaries, name));
   await source.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
@@ -108,9 +108,9 @@ test('a full backup is taken when the WAL summaries are missing', async () => {
 });
 
 test('incremental backups are taken from a replica, and from the same server after its promotion', async () => {
-  const replica = await bench.member('n2', 30, { operator: { summarize_wal: 'on', autovacuum: 'off' } });
+  const replica = await sandbox.member('n2', 30, { operator: { summarize_wal: 'on', autovacuum: 'off' } });
   const address = { host: '127.0.0.1', port: source.spec.settings.port };
-  await clone(replica.spec, { source: address, systemId: await source.server.systemId(), slotName: 'n2' });
+  await cloneServer(replica.spec, { source: address, systemId: await source.server.systemId(), slotName: 'n2' });
   await replica.server.start({ role: 'replica', upstream: { ...address, applicationName: 'n2', slotName: 'n2' } });
   await replica.server.waitUntilReady(60_000);
   const change = async (to: string): Promise<void> => {
@@ -122,9 +122,9 @@ test('incremental backups are taken from a replica, and from the same server aft
   await change('first');
   const full = await nextBackup(replica);
   await change('second');
-  const ofReplica = await nextBackup(replica);
-  expect(ofReplica.basedOn).toBe(full.id);
-  await expectRestored(ofReplica, 'second');
+  const replicaBackup = await nextBackup(replica);
+  expect(replicaBackup.basedOn).toBe(full.id);
+  await expectRestored(replicaBackup, 'second');
 
   await source.server.fence();
   await replica.server.isolate(60_000);

@@ -2,47 +2,47 @@
 
 import pg from 'pg';
 import { CREDENTIALS } from './postgres-fixture.ts';
-import { client, type ProxyBench } from './proxy-fixture.ts';
+import { connectClient, type ProxyFixture } from './proxy-fixture.ts';
 
 /** One string per statement: the command tag and rows (or the error), followed by the transaction status. */
-export type Answers = readonly string[];
+export type StatementResults = readonly string[];
 
 /** Connects directly to the primary, bypassing the proxy. The client is closed with the fixture. */
-export function direct(on: ProxyBench, config: pg.ClientConfig = {}): Promise<pg.Client> {
-  return client(on, { port: on.primary.spec.settings.port, password: CREDENTIALS.superuser, ...config });
+export function connectDirectly(fixture: ProxyFixture, config: pg.ClientConfig = {}): Promise<pg.Client> {
+  return connectClient(fixture, { port: fixture.primary.spec.settings.port, password: CREDENTIALS.superuser, ...config });
 }
 
 /** Runs the statements in order. A statement that starts with `!` is sent with the extended protocol. */
-export async function answersOf(of: pg.Client, statements: readonly string[]): Promise<Answers> {
-  const answers: string[] = [];
-  for (const sql of statements) answers.push(await answerOf(of, sql));
-  return answers;
+export async function runStatements(pgClient: pg.Client, statements: readonly string[]): Promise<StatementResults> {
+  const summaries: string[] = [];
+  for (const sql of statements) summaries.push(await runStatement(pgClient, sql));
+  return summaries;
 }
 
-async function answerOf(of: pg.Client, sql: string): Promise<string> {
+async function runStatement(pgClient: pg.Client, sql: string): Promise<string> {
   const isExtended = sql.startsWith('!');
   const query = { text: isExtended ? sql.slice(1) : sql, rowMode: 'array' as const, ...(isExtended ? { queryMode: 'extended' } : {}) };
   const ready = new Promise<string>(resolve => {
-    (of as unknown as { connection: NodeJS.EventEmitter }).connection.once('readyForQuery', (message: { status: string }) =>
+    (pgClient as unknown as { connection: NodeJS.EventEmitter }).connection.once('readyForQuery', (message: { status: string }) =>
       resolve(message.status),
     );
   });
-  const told = await of.query(query as pg.QueryArrayConfig).then(
+  const outcomes = await pgClient.query(query as pg.QueryArrayConfig).then(
     results => [results].flat().map(({ command, rows }) => `${command} ${JSON.stringify(rows)}`),
     (error: pg.DatabaseError) => [`${error.code} ${error.message}`],
   );
-  return `${told.join('; ')} ${await ready}`;
+  return `${outcomes.join('; ')} ${await ready}`;
 }
 
 /** Runs the statements both through the proxy and directly on the primary. The direct results (`plain`) are the expected ones. */
-export async function besidePlain(
-  on: ProxyBench,
+export async function runRoutedAndDirect(
+  fixture: ProxyFixture,
   statements: readonly string[],
-): Promise<{ readonly router: Answers; readonly plain: Answers }> {
-  const [through, plain] = await Promise.all([client(on), direct(on)]);
+): Promise<{ readonly router: StatementResults; readonly plain: StatementResults }> {
+  const [routed, plain] = await Promise.all([connectClient(fixture), connectDirectly(fixture)]);
   try {
-    return { plain: await answersOf(plain, statements), router: await answersOf(through, statements) };
+    return { plain: await runStatements(plain, statements), router: await runStatements(routed, statements) };
   } finally {
-    await Promise.all([through.end(), plain.end()]);
+    await Promise.all([routed.end(), plain.end()]);
   }
 }

@@ -1,30 +1,30 @@
 // Protocol-level scenarios in which the schema changes while a client uses prepared or unnamed statements. Each must get the same responses through the router as from PostgreSQL.
 
 import { frontend, HEADER_BYTES } from '@understudy/wire';
-import { type Received, shape } from '../support/wire-client.ts';
+import { type ReceivedMessage, formatWireMessage } from '../support/wire-client.ts';
 
-const { bind, describe: ask, execute, parse, query, SYNC } = frontend;
+const { bind, describe: describeTarget, execute, parse, query, SYNC } = frontend;
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 const PORTAL = { kind: 'portal', name: '' } as const;
 
 /** One step of a scenario: the client sends messages and reads the response, or another session changes the schema. */
-export type Step =
+export type ScenarioStep =
   | { readonly kind: 'send'; readonly messages: readonly Buffer[] }
   | { readonly kind: 'change'; readonly sql: string }
   /** A schema change made by the client itself. */
   | { readonly kind: 'own-change'; readonly sql: string };
 
-const send = (...messages: Buffer[]): Step => ({ kind: 'send', messages });
-const change = (text: string): Step => ({ kind: 'change', sql: text });
-const ownChange = (text: string): Step => ({ kind: 'own-change', sql: text });
-const prepare = (text: string, name = 's'): Step => send(parse(name, text), ask(statement(name)), SYNC);
-const run = (values: string[] = [], name = 's'): Step => send(bind('', name, values), execute(), SYNC);
+const send = (...messages: Buffer[]): ScenarioStep => ({ kind: 'send', messages });
+const change = (text: string): ScenarioStep => ({ kind: 'change', sql: text });
+const ownChange = (text: string): ScenarioStep => ({ kind: 'own-change', sql: text });
+const prepare = (text: string, name = 's'): ScenarioStep => send(parse(name, text), describeTarget(statement(name)), SYNC);
+const run = (values: string[] = [], name = 's'): ScenarioStep => send(bind('', name, values), execute(), SYNC);
 /** A parameterized query as drivers send it, using the unnamed statement. */
-const plain = (text: string, values: string[] = []): Step => send(parse('', text), bind('', '', values), ask(PORTAL), execute(), SYNC);
-const times = (count: number, step: Step): Step[] => Array.from({ length: count }, () => step);
+const unnamedQuery = (text: string, values: string[] = []): ScenarioStep => send(parse('', text), bind('', '', values), describeTarget(PORTAL), execute(), SYNC);
+const times = (count: number, step: ScenarioStep): ScenarioStep[] => Array.from({ length: count }, () => step);
 
 /** Executes a statement with an integer parameter in binary format, as a driver does once the server has described the parameter as an integer. */
-function runBinary(value: number, name = 's'): Step {
+function runBinary(value: number, name = 's'): ScenarioStep {
   const body = Buffer.from(`\0${name}\0\0\x01\0\x01\0\x01\0\0\0\x04\0\0\0\0\0\0`, 'latin1');
   body.writeInt32BE(value, body.length - 6);
   const head = Buffer.from([0x42, 0, 0, 0, 0]);
@@ -49,10 +49,10 @@ const CHANGES: Readonly<Record<string, string>> = {
   'no table': 'drop table people',
 };
 
-export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readonly steps: readonly Step[] }>> = {
+export const SCHEMA_CHANGE_SCENARIOS: Readonly<Record<string, { readonly setup: string; readonly steps: readonly ScenarioStep[] }>> = {
   ...Object.fromEntries(
     Object.entries(CHANGES).map(([name, text]) => {
-      const one = plain(`${ALL} where id = $1`, ['1']);
+      const one = unnamedQuery(`${ALL} where id = $1`, ['1']);
       const steps = [
         [prepare(ALL), ...times(3, run()), ...times(5, one), change(text), run(), run(), one, one],
         [send(query('begin')), run(), run(), send(query('rollback')), run()],
@@ -83,7 +83,7 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
       runBinary(7),
       send(query('begin')),
       runBinary(7),
-      send(ask(statement('s')), SYNC),
+      send(describeTarget(statement('s')), SYNC),
       send(query('commit')),
       prepare('select v from counted where n = $1', 's2'),
     ],
@@ -92,12 +92,12 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
     setup: 'drop table if exists named; create table named (name text)',
     steps: [
       prepare('insert into named values ($1) returning name'),
-      ...times(5, plain('insert into named values ($1) returning name', ['1'])),
+      ...times(5, unnamedQuery('insert into named values ($1) returning name', ['1'])),
       change('alter table named alter name type int using name::int'),
       run(['1']),
-      ...times(3, plain('insert into named values ($1) returning name', ['1'])),
+      ...times(3, unnamedQuery('insert into named values ($1) returning name', ['1'])),
       send(query('begin')),
-      plain('insert into named values ($1) returning name', ['1']),
+      unnamedQuery('insert into named values ($1) returning name', ['1']),
       send(query('commit')),
     ],
   },
@@ -108,11 +108,11 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
       ownChange('alter table people add city text'),
       prepare(ALL),
       run(),
-      plain(ALL),
+      unnamedQuery(ALL),
       send(query('rollback')),
       run(),
-      plain(ALL),
-      plain(ALL),
+      unnamedQuery(ALL),
+      unnamedQuery(ALL),
     ],
   },
   'the search path leads to another table': {
@@ -124,40 +124,40 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
       prepare('select * from u', 'u'),
       run(['1']),
       run([], 'u'),
-      ...times(4, plain('select * from t where v = $1', ['1'])),
+      ...times(4, unnamedQuery('select * from t where v = $1', ['1'])),
       send(query('set search_path = south')),
       run(['1']),
       run([], 'u'),
-      ...times(2, plain('select * from t where v = $1', ['one'])),
+      ...times(2, unnamedQuery('select * from t where v = $1', ['one'])),
       send(query('begin')),
       send(query('set local search_path = north')),
-      plain('select * from t where v = $1', ['1']),
+      unnamedQuery('select * from t where v = $1', ['1']),
       run(['1']),
       send(query('commit')),
-      plain('select * from t where v = $1', ['one']),
+      unnamedQuery('select * from t where v = $1', ['one']),
     ],
   },
   'a temporary table hides another': {
     setup: PEOPLE,
     steps: [
       prepare('select name from people'),
-      ...times(5, plain('select name from people')),
+      ...times(5, unnamedQuery('select name from people')),
       send(query("create temp table other (x int); create temp table people as select 'Tim'::text as name")),
-      ...times(2, plain('select name from people')),
+      ...times(2, unnamedQuery('select name from people')),
       send(query('drop table pg_temp.people')),
-      plain('select name from people'),
+      unnamedQuery('select name from people'),
     ],
   },
   'definitions changed by code': {
     setup:
       "drop table if exists moments; create table moments (at timestamp); drop function if exists shift; create function shift() returns void language plpgsql as 'begin execute ''alter table moments alter at type timestamptz''; end'",
     steps: [
-      ...times(5, plain('insert into moments values ($1)', ['2026-01-01 12:00+02'])),
-      plain('select shift()'),
-      ...times(2, plain('insert into moments values ($1)', ['2026-01-01 12:00+02'])),
+      ...times(5, unnamedQuery('insert into moments values ($1)', ['2026-01-01 12:00+02'])),
+      unnamedQuery('select shift()'),
+      ...times(2, unnamedQuery('insert into moments values ($1)', ['2026-01-01 12:00+02'])),
       send(query('select * from moments')),
       send(query("do $$ begin execute 'alter table moments alter at type timestamp'; end $$")),
-      plain('insert into moments values ($1)', ['2026-01-01 12:00+02']),
+      unnamedQuery('insert into moments values ($1)', ['2026-01-01 12:00+02']),
       send(query('select * from moments')),
     ],
   },
@@ -178,7 +178,7 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
   'an unnamed statement that is used again': {
     setup: PEOPLE,
     steps: [
-      send(parse('', `${ALL} where id = $1`), ask(statement('')), SYNC),
+      send(parse('', `${ALL} where id = $1`), describeTarget(statement('')), SYNC),
       run(['1'], ''),
       change('alter table people alter id type bigint'),
       run(['1'], ''),
@@ -208,21 +208,21 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
     setup: `${PEOPLE}; drop schema if exists earlier cascade; create schema earlier`,
     steps: [
       send(query('set search_path = earlier, public')),
-      ...times(5, plain(ALL)),
+      ...times(5, unnamedQuery(ALL)),
       // The client makes this change itself, so that the router learns of it immediately in both variants of the test.
       ownChange("create table earlier.people as select 'Tim' as name"),
-      ...times(2, plain(ALL)),
+      ...times(2, unnamedQuery(ALL)),
     ],
   },
   'a temporary table for one transaction': {
     setup: PEOPLE,
     steps: [
-      ...times(4, plain('select name from people')),
+      ...times(4, unnamedQuery('select name from people')),
       send(query('begin')),
       send(query("create temp table people on commit drop as select 'Tim' as name")),
-      plain('select name from people'),
+      unnamedQuery('select name from people'),
       send(query('commit')),
-      ...times(2, plain('select name from people')),
+      ...times(2, unnamedQuery('select name from people')),
     ],
   },
   'a view, a function and a type of another shape': {
@@ -241,15 +241,15 @@ export const SCENARIOS: Readonly<Record<string, { readonly setup: string; readon
       run(),
       run([], 'f'),
       run(['wild'], 'm'),
-      ...times(2, plain('select made()')),
+      ...times(2, unnamedQuery('select made()')),
     ],
   },
 };
 
-/** Formats a message like `shape`, but adds column names and types. User-defined types are shown as `own`, because their OIDs differ on every run. */
-export function shapeOf(message: Received): string {
+/** Formats a message like `formatWireMessage`, but adds column names and types. User-defined types are shown as `own`, because their OIDs differ on every run. */
+export function formatWithColumns(message: ReceivedMessage): string {
   const { type, frame } = message;
-  if (type !== 't' && type !== 'T') return shape(message);
+  if (type !== 't' && type !== 'T') return formatWireMessage(message);
   const columns: string[] = [];
   if (type === 't') {
     for (let at = HEADER_BYTES + 2; at < frame.length; at += 4) columns.push(typeName(frame.readInt32BE(at)));

@@ -4,15 +4,15 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { type CertifiedKey, createAuthority, issueMachineCertificate } from '../../src/certificates/authority.ts';
-import { etcdOptions, followEtcdCertificate } from '../../src/service/etcd-certificate.ts';
-import { openStore } from '../../src/service/open-store.ts';
+import { type CertificateWithKey, createAuthority, issueMachineCertificate } from '../../src/certificates/authority.ts';
+import { currentEtcdOptions, watchEtcdCertificate } from '../../src/service/etcd-certificate.ts';
+import { waitForStore } from '../../src/service/open-store.ts';
 import type { EtcdStore } from '../../src/store/etcd/store.ts';
-import { reportOf, threeMembers, until } from '../store/fixture.ts';
+import { makeReport, threeMembers, until } from '../store/fixture.ts';
 import { freePort } from '../../../../test/support/free-port.ts';
 import { has } from '../../../../test/support/requirements.ts';
 
-const LOOK_MS = 50;
+const POLL_INTERVAL_MS = 50;
 
 let directory: string;
 let endpoint: string;
@@ -21,11 +21,11 @@ let peer: number;
 
 const file = (name: string): string => join(directory, name);
 const write = (name: string, text: string): void => writeFileSync(file(name), text);
-const writeCertificate = (name: string, { cert, key }: CertifiedKey): void => {
+const writeCertificate = (name: string, { cert, key }: CertificateWithKey): void => {
   write(`${name}.crt`, cert);
   write(`${name}.key`, key);
 };
-const issue = (authority: CertifiedKey): Promise<CertifiedKey> => issueMachineCertificate(authority, '127.0.0.1', Date.now());
+const issue = (authority: CertificateWithKey): Promise<CertificateWithKey> => issueMachineCertificate(authority, '127.0.0.1', Date.now());
 
 /** Starts one etcd node that requires a client certificate on every connection, including those from its own gateway. */
 function startEtcd(): void {
@@ -65,15 +65,15 @@ async function restartEtcd(): Promise<void> {
 }
 
 /** Publishes a report and retries until it succeeds, as agents do. */
-async function reports(store: EtcdStore, sequence: number, limitMs = 20_000): Promise<void> {
-  const end = performance.now() + limitMs;
+async function reportWithRetry(store: EtcdStore, sequence: number, timeoutMs = 20_000): Promise<void> {
+  const end = performance.now() + timeoutMs;
   for (;;) {
-    const why = await store.report(reportOf('n1', { sequence })).then(
+    const failure = await store.report(makeReport('n1', { sequence })).then(
       () => null,
       (error: Error) => error,
     );
-    if (why === null) return;
-    if (performance.now() > end) throw why;
+    if (failure === null) return;
+    if (performance.now() > end) throw failure;
     await new Promise(resolve => setTimeout(resolve, 50));
   }
 }
@@ -93,7 +93,7 @@ test.runIf(has('etcd'))(
   'a member keeps working with etcd after its certificate and authority are renewed and the old ones are withdrawn',
   async () => {
     const [before, after] = [await createAuthority('before', Date.now()), await createAuthority('after', Date.now())];
-    const stranger = await createAuthority('stranger', Date.now());
+    const foreignAuthority = await createAuthority('stranger', Date.now());
     writeCertificate('etcd', await issue(before));
     write('etcd-ca.crt', before.cert);
     writeCertificate('machine', await issue(before));
@@ -104,52 +104,52 @@ test.runIf(has('etcd'))(
     const tls = { ca: readFileSync(etcdTls.ca, 'utf8'), cert: readFileSync(etcdTls.cert, 'utf8'), key: readFileSync(etcdTls.key, 'utf8') };
     const etcdSettings = { endpoints: [endpoint], prefix: '/understudy/main/', tls, login: null, attemptMs: 5000 };
     const config = { etcd: etcdSettings, etcdTls };
-    const store = (await openStore(
+    const store = (await waitForStore(
       config,
       { kind: 'begin', state: async () => threeMembers() },
       AbortSignal.timeout(30_000),
       () => undefined,
     ))!;
     const warnings: string[] = [];
-    const taken: string[] = [];
+    const installed: string[] = [];
     const following = {
       useTls: async (texts: Parameters<EtcdStore['useTls']>[0]) => {
         await store.useTls(texts);
-        taken.push(texts.cert!);
+        installed.push(texts.cert!);
       },
     };
-    const unfollow = followEtcdCertificate(following, config, why => warnings.push(why), LOOK_MS);
+    const unfollow = watchEtcdCertificate(following, config, failure => warnings.push(failure), POLL_INTERVAL_MS);
     try {
-      await reports(store, 1);
+      await reportWithRetry(store, 1);
 
       // First trust both authorities everywhere, then issue new certificates. A half-copied certificate, or one that etcd does not trust, is not used.
       const both = `${before.cert}${after.cert}`;
       write('etcd-ca.crt', both);
       write('ca.crt', both);
-      await until(() => taken.length === 1, 'both authorities');
+      await until(() => installed.length === 1, 'both authorities');
       await restartEtcd();
-      await reports(store, 2);
+      await reportWithRetry(store, 2);
       const renewed = await issue(after);
       write('machine.crt', renewed.cert);
       await until(() => warnings.length === 1, 'a certificate without its key');
-      await reports(store, 3);
-      writeCertificate('machine', await issue(stranger));
+      await reportWithRetry(store, 3);
+      writeCertificate('machine', await issue(foreignAuthority));
       await until(() => warnings.length >= 2, 'a certificate that etcd refuses');
-      await reports(store, 4);
-      expect(taken).toHaveLength(1);
+      await reportWithRetry(store, 4);
+      expect(installed).toHaveLength(1);
       writeCertificate('machine', renewed);
-      await until(() => taken.at(-1) === renewed.cert, 'the new certificate');
+      await until(() => installed.at(-1) === renewed.cert, 'the new certificate');
 
       // Withdraw the old authority, and with it every certificate that it signed.
       writeCertificate('etcd', await issue(after));
       write('etcd-ca.crt', after.cert);
       write('ca.crt', after.cert);
-      await until(() => taken.length === 3, 'the new authority alone');
+      await until(() => installed.length === 3, 'the new authority alone');
       await restartEtcd();
-      await reports(store, 5);
+      await reportWithRetry(store, 5);
       await expect(store.read()).resolves.toMatchObject({ state: { name: 'main' } });
       // A starting member reads the current files, not the contents that were loaded with its settings.
-      expect(etcdOptions(config).tls?.cert).toBe(renewed.cert);
+      expect(currentEtcdOptions(config).tls?.cert).toBe(renewed.cert);
     } finally {
       unfollow();
       await store.close();

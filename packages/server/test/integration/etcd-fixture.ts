@@ -39,7 +39,7 @@ export class EtcdCluster {
     for (let i = 0; i < size; i++) ports.push([await freePort(), await freePort()]);
     const cluster = new EtcdCluster(mkdtempSync(join(tmpdir(), 'understudy-etcd-')), ports);
     ports.forEach((_, i) => cluster.startNode(i));
-    await cluster.whenHealthy();
+    await cluster.waitUntilHealthy();
     return cluster;
   }
 
@@ -58,23 +58,23 @@ export class EtcdCluster {
   }
 
   /** Sends a request to the JSON gateway of one node. */
-  async ask(i: number, path: string, body: object): Promise<{ [key: string]: unknown }> {
-    const answer = await fetch(`${this.endpoints[i]}/v3/${path}`, {
+  async request(i: number, path: string, body: object): Promise<{ [key: string]: unknown }> {
+    const response = await fetch(`${this.endpoints[i]}/v3/${path}`, {
       method: 'POST',
       body: JSON.stringify(body),
       signal: AbortSignal.timeout(5000),
     });
-    return (await answer.json()) as { [key: string]: unknown };
+    return (await response.json()) as { [key: string]: unknown };
   }
 
-  async whenHealthy(limitMs = 30_000): Promise<void> {
-    const end = performance.now() + limitMs;
+  async waitUntilHealthy(timeoutMs = 30_000): Promise<void> {
+    const end = performance.now() + timeoutMs;
     for (const [i, endpoint] of this.endpoints.entries()) {
       if (!this.#nodes[i]) continue;
       for (;;) {
-        const answer = await fetch(`${endpoint}/health`, { signal: AbortSignal.timeout(1000) }).catch(() => null);
-        if (answer && ((await answer.json()) as { health: string }).health === 'true') break;
-        if (performance.now() > end) throw new Error(`${endpoint} was not healthy within ${limitMs} ms`);
+        const response = await fetch(`${endpoint}/health`, { signal: AbortSignal.timeout(1000) }).catch(() => null);
+        if (response && ((await response.json()) as { health: string }).health === 'true') break;
+        if (performance.now() > end) throw new Error(`${endpoint} was not healthy within ${timeoutMs} ms`);
         await new Promise(resolve => setTimeout(resolve, 20));
       }
     }

@@ -5,7 +5,7 @@ import { type Exchanges, step } from './exchanges.ts';
 
 const { bind, execute, parse, query, SYNC } = frontend;
 
-export const CHANGES: Exchanges = {
+export const AUTOCOMMIT_EXCHANGES: Exchanges = {
   'a change sent as plain text': [
     step(1, query('create temp table w (i int primary key)')),
     step(1, query('insert into w values (1)')),

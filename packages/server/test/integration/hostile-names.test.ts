@@ -1,13 +1,13 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { client, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { connectClient, startProxyFixture, type ProxyFixture } from './proxy-fixture.ts';
 import { sql } from './postgres-fixture.ts';
 
 // Nothing that a user can create in a database, or send in the startup message, may affect the internal queries of the agent or the router.
 describe('hostile names', () => {
-  let bench: ProxyBench;
+  let sandbox: ProxyFixture;
   beforeAll(async () => {
-    bench = await openProxyBench(0);
-    const { primary } = bench;
+    sandbox = await startProxyFixture(0);
+    const { primary } = sandbox;
     await sql(
       primary,
       'CREATE TABLE public.sprung(trap text); GRANT ALL ON public.sprung TO PUBLIC; GRANT CREATE, USAGE ON SCHEMA public TO PUBLIC',
@@ -27,17 +27,17 @@ describe('hostile names', () => {
     for (const role of ['postgres', 'understudy_router']) await sql(primary, `ALTER ROLE ${role} SET search_path = public, pg_catalog`);
     await sql(primary, 'ALTER DATABASE postgres SET search_path = public, pg_catalog');
   });
-  afterAll(() => bench?.close());
+  afterAll(() => sandbox?.close());
 
-  const sprung = async (): Promise<unknown[]> => (await sql(bench.primary, 'SELECT trap FROM public.sprung')).map(row => row['trap']);
+  const triggeredTraps = async (): Promise<unknown[]> => (await sql(sandbox.primary, 'SELECT trap FROM public.sprung')).map(row => row['trap']);
 
   test('probes do not call functions in public that shadow system functions', async () => {
-    const seen = await bench.primary.server.observe(5000);
+    const seen = await sandbox.primary.server.observe(5000);
     expect(seen).toMatchObject({ kind: 'primary', timeline: 1, synchronousNames: expect.not.stringContaining('hijacked') as string });
-    const reader = await client(bench);
+    const reader = await connectClient(sandbox);
     await reader.query('CREATE TABLE t AS SELECT 1 AS x');
     expect((await reader.query('SELECT x FROM t')).rows).toEqual([{ x: 1 }]);
-    expect(await sprung()).toEqual([]);
+    expect(await triggeredTraps()).toEqual([]);
   });
 
   test.each([
@@ -47,7 +47,7 @@ describe('hostile names', () => {
     "\\'; DROP TABLE public.sprung; --",
     '"; DROP TABLE public.sprung; --',
   ])('the user name %s is rejected and has no other effect', async user => {
-    await expect(client(bench, { user, password: 'x' })).rejects.toMatchObject({ code: '28P01' });
-    expect(await sprung()).toEqual([]);
+    await expect(connectClient(sandbox, { user, password: 'x' })).rejects.toMatchObject({ code: '28P01' });
+    expect(await triggeredTraps()).toEqual([]);
   });
 });

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, onTestFinished, test } from 'vitest';
 import { createAuthority } from '../../src/certificates/authority.ts';
-import { HttpsApi } from '../support/https-api.ts';
+import { HttpsApiFixture } from '../support/https-api.ts';
 import { eventually } from './postgres-fixture.ts';
 import { freePort } from '../../../../test/support/free-port.ts';
 import { has } from '../../../../test/support/requirements.ts';
@@ -19,10 +19,10 @@ const CHECK_STATUS = 36;
 /** Runs Debian's HAProxy with the configuration from docs/operating/three-machines.md. Only one of the configured servers exists. */
 describe.runIf(has('haproxy'))('HAProxy health checks over HTTPS', () => {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-haproxy-'));
-  let api: HttpsApi;
+  let api: HttpsApiFixture;
 
   beforeAll(async () => {
-    api = await HttpsApi.start();
+    api = await HttpsApiFixture.start();
   });
   afterAll(async () => {
     await api.close();
@@ -33,8 +33,8 @@ describe.runIf(has('haproxy'))('HAProxy health checks over HTTPS', () => {
     const other = join(directory, 'other.crt');
     writeFileSync(other, (await createAuthority('main', Date.now())).cert);
     const [own, foreign] = [await start(api.files.ca, 'own'), await start(other, 'other')];
-    await eventually(async () => (await checkOf(own)) === 'L7OK', 'the primary is found');
-    await eventually(async () => (await checkOf(foreign)) === 'L6RSP', 'it is refused');
+    await eventually(async () => (await readCheckStatus(own)) === 'L7OK', 'the primary is found');
+    await eventually(async () => (await readCheckStatus(foreign)) === 'L6RSP', 'it is refused');
   });
 
   /** Starts HAProxy and returns the path of its stats socket. */
@@ -55,7 +55,7 @@ describe.runIf(has('haproxy'))('HAProxy health checks over HTTPS', () => {
 });
 
 /** Returns the result of the last health check of n1, or an empty string if there has been none. */
-async function checkOf(path: string): Promise<string> {
+async function readCheckStatus(path: string): Promise<string> {
   const socket = connect(path);
   try {
     await once(socket, 'connect');

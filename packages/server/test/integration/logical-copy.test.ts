@@ -1,15 +1,15 @@
 import { existsSync } from 'node:fs';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import type { Following, FollowWish } from '../../src/postgres/follow-source.ts';
-import { copyLogically } from '../../src/postgres/logical-copy/copy.ts';
+import type { FollowOptions, FollowCommand } from '../../src/postgres/follow-source.ts';
+import { importLogically } from '../../src/postgres/logical-copy/copy.ts';
 import { findDumpPrograms } from '../../src/postgres/logical-copy/dump-programs.ts';
 import {
-  type Bench,
+  type Sandbox,
   CREDENTIALS,
   connect,
   eventually,
-  type Member,
-  openBench,
+  type TestMember,
+  createSandbox,
   sql,
   startPrimary,
 } from './postgres-fixture.ts';
@@ -40,16 +40,16 @@ const CONTENT = `SELECT ${['orders', 'audit', '"a*"', 'parts', 'cache', 'sums'].
   (SELECT last_value FROM orders_id_seq), (SELECT tgenabled FROM pg_trigger WHERE tgname = 'audit'),
   ARRAY(SELECT concat(pg_get_constraintdef(oid), obj_description(oid)) FROM pg_constraint WHERE contype IN ('c', 'f') AND oid > 16383 ORDER BY conname) AS constraints,
   ARRAY(SELECT lomowner::regrole || lo_get(oid)::text FROM pg_largeobject_metadata ORDER BY oid) AS objects`;
-const LEFT =
+const LEFTOVER_OBJECTS =
   'SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication UNION SELECT subname FROM pg_subscription';
 
 describe.runIf(has('postgresql-15'))('a logical copy into a newer major version', () => {
-  let older: Bench;
-  let newer: Bench;
-  let old: Member;
+  let older: Sandbox;
+  let newer: Sandbox;
+  let old: TestMember;
 
   beforeAll(async () => {
-    [older, newer] = [await openBench('system'), await openBench('embedded')];
+    [older, newer] = [await createSandbox('system'), await createSandbox('embedded')];
     old = await older.member('old', 30, { operator: { max_prepared_transactions: '1' } });
     await startPrimary(old);
     await sql(old, "CREATE ROLE staff; CREATE ROLE app LOGIN PASSWORD 'app' IN ROLE staff");
@@ -62,15 +62,15 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
   });
 
   async function copy(
-    { spec }: Member,
-    following: Following | null,
+    { spec }: TestMember,
+    following: FollowOptions | null,
     notes: string[],
     login = { user: 'postgres', password: CREDENTIALS.superuser },
   ): Promise<unknown> {
     const dumpPrograms = await findDumpPrograms(older.provider.version.major, spec.provider, spec.account);
     const source = { host: '127.0.0.1', port: old.spec.settings.port, database: 'postgres', ...login };
     const { signal } = new AbortController();
-    return await copyLogically(spec, source, {
+    return await importLogically(spec, source, {
       dumpPrograms,
       following,
       onBytes: () => undefined,
@@ -80,24 +80,24 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
   }
 
   /** Starts a copy, and resolves once it has begun to follow the source. */
-  async function follow(member: Member): Promise<{ wish: FollowWish; notes: string[]; ended: Promise<unknown> }> {
-    const state = { wish: 'follow' as FollowWish, notes: [] as string[], ended: Promise.resolve<unknown>(null) };
+  async function follow(member: TestMember): Promise<{ wish: FollowCommand; notes: string[]; ended: Promise<unknown> }> {
+    const state = { wish: 'follow' as FollowCommand, notes: [] as string[], ended: Promise.resolve<unknown>(null) };
     const onRefused = (why: string): void => {
       state.wish = 'follow';
       state.notes.push(why);
     };
     await new Promise<void>((onBegin, fail) => {
-      state.ended = copy(member, { onBegin, onRefused, onLag: () => undefined, wish: () => state.wish }, state.notes);
+      state.ended = copy(member, { onBegin, onRefused, onLag: () => undefined, getCommand: () => state.wish }, state.notes);
       state.ended.catch(fail);
     });
     return state;
   }
 
-  async function expectSame(member: Member): Promise<void> {
+  async function expectSame(member: TestMember): Promise<void> {
     await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await member.server.waitUntilReady(60_000);
     expect(await sql(member, CONTENT, SHOP)).toEqual(await sql(old, CONTENT, SHOP));
-    expect([await sql(member, LEFT, SHOP), await sql(old, LEFT, SHOP)]).toEqual([[], []]);
+    expect([await sql(member, LEFTOVER_OBJECTS, SHOP), await sql(old, LEFTOVER_OBJECTS, SHOP)]).toEqual([[], []]);
   }
 
   test('needs only read privileges, and then reports that passwords were not copied', async () => {
@@ -133,7 +133,7 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
     const copying = await follow(member);
     await member.server.fence();
     await expect(copying.ended).rejects.toThrow('the PostgreSQL of the copy has ended');
-    expect(await sql(old, LEFT, SHOP)).toEqual([]);
+    expect(await sql(old, LEFTOVER_OBJECTS, SHOP)).toEqual([]);
   });
 
   test('is aborted after a migration that rewrites rows but leaves the schema the same', async () => {
@@ -142,6 +142,6 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
     await sql(old, 'ALTER TABLE "a*" ALTER id TYPE int USING id * 100', SHOP);
     copying.wish = 'switch';
     await expect(copying.ended).rejects.toThrow(`the schema of ${SHOP} changed`);
-    expect([existsSync(member.spec.paths.dataDirectory), await sql(old, LEFT, SHOP)]).toEqual([false, []]);
+    expect([existsSync(member.spec.paths.dataDirectory), await sql(old, LEFTOVER_OBJECTS, SHOP)]).toEqual([false, []]);
   });
 });

@@ -1,30 +1,30 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { clone } from '../../src/postgres/index.ts';
+import { cloneServer } from '../../src/postgres/index.ts';
 import { readWalEnd } from '../../src/postgres/wal-files.ts';
-import { type Bench, connect, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { type Sandbox, connect, eventually, type TestMember, createSandbox, sql, startPrimary } from './postgres-fixture.ts';
 
 /** Number of subtransactions per transaction that PostgreSQL caches in memory (PGPROC_MAX_CACHED_SUBXIDS). With more, a starting replica cannot build a snapshot and so accepts no connections. */
 const CACHED_SUBTRANSACTIONS = 64;
 
-let bench: Bench;
-let n1: Member;
-let n2: Member;
+let sandbox: Sandbox;
+let n1: TestMember;
+let n2: TestMember;
 
 beforeAll(async () => {
-  bench = await openBench('embedded');
-  [n1, n2] = [await bench.member('n1'), await bench.member('n2')];
+  sandbox = await createSandbox('embedded');
+  [n1, n2] = [await sandbox.member('n1'), await sandbox.member('n2')];
   await startPrimary(n1);
   await sql(n1, 'CREATE TABLE t (i int)');
 });
 
-afterAll(() => bench?.close());
+afterAll(() => sandbox?.close());
 
 test('a replica that never accepted connections reports the end of its WAL, and is promoted with all of it', async () => {
   const client = await connect(n1);
   const savepoints = Array.from({ length: CACHED_SUBTRANSACTIONS + 6 }, (_, i) => `SAVEPOINT s${i}; INSERT INTO t VALUES (-1)`);
   await client.query(`BEGIN; ${savepoints.join('; ')}`);
   const source = { host: '127.0.0.1', port: n1.spec.settings.port };
-  await clone(n2.spec, { source, systemId: await n1.server.systemId(), slotName: 'slot_n2' });
+  await cloneServer(n2.spec, { source, systemId: await n1.server.systemId(), slotName: 'slot_n2' });
 
   await n2.server.start({ role: 'replica', upstream: { ...source, applicationName: 'n2_t1', slotName: 'slot_n2' } });
   await eventually(() => n2.server.isClosed(), 'n2 is closed');
@@ -35,8 +35,8 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   await sql(n1, 'SELECT pg_switch_wal()');
   await sql(n1, 'INSERT INTO t VALUES (1)');
   const [{ lsn: committed } = {}] = await sql(n1, "SELECT pg_current_wal_flush_lsn() - '0/0' AS lsn");
-  const has = `SELECT 1 FROM pg_stat_replication WHERE flush_lsn - '0/0' >= ${committed}`;
-  await eventually(async () => (await sql(n1, has)).length === 1, 'n2 has flushed the commit');
+  const hasFlushed = `SELECT 1 FROM pg_stat_replication WHERE flush_lsn - '0/0' >= ${committed}`;
+  await eventually(async () => (await sql(n1, hasFlushed)).length === 1, 'n2 has flushed the commit');
   await n1.server.fence();
 
   await n2.server.fence();
@@ -54,8 +54,8 @@ test('a replica that never accepted connections reports the end of its WAL, and 
 });
 
 test('the WAL files of an isolated replica give the same end position as the server, on a timeline newer than its last restartpoint', async () => {
-  const n3 = await bench.member('n3');
-  const follow = async (member: Member, source: Member): Promise<void> => {
+  const n3 = await sandbox.member('n3');
+  const follow = async (member: TestMember, source: TestMember): Promise<void> => {
     const upstream = { host: '127.0.0.1', port: source.spec.settings.port, applicationName: member.id, slotName: null };
     await member.server.start({ role: 'replica', upstream });
     await member.server.waitUntilReady(20_000);
@@ -65,7 +65,7 @@ test('the WAL files of an isolated replica give the same end position as the ser
     }, `${member.id} streams`);
   };
   await n2.server.setSynchronousNames({ kind: 'none' }, 20_000);
-  await clone(n3.spec, {
+  await cloneServer(n3.spec, {
     source: { host: '127.0.0.1', port: n2.spec.settings.port },
     systemId: await n2.server.systemId(),
     slotName: null,

@@ -1,66 +1,66 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { clone } from '../../src/postgres/index.ts';
-import { type Bench, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { cloneServer } from '../../src/postgres/index.ts';
+import { type Sandbox, eventually, type TestMember, createSandbox, sql, startPrimary } from './postgres-fixture.ts';
 
 const HOUR_MS = 3_600_000;
 
-let bench: Bench;
-let n1: Member;
-let n2: Member;
+let sandbox: Sandbox;
+let n1: TestMember;
+let n2: TestMember;
 
 /** Sets up n1 with a table of three rows, and a replica with an apply delay of one hour. */
 beforeAll(async () => {
-  bench = await openBench('embedded');
-  [n1, n2] = [await bench.member('n1'), await bench.member('n2', 30, { applyDelayMs: HOUR_MS })];
+  sandbox = await createSandbox('embedded');
+  [n1, n2] = [await sandbox.member('n1'), await sandbox.member('n2', 30, { applyDelayMs: HOUR_MS })];
   await startPrimary(n1);
   await sql(n1, 'CREATE TABLE t AS SELECT generate_series(1, 3) AS i');
   const source = { host: '127.0.0.1', port: n1.spec.settings.port };
-  await clone(n2.spec, { source, systemId: await n1.server.systemId(), slotName: 'slot_n2' });
+  await cloneServer(n2.spec, { source, systemId: await n1.server.systemId(), slotName: 'slot_n2' });
 });
 
-afterAll(() => bench?.close());
+afterAll(() => sandbox?.close());
 
 const upstream = (term: number) =>
   ({ host: '127.0.0.1', port: n1.spec.settings.port, applicationName: `n2_t${term}`, slotName: 'slot_n2' }) as const;
-const rows = async (member: Member): Promise<unknown> => (await sql(member, 'SELECT count(*)::int AS n FROM t'))[0]?.['n'];
+const countRows = async (member: TestMember): Promise<unknown> => (await sql(member, 'SELECT count(*)::int AS n FROM t'))[0]?.['n'];
 
-async function observed() {
+async function observeReplica() {
   const seen = await n2.server.observe(20_000);
   if (seen.kind !== 'replica') throw new Error(`n2 is a ${seen.kind}`);
   return seen;
 }
 
 /** Waits until n2 has received all WAL that the primary has flushed. */
-async function receivesAll(): Promise<void> {
+async function waitUntilReceived(): Promise<void> {
   const primary = await n1.server.observe(20_000);
   const flushed = primary.kind === 'primary' ? primary.flushLsn : 0n;
-  await eventually(async () => ((await observed()).receiveLsn ?? 0n) >= flushed, 'n2 has received all');
+  await eventually(async () => ((await observeReplica()).receiveLsn ?? 0n) >= flushed, 'n2 has received all');
 }
 
 test('a delayed replica receives WAL immediately and applies it later', async () => {
   await n2.server.start({ role: 'replica', upstream: upstream(1) });
   await n2.server.waitUntilReady(20_000);
-  await eventually(async () => (await observed()).receiver?.streaming, 'n2 streams');
+  await eventually(async () => (await observeReplica()).receiver?.streaming, 'n2 streams');
   await sql(n1, 'DELETE FROM t');
-  await receivesAll();
-  expect([await rows(n1), await rows(n2)]).toEqual([0, 3]);
+  await waitUntilReceived();
+  expect([await countRows(n1), await countRows(n2)]).toEqual([0, 3]);
 });
 
 test('it can be isolated while its startup process waits, and then follows again', async () => {
   const { pid } = n2.server;
   await n2.server.isolate(20_000);
-  expect(await observed()).toMatchObject({ receiver: null, followsAs: null });
+  expect(await observeReplica()).toMatchObject({ receiver: null, followsAs: null });
   expect(n2.server.pid).toBe(pid);
   await n2.server.follow(upstream(2), 20_000);
   // PostgreSQL requests more WAL only after it has applied all that it has.
-  expect(await observed()).toMatchObject({ receiver: null, followsAs: 'n2_t2' });
-  expect(await rows(n2)).toBe(3);
+  expect(await observeReplica()).toMatchObject({ receiver: null, followsAs: 'n2_t2' });
+  expect(await countRows(n2)).toBe(3);
 });
 
 test('a restart does not apply the delayed changes', async () => {
   await n2.server.fence();
   await n2.server.start({ role: 'replica', upstream: null });
   await n2.server.waitUntilReady(20_000);
-  const seen = await observed();
-  expect([seen.walEnd, await rows(n2)]).toEqual([null, 3]);
+  const seen = await observeReplica();
+  expect([seen.walEnd, await countRows(n2)]).toEqual([null, 3]);
 });

@@ -13,11 +13,11 @@ import {
   type Credentials,
   DEFAULT_SETTINGS,
   embeddedProvider,
-  initialize,
+  initializeDataDirectory,
   memberPaths,
   PostgresServer,
   type PostmasterExit,
-  type Provider,
+  type PostgresProvider,
   type ServerSettings,
   type ServerSpec,
   systemProvider,
@@ -26,16 +26,16 @@ import { freePort } from '../../../../test/support/free-port.ts';
 import { DEBIAN_BIN, has } from '../../../../test/support/requirements.ts';
 
 /** A temporary directory with the servers of one test file. `close` kills them and removes the directory, whatever state the tests left them in. */
-export interface Bench {
+export interface Sandbox {
   readonly directory: string;
   readonly account: Account | null;
-  readonly provider: Provider;
+  readonly provider: PostgresProvider;
   /** Creates a member with its own directory path and a free port. Its data directory is not initialized yet. */
-  member(id: string, maxConnections?: number, change?: Partial<ServerSettings>): Promise<Member>;
+  member(id: string, maxConnections?: number, change?: Partial<ServerSettings>): Promise<TestMember>;
   close(): Promise<void>;
 }
 
-export interface Member {
+export interface TestMember {
   readonly id: string;
   readonly spec: ServerSpec;
   readonly server: PostgresServer;
@@ -49,29 +49,29 @@ export const CREDENTIALS: Credentials = {
   router: 'router-secret',
 };
 
-async function embedded(account: Account | null): Promise<Provider> {
+async function embedded(account: Account | null): Promise<PostgresProvider> {
   return await embeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
 }
 
 /** Returns the embedded provider, and the system's if Debian's PostgreSQL is installed. */
-export function availableProviders(): readonly Provider['kind'][] {
+export function availableProviders(): readonly PostgresProvider['kind'][] {
   return has('postgresql-15') ? ['embedded', 'system'] : ['embedded'];
 }
 
-export async function openBench(kind: 'embedded' | 'system'): Promise<Bench> {
+export async function createSandbox(kind: 'embedded' | 'system'): Promise<Sandbox> {
   const account = await chooseAccount();
   const provider = kind === 'embedded' ? await embedded(account) : await systemProvider(DEBIAN_BIN, account);
   const directory = await mkdtemp(join(tmpdir(), 'understudy-test-'));
   await chmod(directory, 0o711);
-  const members: Member[] = [];
+  const members: TestMember[] = [];
   return {
     directory,
     account,
     provider,
     member: async (id, maxConnections = 30, change = {}) => {
       // Tests connect as superusers, so reserved superuser connections would give them capacity that other users do not have.
-      const few = { max_connections: String(maxConnections), shared_buffers: '16MB', superuser_reserved_connections: '0' };
-      const operator = { ...few, ...change.operator };
+      const smallSettings = { max_connections: String(maxConnections), shared_buffers: '16MB', superuser_reserved_connections: '0' };
+      const operator = { ...smallSettings, ...change.operator };
       const settings = { ...DEFAULT_SETTINGS, port: await freePort(), ...change, operator };
       const spec: ServerSpec = { provider, account, paths: memberPaths(join(directory, id)), settings, credentials: CREDENTIALS };
       const exits: PostmasterExit[] = [];
@@ -87,29 +87,29 @@ export async function openBench(kind: 'embedded' | 'system'): Promise<Bench> {
 }
 
 /** Fills the member's directory with a copy of a freshly initialized cluster. The template is created once for all tests, because initdb takes longer than most of them. All copies share one system identifier and history. Returns false if no suitable template is available. */
-export async function copyTemplate({ spec }: Member): Promise<boolean> {
+export async function copyTemplate({ spec }: TestMember): Promise<boolean> {
   const templates = process.env['TEST_TEMPLATES'];
   if (templates === undefined || spec.settings.tlsDirectory !== null) return false;
   const template = join(templates, spec.provider.version.text);
   if (!existsSync(template)) {
-    const own = await mkdtemp(`${template}-`);
-    await initialize({ ...spec, paths: memberPaths(own) });
+    const staging = await mkdtemp(`${template}-`);
+    await initializeDataDirectory({ ...spec, paths: memberPaths(staging) });
     // Another test file may have created the template in the meantime.
-    await rename(own, template).catch(() => undefined);
+    await rename(staging, template).catch(() => undefined);
   }
   await promisify(execFile)('cp', ['-a', `${template}/.`, spec.paths.memberDirectory]);
   return true;
 }
 
 /** Starts the member as a primary without synchronous standbys, and waits until it accepts queries. */
-export async function startPrimary(member: Member): Promise<void> {
-  if (!(await copyTemplate(member))) await initialize(member.spec);
+export async function startPrimary(member: TestMember): Promise<void> {
+  if (!(await copyTemplate(member))) await initializeDataDirectory(member.spec);
   await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await member.server.waitUntilReady(20_000);
 }
 
 export async function connect(
-  member: Member,
+  member: TestMember,
   user = 'postgres',
   password: string = CREDENTIALS.superuser,
   database = 'postgres',
@@ -121,7 +121,7 @@ export async function connect(
 }
 
 /** Runs one statement on a new superuser connection and returns its rows. */
-export async function sql(member: Member, text: string, database = 'postgres'): Promise<readonly Record<string, unknown>[]> {
+export async function sql(member: TestMember, text: string, database = 'postgres'): Promise<readonly Record<string, unknown>[]> {
   const client = await connect(member, 'postgres', CREDENTIALS.superuser, database);
   try {
     return (await client.query(text)).rows;
@@ -131,12 +131,12 @@ export async function sql(member: Member, text: string, database = 'postgres'): 
 }
 
 /** Polls until `probe` returns a truthy value, and returns that value. Throws after `timeoutMs`. */
-export async function eventually<T>(probe: () => Promise<T>, what: string, deadlineMs = 60_000): Promise<NonNullable<T>> {
-  const end = performance.now() + deadlineMs;
+export async function eventually<T>(probe: () => Promise<T>, description: string, timeoutMs = 60_000): Promise<NonNullable<T>> {
+  const end = performance.now() + timeoutMs;
   for (;;) {
     const found = await probe();
     if (found) return found;
-    if (performance.now() > end) throw new Error(`not within ${deadlineMs} ms: ${what}`);
+    if (performance.now() > end) throw new Error(`not within ${timeoutMs} ms: ${description}`);
     await new Promise(resolve => {
       setTimeout(resolve, 20);
     });

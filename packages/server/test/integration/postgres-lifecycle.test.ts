@@ -3,31 +3,31 @@ import { lstat, readFile, rm, stat } from 'node:fs/promises';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { agentLogin, type Credentials } from '../../src/postgres/credentials.ts';
 import { signalAll } from '../../../../test/support/freeze.ts';
-import { PostgresServer, serverProcesses } from '../../src/postgres/index.ts';
+import { PostgresServer, listServerProcesses } from '../../src/postgres/index.ts';
 import {
   availableProviders,
-  type Bench,
+  type Sandbox,
   connect,
   CREDENTIALS,
   eventually,
-  type Member,
-  openBench,
+  type TestMember,
+  createSandbox,
   sql,
   startPrimary,
 } from './postgres-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
 
 describe.each(availableProviders())('a single server from the %s provider', kind => {
-  let bench: Bench;
-  let member: Member;
+  let sandbox: Sandbox;
+  let member: TestMember;
 
   beforeAll(async () => {
-    bench = await openBench(kind);
-    member = await bench.member('n1');
+    sandbox = await createSandbox(kind);
+    member = await sandbox.member('n1');
     await startPrimary(member);
   });
 
-  afterAll(() => bench?.close());
+  afterAll(() => sandbox?.close());
 
   test('is initialised with checksums, SCRAM, UTF-8 and the managed roles', async () => {
     const [row] = await sql(
@@ -49,7 +49,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
   });
 
   /** Changes that a DBA might make to roles and databases, none of which stops PostgreSQL. */
-  const ACTS = [
+  const DBA_ACTIONS = [
     ["ALTER ROLE postgres PASSWORD 'changed'"],
     ["ALTER ROLE understudy_agent PASSWORD 'changed'", 'ALTER ROLE understudy_agent NOLOGIN'],
     ['ALTER ROLE understudy_agent NOSUPERUSER NOREPLICATION'],
@@ -72,17 +72,17 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     ["ALTER SYSTEM SET session_preload_libraries = 'missing'", 'SELECT pg_reload_conf()'],
   ];
 
-  test.each(ACTS)('%s: the server can still be observed, and the managed objects are repaired', async (...acts) => {
+  test.each(DBA_ACTIONS)('%s: the server can still be observed, and the managed objects are repaired', async (...actions) => {
     await sql(member, "DO $$ BEGIN CREATE ROLE dba SUPERUSER LOGIN PASSWORD 'dba'; EXCEPTION WHEN duplicate_object THEN NULL; END $$");
     const dba = await connect(member, 'dba', 'dba');
     const fresh = new PostgresServer(member.spec);
     try {
       await fresh.adopt();
-      for (const act of acts) await dba.query(act);
+      for (const action of actions) await dba.query(action);
       // Check with both a running agent and a newly started one. A terminated connection is only noticed on its next use, hence the retry.
       const seen = await member.server.observe(5000, 'kept').catch(() => member.server.observe(5000, 'kept'));
       expect(seen).toMatchObject({ kind: 'primary' });
-      await eventually(async () => (await fresh.keepOwnObjects(5000)).length === 0, 'nothing is left to be put right');
+      await eventually(async () => (await fresh.reconcileManagedObjects(5000)).length === 0, 'nothing is left to be put right');
       for (const server of [member.server, fresh]) expect(await server.observe(5000)).toMatchObject({ kind: 'primary', senders: [] });
       const { rows } = await dba.query(
         "SELECT rolname, rolsuper, rolreplication FROM pg_roles WHERE rolname LIKE 'understudy%' AND rolcanlogin ORDER BY 1",
@@ -106,19 +106,19 @@ describe.each(availableProviders())('a single server from the %s provider', kind
 
   test('a rotation sets the superuser password once, and does not undo later changes to it', async () => {
     const rotated = { ...CREDENTIALS, superuser: 'rotated', agentPasswordsBeforeSuperuser: [agentLogin(CREDENTIALS).password] };
-    const keep = (credentials: Credentials): Promise<unknown> => {
+    const reconcileWith = (credentials: Credentials): Promise<unknown> => {
       member.server.useCredentials(credentials);
-      return eventually(async () => (await member.server.keepOwnObjects(5000).catch(() => null))?.length === 0, 'all is put right');
+      return eventually(async () => (await member.server.reconcileManagedObjects(5000).catch(() => null))?.length === 0, 'all is put right');
     };
-    await keep(rotated);
+    await reconcileWith(rotated);
     await expect(connect(member)).rejects.toMatchObject({ code: '28P01' });
     const dba = await connect(member, 'postgres', 'rotated');
     await dba.query(`ALTER ROLE postgres PASSWORD ${dba.escapeLiteral(CREDENTIALS.superuser)}`);
     await dba.query('ALTER ROLE understudy_agent CONNECTION LIMIT 50');
     await dba.end();
-    await keep(rotated);
+    await reconcileWith(rotated);
     expect(await sql(member, 'SELECT 1 AS n')).toEqual([{ n: 1 }]);
-    await keep(CREDENTIALS);
+    await reconcileWith(CREDENTIALS);
   });
 
   test('can be observed and pinged while a system catalog is locked', async () => {
@@ -127,7 +127,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     for (const table of ['pg_authid', 'pg_database', 'pg_class', 'pg_proc', 'pg_attribute']) {
       await dba.query(`BEGIN; LOCK TABLE pg_catalog.${table} IN ACCESS EXCLUSIVE MODE`);
       expect(await member.server.observe(20_000, 'kept')).toMatchObject({ kind: 'primary' });
-      expect(await member.server.greets(20_000)).toBe(true);
+      expect(await member.server.ping(20_000)).toBe(true);
       await dba.query('COMMIT');
     }
     await dba.end();
@@ -144,7 +144,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
       synchronousNamesInForce: true,
     });
     expect(seen.systemId).toBe(await member.server.systemId());
-    expect(Math.floor(seen.serverVersion / 10_000)).toBe(bench.provider.version.major);
+    expect(Math.floor(seen.serverVersion / 10_000)).toBe(sandbox.provider.version.major);
   });
 
   test('is not started twice', async () => {
@@ -159,9 +159,9 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     const uid = execFileSync('ps', ['-o', 'uid=', '-p', String(member.server.pid)])
       .toString()
       .trim();
-    expect(Number(uid)).toBe(bench.account!.uid);
+    expect(Number(uid)).toBe(sandbox.account!.uid);
     const conf = await stat(`${member.spec.paths.dataDirectory}/understudy.conf`);
-    expect([conf.uid, conf.mode & 0o777]).toEqual([bench.account!.uid, 0o600]);
+    expect([conf.uid, conf.mode & 0o777]).toEqual([sandbox.account!.uid, 0o600]);
   });
 
   test('commits wait while the synchronous standby names are blocked', async () => {
@@ -213,10 +213,10 @@ describe.each(availableProviders())('a single server from the %s provider', kind
 
   test('a hardening script does not lock out the managed roles', async () => {
     const everything = 'REVOKE ALL ON ALL TABLES IN SCHEMA pg_catalog FROM PUBLIC; REVOKE ALL ON SCHEMA pg_catalog FROM PUBLIC';
-    const own = await connect(member, 'postgres', CREDENTIALS.superuser, 'understudy_agent');
-    await own.query(everything);
-    await own.end();
-    await eventually(async () => (await member.server.keepOwnObjects(5000)).length === 0, 'nothing is left to be put right');
+    const agentDatabase = await connect(member, 'postgres', CREDENTIALS.superuser, 'understudy_agent');
+    await agentDatabase.query(everything);
+    await agentDatabase.end();
+    await eventually(async () => (await member.server.reconcileManagedObjects(5000)).length === 0, 'nothing is left to be put right');
     const router = await connect(member, 'understudy_router', CREDENTIALS.router, 'understudy_agent');
     const { rows } = await router.query(
       "SELECT rolname FROM pg_catalog.pg_roles, pg_catalog.pg_database WHERE rolname = 'postgres' AND datname = 'postgres' AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting WHERE false)",
@@ -228,7 +228,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
   test('a deleted log file can still be read, and the next start creates a new one', async () => {
     const { logFile } = member.spec.paths;
     await rm(logFile);
-    await member.server.limitLog();
+    await member.server.rotateLog();
     await sql(member, "DO $$ BEGIN RAISE LOG 'still here'; END $$");
     expect(await readFile(logFile, 'utf8')).toContain('still here');
     await member.server.fence();
@@ -264,14 +264,14 @@ describe.each(availableProviders())('a single server from the %s provider', kind
 
   test('fencing kills every process, even of a suspended server', async () => {
     const client = await connect(member);
-    const pids = async (): Promise<number[]> => (await serverProcesses(member.spec.paths.dataDirectory)).map(({ pid }) => pid);
+    const pids = async (): Promise<number[]> => (await listServerProcesses(member.spec.paths.dataDirectory)).map(({ pid }) => pid);
     const signalled = await pids();
     signalAll(signalled, 'SIGSTOP');
     // Some processes may have exited before the signal.
     const processes = (await pids()).filter(pid => signalled.includes(pid));
     expect(processes.length).toBeGreaterThan(4);
     expect(await member.server.fence()).toBeGreaterThanOrEqual(processes.length);
-    expect(await serverProcesses(member.spec.paths.dataDirectory)).toEqual([]);
+    expect(await listServerProcesses(member.spec.paths.dataDirectory)).toEqual([]);
     expect(member.server.pid).toBeNull();
     await client.end().catch(() => undefined);
   });
@@ -284,11 +284,11 @@ describe.each(availableProviders())('a single server from the %s provider', kind
   });
 
   test('reports a port that is already in use', async () => {
-    const other = await bench.member('n2');
+    const other = await sandbox.member('n2');
     await startPrimary(other);
-    const squatter = new PostgresServer({ ...member.spec, settings: { ...member.spec.settings, port: other.spec.settings.port } });
-    await squatter.start({ role: 'primary', synchronousNames: { kind: 'none' } });
-    await expect(squatter.waitUntilReady(10_000)).rejects.toMatchObject({ code: 'port-in-use' });
+    const conflicting = new PostgresServer({ ...member.spec, settings: { ...member.spec.settings, port: other.spec.settings.port } });
+    await conflicting.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+    await expect(conflicting.waitUntilReady(10_000)).rejects.toMatchObject({ code: 'port-in-use' });
   });
 });
 

@@ -2,55 +2,55 @@ import { chown, mkdir, readFile, realpath, rm, writeFile } from 'node:fs/promise
 import { join } from 'node:path';
 import type { Lsn, PrimaryServer } from '@understudy/core/cluster';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { TablespaceWatch } from '../../src/agent/tablespace-watch.ts';
+import { TablespaceWatcher } from '../../src/agent/tablespace-watch.ts';
 import {
   archiveDivergedWal,
-  clone,
-  DamageSearch,
-  linkedTablespaces,
+  cloneServer,
+  ChecksumScan,
+  listLinkedTablespaces,
   memberPaths,
-  rewind,
+  rewindServer,
   type Upstream,
 } from '../../src/postgres/index.ts';
-import { availableProviders, type Bench, connect, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { availableProviders, type Sandbox, connect, eventually, type TestMember, createSandbox, sql, startPrimary } from './postgres-fixture.ts';
 
-function upstreamOf(primary: Member, replica: Member, term: number): Upstream {
+function upstreamOf(primary: TestMember, replica: TestMember, term: number): Upstream {
   return { host: '127.0.0.1', port: primary.spec.settings.port, applicationName: `${replica.id}_t${term}`, slotName: `slot_${replica.id}` };
 }
 
-async function cloneFrom(primary: Member, replica: Member): Promise<void> {
+async function cloneFrom(primary: TestMember, replica: TestMember): Promise<void> {
   const source = { host: '127.0.0.1', port: primary.spec.settings.port };
-  await clone(replica.spec, { source, systemId: await primary.server.systemId(), slotName: `slot_${replica.id}` });
+  await cloneServer(replica.spec, { source, systemId: await primary.server.systemId(), slotName: `slot_${replica.id}` });
 }
 
-async function startReplica(primary: Member, replica: Member, term: number): Promise<void> {
+async function startReplica(primary: TestMember, replica: TestMember, term: number): Promise<void> {
   await replica.server.start({ role: 'replica', upstream: upstreamOf(primary, replica, term) });
   await replica.server.waitUntilReady(20_000);
 }
 
-async function streams(replica: Member): Promise<boolean> {
+async function isStreaming(replica: TestMember): Promise<boolean> {
   const seen = await replica.server.observe(20_000);
   return seen.kind === 'replica' && seen.receiver?.streaming === true;
 }
 
-async function heldLsn(replica: Member): Promise<Lsn> {
+async function walEndLsn(replica: TestMember): Promise<Lsn> {
   const seen = await replica.server.observe(20_000);
   return seen.kind === 'replica' ? (seen.walEnd?.lsn ?? 0n) : 0n;
 }
 
 describe.each(availableProviders())('replication with the %s provider', kind => {
-  let bench: Bench;
-  let n1: Member;
-  let n2: Member;
-  let n3: Member;
+  let sandbox: Sandbox;
+  let n1: TestMember;
+  let n2: TestMember;
+  let n3: TestMember;
 
   beforeAll(async () => {
-    bench = await openBench(kind);
-    [n1, n2, n3] = [await bench.member('n1'), await bench.member('n2'), await bench.member('n3')];
+    sandbox = await createSandbox(kind);
+    [n1, n2, n3] = [await sandbox.member('n1'), await sandbox.member('n2'), await sandbox.member('n3')];
     await startPrimary(n1);
   });
 
-  afterAll(() => bench?.close());
+  afterAll(() => sandbox?.close());
 
   test('clones under write load, reports progress, and then streams', async () => {
     await sql(n1, 'CREATE TABLE t (i bigint PRIMARY KEY, filler text)');
@@ -62,7 +62,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
       while (!writing.signal.aborted) await writer.query('INSERT INTO t VALUES ($1, $2)', [(written += 1), 'y'.repeat(300)]);
     })();
     const progress: number[] = [];
-    const result = await clone(n2.spec, {
+    const result = await cloneServer(n2.spec, {
       source: { host: '127.0.0.1', port: n1.spec.settings.port },
       systemId: await n1.server.systemId(),
       slotName: 'slot_n2',
@@ -76,7 +76,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     expect(progress.length).toBeGreaterThan(10);
 
     await startReplica(n1, n2, 1);
-    await eventually(() => streams(n2), 'n2 streams');
+    await eventually(() => isStreaming(n2), 'n2 streams');
     await eventually(async () => (await sql(n2, 'SELECT count(*)::int AS n FROM t'))[0]?.['n'] === written, 'n2 has every row');
     const seen = await n2.server.observe(20_000);
     expect(seen).toMatchObject({
@@ -90,35 +90,35 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
   });
 
   test('each member, including a new clone, has its own directory for a tablespace', async () => {
-    const directory = join(bench.directory, 'fast');
+    const directory = join(sandbox.directory, 'fast');
     await mkdir(directory);
-    if (bench.account) await chown(directory, bench.account.uid, bench.account.gid);
+    if (sandbox.account) await chown(directory, sandbox.account.uid, sandbox.account.gid);
     const separated: unknown[] = [];
-    const watch = new TablespaceWatch(n2.server, (_, outcome) => separated.push(outcome));
-    watch.keep(true);
+    const watch = new TablespaceWatcher(n2.server, (_, outcome) => separated.push(outcome));
+    watch.setEnabled(true);
     await sql(n1, `CREATE TABLESPACE fast LOCATION '${directory}'`);
     await eventually(async () => separated.length > 0, 'n2 has its own');
     expect(separated).toEqual(['separated']);
     await sql(n1, 'CREATE TABLE f TABLESPACE fast AS SELECT i FROM generate_series(1, 30000) i');
-    const n5 = await bench.member('n5');
+    const n5 = await sandbox.member('n5');
     await cloneFrom(n1, n5);
     await startReplica(n1, n5, 1);
     await sql(n1, 'INSERT INTO f SELECT i FROM generate_series(30001, 60000) i');
-    const places = new Set<string>();
+    const locations = new Set<string>();
     for (const member of [n1, n2, n5]) {
       await eventually(
         async () => (await sql(member, 'SELECT count(*)::int AS n FROM f'))[0]?.['n'] === 60_000,
         `${member.id} has every row`,
       );
       await sql(member, 'CHECKPOINT');
-      places.add(
+      locations.add(
         await realpath(
-          join(member.spec.paths.dataDirectory, 'pg_tblspc', (await linkedTablespaces(member.spec.paths.dataDirectory))[0]!.oid),
+          join(member.spec.paths.dataDirectory, 'pg_tblspc', (await listLinkedTablespaces(member.spec.paths.dataDirectory))[0]!.oid),
         ),
       );
     }
-    expect(places.size).toBe(3);
-    watch.keep(false);
+    expect(locations.size).toBe(3);
+    watch.setEnabled(false);
     await n5.server.stop(10_000);
     await sql(n1, 'DROP TABLE f');
     await sql(n1, 'DROP TABLESPACE fast');
@@ -134,35 +134,35 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await sql(n1, 'CHECKPOINT');
     await eventually(async () => {
       await sql(n2, 'CHECKPOINT');
-      const redo = (member: Member) => sql(member, 'SELECT redo_lsn FROM pg_control_checkpoint()');
+      const redo = (member: TestMember) => sql(member, 'SELECT redo_lsn FROM pg_control_checkpoint()');
       return (await redo(n1))[0]?.['redo_lsn'] === (await redo(n2))[0]?.['redo_lsn'];
     }, 'n2 begins its recovery after the table was made');
     await n2.server.stop(10_000);
     const { dataDirectory, logFile } = n2.spec.paths;
     const path = join(dataDirectory, String(row?.['path']));
-    const whole = await readFile(path);
-    const search = new DamageSearch({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
+    const intact = await readFile(path);
+    const search = new ChecksumScan({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
     expect(await search.step(0)).toBeNull();
-    const damaged = Buffer.from(whole);
-    damaged.fill(7, 10 * 8192 + 100, 10 * 8192 + 4000);
-    await writeFile(path, damaged);
+    const corrupted = Buffer.from(intact);
+    corrupted.fill(7, 10 * 8192 + 100, 10 * 8192 + 4000);
+    await writeFile(path, corrupted);
     await startReplica(n1, n2, 1);
     await expect(sql(n2, 'SELECT count(*) FROM d')).rejects.toThrow(/invalid page/);
-    const words = `Block 10 of public.d in database postgres (${row?.['path']}) is damaged`;
-    expect(await search.step(0)).toBe(words);
-    const pass = new DamageSearch({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
-    await pass.beginPass();
-    await eventually(async () => (await pass.step(64)) === words, 'the pass finds it');
-    await writeFile(path, whole);
-    expect([await search.step(0), await pass.step(0)]).toEqual([null, null]);
+    const expectedMessage = `Block 10 of public.d in database postgres (${row?.['path']}) is damaged`;
+    expect(await search.step(0)).toBe(expectedMessage);
+    const fullScan = new ChecksumScan({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
+    await fullScan.beginPass();
+    await eventually(async () => (await fullScan.step(64)) === expectedMessage, 'the pass finds it');
+    await writeFile(path, intact);
+    expect([await search.step(0), await fullScan.step(0)]).toEqual([null, null]);
     await n2.server.stop(10_000);
     await rm(path);
     await startReplica(n1, n2, 1);
     await expect(sql(n2, 'SELECT count(*) FROM d')).rejects.toThrow(/could not open file/);
     expect(await search.step(0)).toBe(`The file of public.d in database postgres (${row?.['path']}) is missing`);
     await n2.server.stop(10_000);
-    await writeFile(path, whole, { mode: 0o600 });
-    if (bench.account) await chown(path, bench.account.uid, bench.account.gid);
+    await writeFile(path, intact, { mode: 0o600 });
+    if (sandbox.account) await chown(path, sandbox.account.uid, sandbox.account.gid);
     await startReplica(n1, n2, 1);
   });
 
@@ -186,7 +186,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
 
   test('refuses to clone from a different cluster', async () => {
     const source = { host: '127.0.0.1', port: n1.spec.settings.port };
-    await expect(clone(n3.spec, { source, systemId: '1', slotName: null })).rejects.toMatchObject({ code: 'system-identifier-mismatch' });
+    await expect(cloneServer(n3.spec, { source, systemId: '1', slotName: null })).rejects.toMatchObject({ code: 'system-identifier-mismatch' });
     expect(await n3.server.reportStopped()).toEqual({ kind: 'absent' });
   });
 
@@ -222,7 +222,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
   });
 
   test('a replica that restarts without an upstream reports the end of its WAL only after replaying it', async () => {
-    await eventually(() => streams(n2), 'n2 streams again');
+    await eventually(() => isStreaming(n2), 'n2 streams again');
     await sql(n1, "INSERT INTO t SELECT i, repeat('z', 500) FROM generate_series(100001, 120000) i");
     const end = await eventually(async () => {
       const [primary, replica] = [await n1.server.observe(20_000), await n2.server.observe(20_000)];
@@ -241,7 +241,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
   });
 
   test('a primary killed right after its promotion reports the new timeline, although pg_control has the old one', async () => {
-    const n4 = await bench.member('n4');
+    const n4 = await sandbox.member('n4');
     await cloneFrom(n1, n4);
     await n4.server.start({ role: 'replica', upstream: null });
     await n4.server.waitUntilReady(20_000);
@@ -255,11 +255,11 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await cloneFrom(n1, n3);
     await startReplica(n1, n3, 1);
     await n2.server.follow(upstreamOf(n1, n2, 1), 5000);
-    await eventually(async () => (await streams(n2)) && (await streams(n3)), 'both stream');
+    await eventually(async () => (await isStreaming(n2)) && (await isStreaming(n3)), 'both stream');
     // Isolate n3 first, or background WAL from the primary might reach only n3.
     await n3.server.isolate(5000);
     const { flushLsn } = (await n1.server.observe(20_000)) as PrimaryServer;
-    await eventually(async () => (await heldLsn(n2)) >= flushLsn, 'n2 holds all that n3 may hold');
+    await eventually(async () => (await walEndLsn(n2)) >= flushLsn, 'n2 holds all that n3 may hold');
     await n1.server.fence();
     await n2.server.isolate(5000);
     await n2.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n3_t5'] }, 5000);
@@ -285,7 +285,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     // The replica can still start and stream after the skipped timeline numbers.
     await n3.server.fence();
     await startReplica(n2, n3, 5);
-    await eventually(() => streams(n3), 'n3 streams after its restart');
+    await eventually(() => isStreaming(n3), 'n3 streams after its restart');
   });
 
   test('refuses to start a standby as a primary', async () => {
@@ -331,7 +331,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
       }
     })();
     const source = { host: '127.0.0.1', port: n2.spec.settings.port };
-    await rewind(n1.spec, { source, slotName: 'slot_n1' });
+    await rewindServer(n1.spec, { source, slotName: 'slot_n1' });
     writing.abort();
     await load;
     await writer.end();
@@ -339,7 +339,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n1.server.start({ role: 'replica', upstream: null });
     await n1.server.waitUntilReady(60_000);
     await n1.server.follow(upstreamOf(n2, n1, 5), 5000);
-    await eventually(() => streams(n1), 'n1 streams');
+    await eventually(() => isStreaming(n1), 'n1 streams');
     await eventually(async () => (await sql(n1, 'SELECT 1 FROM t WHERE i = -6')).length === 1, 'n1 has the new rows');
     expect(await sql(n1, 'SELECT 1 FROM t WHERE i = -7')).toEqual([]);
   });

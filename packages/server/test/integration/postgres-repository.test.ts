@@ -3,16 +3,16 @@ import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { makePrivateDirectory } from '../../src/postgres/files.ts';
-import { clone, cloneFromRepository } from '../../src/postgres/index.ts';
-import { type Bench, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { cloneServer, cloneFromRepository } from '../../src/postgres/index.ts';
+import { type Sandbox, eventually, type TestMember, createSandbox, sql, startPrimary } from './postgres-fixture.ts';
 
-let bench: Bench;
-let primary: Member;
-let backup: Member;
+let sandbox: Sandbox;
+let primary: TestMember;
+let backup: TestMember;
 let wal: string;
 
 const source = () => ({ host: '127.0.0.1', port: primary.spec.settings.port });
-const fetchInto = ({ spec }: Member, fetchBackup: string, signal = new AbortController().signal): Promise<void> =>
+const fetchInto = ({ spec }: TestMember, fetchBackup: string, signal = new AbortController().signal): Promise<void> =>
   cloneFromRepository(spec, {
     repository: { fetchBackup, fetchWal: `cp ${wal}/%f %p` },
     source: source(),
@@ -21,24 +21,24 @@ const fetchInto = ({ spec }: Member, fetchBackup: string, signal = new AbortCont
   });
 
 beforeAll(async () => {
-  bench = await openBench('embedded');
-  wal = join(bench.directory, 'wal');
-  await makePrivateDirectory(bench.account, wal);
+  sandbox = await createSandbox('embedded');
+  wal = join(sandbox.directory, 'wal');
+  await makePrivateDirectory(sandbox.account, wal);
   const operator = { archive_mode: 'on', archive_command: `cp %p ${wal}/new && mv ${wal}/new ${wal}/%f` };
-  [primary, backup] = [await bench.member('n1', 30, { operator, walKeepMb: 0 }), await bench.member('backup')];
+  [primary, backup] = [await sandbox.member('n1', 30, { operator, walKeepMb: 0 }), await sandbox.member('backup')];
   await startPrimary(primary);
-  await clone(backup.spec, { source: source(), systemId: await primary.server.systemId(), slotName: null });
+  await cloneServer(backup.spec, { source: source(), systemId: await primary.server.systemId(), slotName: null });
 });
-afterAll(() => bench?.close());
+afterAll(() => sandbox?.close());
 
 test('a replica is built from a backup, WAL from the repository and streamed WAL, with the current settings', async () => {
   await sql(primary, 'CREATE TABLE orders AS SELECT 1 AS n');
-  const [left] = await sql(primary, 'SELECT pg_walfile_name(pg_switch_wal()) AS name');
-  const file = join(primary.spec.paths.dataDirectory, 'pg_wal', String(left!['name']));
+  const [switched] = await sql(primary, 'SELECT pg_walfile_name(pg_switch_wal()) AS name');
+  const file = join(primary.spec.paths.dataDirectory, 'pg_wal', String(switched!['name']));
   await eventually(() => sql(primary, 'CHECKPOINT').then(() => !existsSync(file)), 'the primary removes what it has archived');
   await sql(primary, "ALTER SYSTEM SET work_mem = '7MB'");
   await sql(primary, 'INSERT INTO orders VALUES (2)');
-  const replica = await bench.member('n2');
+  const replica = await sandbox.member('n2');
   await fetchInto(replica, `cp -a ${backup.spec.paths.dataDirectory}/. "$PGDATA"`);
   await replica.server.start({ role: 'replica', upstream: { ...source(), applicationName: 'n2_t1', slotName: 'understudy_n2' } });
   await replica.server.waitUntilReady(60_000);
@@ -51,12 +51,12 @@ test('a replica is built from a backup, WAL from the repository and streamed WAL
 test('cloning the primary does not wait for a failing archive_command', async () => {
   await sql(primary, "ALTER SYSTEM SET archive_command = 'false'");
   primary.server.reload();
-  const { spec } = await bench.member('n4');
-  expect((await clone(spec, { source: source(), systemId: await primary.server.systemId(), slotName: null })).files).toBeGreaterThan(0);
+  const { spec } = await sandbox.member('n4');
+  expect((await cloneServer(spec, { source: source(), systemId: await primary.server.systemId(), slotName: null })).files).toBeGreaterThan(0);
 });
 
 test('a fetch command that fails, fetches nothing or is aborted leaves no files and no processes', async () => {
-  const member = await bench.member('n3');
+  const member = await sandbox.member('n3');
   await expect(fetchInto(member, 'touch "$PGDATA/half"; echo no backup yet >&2; exit 75')).rejects.toThrow('ended with 75: no backup yet');
   await expect(fetchInto(member, 'true')).rejects.toThrow('backup_label is missing');
   const stop = new AbortController();

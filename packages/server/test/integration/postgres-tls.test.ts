@@ -5,12 +5,12 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { clone, installTls, PostgresServer, type TlsSources } from '../../src/postgres/index.ts';
-import { createAuthority, issueMachineCertificate, type CertifiedKey } from '../../src/certificates/authority.ts';
+import { cloneServer, installTls, PostgresServer, type TlsFilePaths } from '../../src/postgres/index.ts';
+import { createAuthority, issueMachineCertificate, type CertificateWithKey } from '../../src/certificates/authority.ts';
 import { ProxyServer } from '../../src/proxy/proxy-server.ts';
-import { openAsRouter } from '@understudy/router/servers/router-connection';
-import { ManualTopology, openTopology, optionsWith } from './proxy-fixture.ts';
-import { type Bench, CREDENTIALS, eventually, type Member, openBench, sql, startPrimary } from './postgres-fixture.ts';
+import { connectAsRouter } from '@understudy/router/servers/router-connection';
+import { ManualTopology, topologyWithPrimary, testProxyOptions } from './proxy-fixture.ts';
+import { type Sandbox, CREDENTIALS, eventually, type TestMember, createSandbox, sql, startPrimary } from './postgres-fixture.ts';
 
 /** Sends a cancel request on a separate connection, as libpq does. */
 async function cancel(client: pg.Client, port: number): Promise<void> {
@@ -26,57 +26,57 @@ async function cancel(client: pg.Client, port: number): Promise<void> {
 
 // Replication between machines uses mutual TLS: both sides present a certificate from the cluster's authority.
 describe('streaming with certificates', () => {
-  let bench: Bench;
-  let authority: CertifiedKey;
-  let primary: Member;
-  let replica: Member;
+  let sandbox: Sandbox;
+  let authority: CertificateWithKey;
+  let primary: TestMember;
+  let replica: TestMember;
 
   /** Creates a member whose machine certificate is signed by `issuer`. */
-  async function secured(id: string, issuer: CertifiedKey): Promise<Member> {
-    const member = await bench.member(id);
+  async function memberWithTls(id: string, issuer: CertificateWithKey): Promise<TestMember> {
+    const member = await sandbox.member(id);
     const sources = await certificateFiles(id, issuer);
     const tlsDirectory = join(member.spec.paths.memberDirectory, 'tls');
     await mkdir(member.spec.paths.memberDirectory, { recursive: true });
-    await installTls(bench.account, sources, tlsDirectory);
+    await installTls(sandbox.account, sources, tlsDirectory);
     const spec = { ...member.spec, settings: { ...member.spec.settings, tlsDirectory } };
     return { ...member, spec, server: new PostgresServer(spec, exit => member.exits.push(exit)) };
   }
 
-  async function certificateFiles(id: string, issuer: CertifiedKey): Promise<TlsSources> {
+  async function certificateFiles(id: string, issuer: CertificateWithKey): Promise<TlsFilePaths> {
     const { cert, key } = await issueMachineCertificate(issuer, '127.0.0.1', Date.now());
-    const at = (part: string): string => join(bench.directory, `${id}.${part}`);
+    const at = (part: string): string => join(sandbox.directory, `${id}.${part}`);
     for (const [part, text] of Object.entries({ ca: issuer.cert, cert, key })) writeFileSync(at(part), text, { mode: 0o600 });
     return { ca: at('ca'), cert: at('cert'), key: at('key') };
   }
 
-  async function startReplica(member: Member): Promise<void> {
+  async function startReplica(member: TestMember): Promise<void> {
     const source = { host: '127.0.0.1', port: primary.spec.settings.port };
-    await clone(member.spec, { source, systemId: await primary.server.systemId(), slotName: `slot_${member.id}` });
+    await cloneServer(member.spec, { source, systemId: await primary.server.systemId(), slotName: `slot_${member.id}` });
     const upstream = { ...source, applicationName: `${member.id}_t1`, slotName: `slot_${member.id}` };
     await member.server.start({ role: 'replica', upstream });
     await member.server.waitUntilReady(20_000);
   }
 
-  const streaming = async (member: Member): Promise<boolean> => {
+  const isStreaming = async (member: TestMember): Promise<boolean> => {
     const seen = await member.server.observe(20_000);
     return seen.kind === 'replica' && seen.receiver?.streaming === true;
   };
 
   beforeAll(async () => {
-    bench = await openBench('embedded');
+    sandbox = await createSandbox('embedded');
     authority = await createAuthority('main', Date.now());
-    primary = await secured('n1', authority);
+    primary = await memberWithTls('n1', authority);
     await startPrimary(primary);
-    replica = await secured('n2', authority);
+    replica = await memberWithTls('n2', authority);
     await startReplica(replica);
   });
   afterAll(async () => {
     for (const member of [primary, replica]) await member?.server.fence();
-    await bench?.close();
+    await sandbox?.close();
   });
 
   test('a machine of the cluster streams over TLS', async () => {
-    await eventually(() => streaming(replica), 'streaming');
+    await eventually(() => isStreaming(replica), 'streaming');
     expect(
       await sql(primary, 'SELECT ssl, client_serial IS NOT NULL AS shown FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)'),
     ).toEqual([{ ssl: true, shown: true }]);
@@ -102,7 +102,7 @@ describe('streaming with certificates', () => {
   test('a certificate from another cluster gives no access, even with the right password', async () => {
     const other = await certificateFiles('stranger', await createAuthority('other', Date.now()));
     const ssl = { rejectUnauthorized: false, cert: readFileSync(other.cert, 'utf8'), key: readFileSync(other.key, 'utf8') };
-    const stranger = new pg.Client({
+    const foreignClient = new pg.Client({
       host: '127.0.0.1',
       port: primary.spec.settings.port,
       user: 'understudy_replication',
@@ -110,14 +110,14 @@ describe('streaming with certificates', () => {
       ssl,
       replication: 'true',
     } as pg.ClientConfig);
-    stranger.on('error', () => undefined);
-    await expect(stranger.connect()).rejects.toThrow();
+    foreignClient.on('error', () => undefined);
+    await expect(foreignClient.connect()).rejects.toThrow();
   });
 
   test('a router connects to the servers over TLS, and also sends cancel requests over TLS', async () => {
     const { cert, key } = await issueMachineCertificate(authority, '127.0.0.1', Date.now());
-    const topology = new ManualTopology(openTopology(1, primary, [replica]));
-    const proxy = new ProxyServer(optionsWith({ serverTls: { ca: authority.cert, cert, key } }), topology);
+    const topology = new ManualTopology(topologyWithPrimary(1, primary, [replica]));
+    const proxy = new ProxyServer(testProxyOptions({ serverTls: { ca: authority.cert, cert, key } }), topology);
     const { port } = await proxy.start();
     const client = new pg.Client({ host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' });
     await client.connect();
@@ -153,24 +153,24 @@ describe('streaming with certificates', () => {
   test('a router rejects a server whose certificate is from another authority', async () => {
     const other = await createAuthority('other', Date.now());
     const { cert, key } = await issueMachineCertificate(other, '127.0.0.1', Date.now());
-    const options = optionsWith({ serverTls: { ca: other.cert, cert, key } });
-    await expect(openAsRouter({ host: '127.0.0.1', port: primary.spec.settings.port }, options)).rejects.toThrow(/certificate|verify/);
+    const options = testProxyOptions({ serverTls: { ca: other.cert, cert, key } });
+    await expect(connectAsRouter({ host: '127.0.0.1', port: primary.spec.settings.port }, options)).rejects.toThrow(/certificate|verify/);
   });
 
   test('a renewed certificate is picked up without a restart', async () => {
     const serial = async (): Promise<unknown> =>
       (await sql(primary, 'SELECT client_serial::text AS serial FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)'))[0]?.['serial'];
-    const [before, life] = [await serial(), primary.server.pid];
+    const [before, pidBefore] = [await serial(), primary.server.pid];
     for (const member of [replica, primary]) {
-      const changed = await installTls(bench.account, await certificateFiles(member.id, authority), member.spec.settings.tlsDirectory!);
+      const changed = await installTls(sandbox.account, await certificateFiles(member.id, authority), member.spec.settings.tlsDirectory!);
       expect(changed).toBe(true);
       member.server.reload();
     }
     await sql(primary, 'SELECT pg_terminate_backend(pid) FROM pg_stat_replication');
     await eventually(
-      async () => (await streaming(replica)) && ![before, undefined].includes((await serial()) as string),
+      async () => (await isStreaming(replica)) && ![before, undefined].includes((await serial()) as string),
       'streaming with the new certificate',
     );
-    expect(primary.server.pid).toBe(life);
+    expect(primary.server.pid).toBe(pidBefore);
   });
 });

@@ -1,18 +1,18 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { ROUTES } from '../../../router/test/session/routes.ts';
-import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { connectClient, lastRoute, startProxyFixture, type ProxyFixture } from './proxy-fixture.ts';
 
 describe('the proxy in front of a primary and two replicas', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
 
   beforeAll(async () => {
-    on = await openProxyBench(2);
+    fixture = await startProxyFixture(2);
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
   test('autocommit reads go to replicas, and everything in a transaction goes to the primary', async () => {
-    const c = await client(on);
+    const c = await connectClient(fixture);
     const recovering = async (): Promise<unknown> => (await c.query('SELECT pg_is_in_recovery() AS r')).rows[0]?.r;
     expect(await recovering(), await lastRoute(c)).toBe(true);
     expect(await lastRoute(c)).toMatch(/^n[23]: /);
@@ -23,20 +23,20 @@ describe('the proxy in front of a primary and two replicas', () => {
   });
 
   test.each(ROUTES)('$what goes to the $to', async ({ before, statement, to }) => {
-    const c = await client(on);
+    const c = await connectClient(fixture);
     await c.query('CREATE TABLE IF NOT EXISTS routed (i int)');
     for (const text of [...before, statement]) await c.query(text);
     expect(await lastRoute(c)).toMatch(to === 'primary' ? /^n1: / : /^n[23]: /);
   });
 
   test('a read after a write sees it, on any connection', async () => {
-    const [writer, reader] = [await client(on), await client(on)];
+    const [writer, reader] = [await connectClient(fixture), await connectClient(fixture)];
     await writer.query('CREATE TABLE seen (i int)');
     for (let i = 0; i < 200; i++) {
       await writer.query('INSERT INTO seen VALUES ($1)', [i]);
       for (const c of [writer, reader]) expect((await c.query('SELECT count(*)::int AS n FROM seen')).rows[0]?.n).toBe(i + 1);
     }
-    const { reads } = on.proxy.stats();
+    const { reads } = fixture.proxy.stats();
     const onReplicas = (reads['n2'] ?? 0) + (reads['n3'] ?? 0);
     expect(onReplicas).toBeGreaterThan(300);
   });

@@ -6,29 +6,29 @@ import { promisify } from 'node:util';
 import postgres from 'postgres';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS } from './postgres-fixture.ts';
-import { client, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { connectClient, startProxyFixture, type ProxyFixture } from './proxy-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
 
 const run = promisify(execFile);
 
 describe('real clients through the proxy', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
   let directory: string;
 
   beforeAll(async () => {
-    on = await openProxyBench(2);
+    fixture = await startProxyFixture(2);
     directory = await mkdtemp(join(tmpdir(), 'understudy-clients-'));
   });
 
   afterAll(async () => {
-    await on?.close();
+    await fixture?.close();
     await rm(directory, { recursive: true, force: true });
   });
 
   const environment = (): NodeJS.ProcessEnv => ({
     ...process.env,
     PGHOST: '127.0.0.1',
-    PGPORT: String(on.port),
+    PGPORT: String(fixture.port),
     PGUSER: 'postgres',
     PGPASSWORD: CREDENTIALS.superuser,
     PGDATABASE: 'postgres',
@@ -38,10 +38,10 @@ describe('real clients through the proxy', () => {
 
   describe('pg', () => {
     test('queries, parameters, types, errors, transactions', async () => {
-      const c = await client(on);
+      const c = await connectClient(fixture);
       await c.query('CREATE TABLE books (id serial PRIMARY KEY, title text NOT NULL, at timestamptz DEFAULT now())');
-      const made = await c.query('INSERT INTO books (title) VALUES ($1), ($2) RETURNING id', ['one', 'two']);
-      expect(made.rows.map(row => row.id)).toEqual([1, 2]);
+      const inserted = await c.query('INSERT INTO books (title) VALUES ($1), ($2) RETURNING id', ['one', 'two']);
+      expect(inserted.rows.map(row => row.id)).toEqual([1, 2]);
       expect((await c.query('SELECT title FROM books WHERE id = ANY($1) ORDER BY id', [[1, 2]])).rows).toEqual([
         { title: 'one' },
         { title: 'two' },
@@ -58,7 +58,7 @@ describe('real clients through the proxy', () => {
     test('pipelines, transactions, cursors, COPY, LISTEN and arrays', async () => {
       const sql = postgres({
         host: '127.0.0.1',
-        port: on.port,
+        port: fixture.port,
         user: 'postgres',
         password: CREDENTIALS.superuser,
         database: 'postgres',
@@ -92,10 +92,10 @@ describe('real clients through the proxy', () => {
           writable.end('5\tfive\n');
         });
         expect((await sql`SELECT count(*)::int AS n FROM js`)[0]).toEqual({ n: 5 });
-        const heard = new Promise<string>(
+        const notified = new Promise<string>(
           resolve => void sql.listen('js', payload => resolve(payload)).then(() => sql.notify('js', 'hello')),
         );
-        expect(await heard).toBe('hello');
+        expect(await notified).toBe('hello');
         await expect(sql`SELECT ${1}::int / ${0}::int`).rejects.toMatchObject({ code: '22012' });
         const described = await sql`SELECT * FROM js WHERE i = ${1}`.describe();
         expect(described.columns.map(column => column.name)).toEqual(['i', 't']);

@@ -1,7 +1,7 @@
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openCluster, openProxyOn, type ProxyBench } from './proxy-fixture.ts';
+import { eventually, type TestMember, sql } from './postgres-fixture.ts';
+import { connectClient, lastRoute, startTestCluster, startProxyOn, type ProxyFixture } from './proxy-fixture.ts';
 
 /** `k.write` logs the application name of its caller; `k.mine` counts the log entries of the session's own application name. */
 const COMMON = `
@@ -14,75 +14,75 @@ const COMMON = `
   CREATE FUNCTION k.keep(text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN PERFORM set_config('k.kept', $1, false); RETURN $1; END $$;
   CREATE FUNCTION k.kept() RETURNS text STABLE LANGUAGE sql AS $$ SELECT coalesce(nullif(current_setting('k.kept', true), ''), 'nothing') $$;`;
 
-const MINE = 'SELECT k.mine()';
-const KEPT = 'SELECT k.kept()';
+const COUNT_OWN_WRITES = 'SELECT k.mine()';
+const READ_SETTING = 'SELECT k.kept()';
 
 /** Side effects that are not visible in a statement's text. Each case has the DDL that sets it up, and statements whose results must match those of a plain server. */
 const KINDS: readonly (readonly [kind: string, definition: string, ...statements: string[]])[] = [
-  ['a view over a view', 'CREATE VIEW k.v1 AS SELECT k.write() AS n; CREATE VIEW k.v2 AS TABLE k.v1', 'SELECT * FROM k.v2', MINE],
-  ['a view, in a transaction', '', 'BEGIN', 'SELECT * FROM k.v2', 'COMMIT', MINE],
-  ['a view, by a cursor', '', 'BEGIN', 'DECLARE c CURSOR FOR SELECT * FROM k.v2', 'FETCH ALL FROM c', 'COMMIT', MINE],
-  ['a view, by COPY', '', 'COPY (SELECT * FROM k.v2) TO STDOUT', MINE],
+  ['a view over a view', 'CREATE VIEW k.v1 AS SELECT k.write() AS n; CREATE VIEW k.v2 AS TABLE k.v1', 'SELECT * FROM k.v2', COUNT_OWN_WRITES],
+  ['a view, in a transaction', '', 'BEGIN', 'SELECT * FROM k.v2', 'COMMIT', COUNT_OWN_WRITES],
+  ['a view, by a cursor', '', 'BEGIN', 'DECLARE c CURSOR FOR SELECT * FROM k.v2', 'FETCH ALL FROM c', 'COMMIT', COUNT_OWN_WRITES],
+  ['a view, by COPY', '', 'COPY (SELECT * FROM k.v2) TO STDOUT', COUNT_OWN_WRITES],
   [
     'a policy',
     `CREATE TABLE k.p (a int); INSERT INTO k.p VALUES (1); ALTER TABLE k.p ENABLE ROW LEVEL SECURITY; CREATE POLICY x ON k.p USING (k.write() > 0);
      CREATE ROLE k_user; GRANT ALL ON SCHEMA k TO k_user; GRANT ALL ON ALL TABLES IN SCHEMA k TO k_user`,
     'SET ROLE k_user',
     'SELECT * FROM k.p',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'an operator',
     'CREATE FUNCTION k.same(int, int) RETURNS bool LANGUAGE sql AS $$ SELECT k.write() > 0 $$; CREATE OPERATOR k.=== (LEFTARG = int, RIGHTARG = int, FUNCTION = k.same)',
     'SELECT 1 OPERATOR(k.===) 2',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'a cast that is written',
     'CREATE TYPE k.c AS (a int); CREATE FUNCTION k.to_c(int) RETURNS k.c LANGUAGE sql AS $$ SELECT ROW(k.write())::k.c $$; CREATE CAST (int AS k.c) WITH FUNCTION k.to_c',
     'SELECT 5::k.c',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'a cast that is not',
     `CREATE TYPE k.d AS (a int); CREATE TABLE k.of_d (d k.d); INSERT INTO k.of_d VALUES (ROW(1)::k.d);
      CREATE FUNCTION k.of(k.d) RETURNS int LANGUAGE sql AS $$ SELECT k.write() $$; CREATE CAST (k.d AS int) WITH FUNCTION k.of AS IMPLICIT`,
     'SELECT d + 1 FROM k.of_d',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'the check of a domain',
     'CREATE FUNCTION k.checked(int) RETURNS bool LANGUAGE sql AS $$ SELECT k.write() > 0 $$; CREATE DOMAIN k.dom AS int CHECK (k.checked(VALUE)); CREATE TYPE k.rec AS (x k.dom)',
     'SELECT 5::k.dom',
     `SELECT * FROM json_populate_record(NULL::k.rec, '{"x": 4}')`,
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'a function that only says that it is stable',
     'CREATE FUNCTION k.liar() RETURNS int STABLE SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN RETURN k.write(); END $$',
     'SELECT k.liar()',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
-  ['a body of standard SQL', 'CREATE FUNCTION k.atomic() RETURNS int BEGIN ATOMIC SELECT k.write(); END', 'SELECT * FROM k.atomic()', MINE],
+  ['a body of standard SQL', 'CREATE FUNCTION k.atomic() RETURNS int BEGIN ATOMIC SELECT k.write(); END', 'SELECT * FROM k.atomic()', COUNT_OWN_WRITES],
   [
     'SQL made of strings',
     `CREATE FUNCTION k.made() RETURNS SETOF int STABLE LANGUAGE plpgsql AS $$ BEGIN RETURN QUERY EXECUTE 'SELECT k.' || 'write()'; END $$`,
     'SELECT * FROM k.made()',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'an aggregate and a window function',
     'CREATE FUNCTION k.step(int, int) RETURNS int LANGUAGE sql AS $$ SELECT k.write() + $1 + $2 $$; CREATE AGGREGATE k.total(int) (SFUNC = k.step, STYPE = int, INITCOND = 0)',
     'SELECT k.total(a) FROM k.t',
     'SELECT k.total(a) OVER (ORDER BY a) FROM k.t',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'a function called like a column',
     'CREATE FUNCTION k.noted(k.t) RETURNS int LANGUAGE sql AS $$ SELECT k.write() $$',
     'SET search_path = k',
     'SELECT t.noted, (t).noted FROM t',
-    MINE,
+    COUNT_OWN_WRITES,
   ],
   [
     'a sequence, as a relation, by a view and by a function',
@@ -119,9 +119,9 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
      CREATE FUNCTION k.of_row(k.of_dom) RETURNS int LANGUAGE sql AS 'SELECT 1';
      CREATE FUNCTION k.of_rows(k.kept_rec[]) RETURNS int LANGUAGE sql AS 'SELECT 1'`,
     "SELECT k.of_row('(row)')",
-    KEPT,
+    READ_SETTING,
     "SELECT k.of_rows('{(array)}')",
-    KEPT,
+    READ_SETTING,
   ],
   ['a setting of the server, by a view', "CREATE VIEW k.server AS SELECT current_setting('Port') AS port", 'SELECT * FROM k.server'],
   [
@@ -130,41 +130,41 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
      ALTER EXTENSION plpgsql ADD FUNCTION k.extended()`,
     'SELECT k.extended()',
   ],
-  ['a setting, by a function', '', "SELECT k.keep('by a function')", KEPT],
-  ['a setting, by a function in a read-only transaction', '', 'BEGIN READ ONLY', "SELECT k.keep('read only')", 'COMMIT', KEPT],
+  ['a setting, by a function', '', "SELECT k.keep('by a function')", READ_SETTING],
+  ['a setting, by a function in a read-only transaction', '', 'BEGIN READ ONLY', "SELECT k.keep('read only')", 'COMMIT', READ_SETTING],
   [
     'a setting, by a rule',
     "CREATE TABLE k.r (a int); CREATE RULE r AS ON INSERT TO k.r DO ALSO SELECT k.keep('by a rule')",
     'INSERT INTO k.r VALUES (1)',
-    KEPT,
+    READ_SETTING,
   ],
-  ['a setting, by a default', "CREATE TABLE k.df (a int, b text DEFAULT k.keep('by a default'))", 'INSERT INTO k.df (a) VALUES (1)', KEPT],
+  ['a setting, by a default', "CREATE TABLE k.df (a int, b text DEFAULT k.keep('by a default'))", 'INSERT INTO k.df (a) VALUES (1)', READ_SETTING],
   [
     'a setting, by a trigger',
     `CREATE TABLE k.tr (a int); CREATE FUNCTION k.fired() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM k.keep('by a trigger'); RETURN NEW; END $$;
      CREATE TRIGGER x BEFORE INSERT ON k.tr FOR EACH ROW EXECUTE FUNCTION k.fired()`,
     'INSERT INTO k.tr VALUES (1)',
-    KEPT,
+    READ_SETTING,
   ],
-  ['a setting, by a block of code', '', `DO $$ BEGIN PERFORM set_config('k.kept', 'by a block', false); END $$`, KEPT],
+  ['a setting, by a block of code', '', `DO $$ BEGIN PERFORM set_config('k.kept', 'by a block', false); END $$`, READ_SETTING],
 ];
 
 describe('routing follows what a statement does indirectly, not only its text', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
 
   beforeAll(async () => {
-    on = await openProxyOn(await openCluster(1, { max_prepared_transactions: '1' }), { poolSize: 2, freshWaitMs: 50 });
-    await sql(on.primary, COMMON);
-    for (const [, definition] of KINDS) if (definition !== '') await sql(on.primary, definition);
-    direct = on.primary.spec.settings.port;
-    await eventually(async () => (await sql(late(), "SELECT to_regclass('k.tr') AS last"))[0]?.['last'], 'the replica has them, too');
+    fixture = await startProxyOn(await startTestCluster(1, { max_prepared_transactions: '1' }), { poolSize: 2, freshWaitMs: 50 });
+    await sql(fixture.primary, COMMON);
+    for (const [, definition] of KINDS) if (definition !== '') await sql(fixture.primary, definition);
+    directPort = fixture.primary.spec.settings.port;
+    await eventually(async () => (await sql(laggingReplica(), "SELECT to_regclass('k.tr') AS last"))[0]?.['last'], 'the replica has them, too');
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
-  let direct: number;
-  const late = (): Member => on.replicas[0] as Member;
-  const told = async (c: pg.Client, text: string): Promise<unknown> => {
+  let directPort: number;
+  const laggingReplica = (): TestMember => fixture.replicas[0] as TestMember;
+  const resultOf = async (c: pg.Client, text: string): Promise<unknown> => {
     try {
       const { command, rows } = await c.query({ text, rowMode: 'array' });
       return [command, rows];
@@ -172,40 +172,40 @@ describe('routing follows what a statement does indirectly, not only its text', 
       return (error as pg.DatabaseError).code;
     }
   };
-  const tellAll = async (c: pg.Client, statements: readonly string[]): Promise<unknown[]> => {
-    const answers: unknown[] = [];
-    for (const text of statements) answers.push([text, await told(c, text)]);
+  const runAllAndClose = async (c: pg.Client, statements: readonly string[]): Promise<unknown[]> => {
+    const results: unknown[] = [];
+    for (const text of statements) results.push([text, await resultOf(c, text)]);
     await c.end();
-    return answers;
+    return results;
   };
 
   describe('with a lagging replica', () => {
-    beforeAll(() => sql(late(), 'SELECT pg_wal_replay_pause()'));
-    afterAll(() => sql(late(), 'SELECT pg_wal_replay_resume()'));
+    beforeAll(() => sql(laggingReplica(), 'SELECT pg_wal_replay_pause()'));
+    afterAll(() => sql(laggingReplica(), 'SELECT pg_wal_replay_resume()'));
 
     test.each(KINDS)('%s', async (kind, _definition, ...statements) => {
-      const plain = await tellAll(await client(on, { port: direct, application_name: `${kind} direct` }), statements);
-      const routed = await tellAll(await client(on, { application_name: kind }), statements);
+      const plain = await runAllAndClose(await connectClient(fixture, { port: directPort, application_name: `${kind} direct` }), statements);
+      const routed = await runAllAndClose(await connectClient(fixture, { application_name: kind }), statements);
       expect(routed).toEqual(plain);
       // The next client on the same backend must not see the setting.
-      expect(await tellAll(await client(on), [KEPT])).toEqual([[KEPT, ['SELECT', [['nothing']]]]]);
+      expect(await runAllAndClose(await connectClient(fixture), [READ_SETTING])).toEqual([[READ_SETTING, ['SELECT', [['nothing']]]]]);
     });
   });
 
   test('a schema change that bypasses the router is detected', async () => {
-    await sql(on.primary, 'CREATE VIEW k.changing AS SELECT 1 AS n');
-    const c = await client(on);
+    await sql(fixture.primary, 'CREATE VIEW k.changing AS SELECT 1 AS n');
+    const c = await connectClient(fixture);
     const route = async (): Promise<string> => {
       await c.query('SELECT n FROM k.changing');
       return await lastRoute(c);
     };
     await eventually(async () => (await route()).startsWith('n2'), 'a replica answers');
-    await sql(on.primary, 'CREATE OR REPLACE VIEW k.changing AS SELECT k.write() AS n');
+    await sql(fixture.primary, 'CREATE OR REPLACE VIEW k.changing AS SELECT k.write() AS n');
     await eventually(async () => (await route()).includes('k.changing → k.write() → INSERT'), 'the primary answers');
   });
 
   test('a schema change through the router takes effect immediately, also for statements prepared earlier', async () => {
-    const [one, other] = [await client(on, { application_name: 'prepared' }), await client(on)];
+    const [one, other] = [await connectClient(fixture, { application_name: 'prepared' }), await connectClient(fixture)];
     await one.query('CREATE FUNCTION k.turn() RETURNS int LANGUAGE sql AS $$ SELECT 1 $$');
     const call = { name: 'kept', text: 'SELECT k.turn()' };
     await other.query(call);
@@ -218,7 +218,7 @@ describe('routing follows what a statement does indirectly, not only its text', 
     ['chained', 'COMMIT AND CHAIN', 'SELECT'],
     ['prepared', "PREPARE TRANSACTION 'k'", "COMMIT PREPARED 'k'"],
   ])('a schema change in a %s transaction takes effect immediately on commit', async (name, end, then) => {
-    const [one, other] = [await client(on), await client(on)];
+    const [one, other] = [await connectClient(fixture), await connectClient(fixture)];
     const route = async (): Promise<string> => {
       await other.query(`SELECT k.${name}()`);
       return await lastRoute(other);

@@ -3,21 +3,21 @@ import { join } from 'node:path';
 import { backend, frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
-import { shape, WireClient } from '../support/wire-client.ts';
-import { direct } from './beside-plain.ts';
-import { CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../support/wire-client.ts';
+import { connectDirectly } from './beside-plain.ts';
+import { CREDENTIALS, eventually, type TestMember, sql } from './postgres-fixture.ts';
+import { connectClient, lastRoute, startProxyFixture, type ProxyFixture, startExtraProxy } from './proxy-fixture.ts';
 
-let on: ProxyBench;
-let n2: Member;
+let fixture: ProxyFixture;
+let n2: TestMember;
 
 beforeAll(async () => {
-  on = await openProxyBench(1, { freshWaitMs: 50 });
-  n2 = on.replicas[0] as Member;
-  await sql(on.primary, 'CREATE TABLE t (i int)');
+  fixture = await startProxyFixture(1, { freshWaitMs: 50 });
+  n2 = fixture.replicas[0] as TestMember;
+  await sql(fixture.primary, 'CREATE TABLE t (i int)');
 });
 
-afterAll(() => on?.close());
+afterAll(() => fixture?.close());
 
 const count = async (c: pg.Client): Promise<[number, string]> => {
   const n = (await c.query('SELECT count(*)::int AS n FROM t')).rows[0]?.n;
@@ -35,7 +35,7 @@ async function delayReplay(by: string): Promise<void> {
 
 describe('a lagging replica', () => {
   test('strong and session reads move to the primary when necessary, and other reads stay on the replica', async () => {
-    const [writer, strong, session, eventual, bounded] = await Promise.all([client(on), client(on), client(on), client(on), client(on)]);
+    const [writer, strong, session, eventual, bounded] = await Promise.all([connectClient(fixture), connectClient(fixture), connectClient(fixture), connectClient(fixture), connectClient(fixture)]);
     await session.query("SET understudy.consistency = 'session'");
     await eventual.query("SET understudy.consistency = 'eventual'");
     await bounded.query("SET understudy.consistency = 'bounded'");
@@ -68,18 +68,18 @@ describe('a lagging replica', () => {
     { where: 'by itself', before: 'SELECT 1', status: 'I' },
     { where: 'in a transaction', before: 'BEGIN READ ONLY', status: 'E' },
   ])('a read that waits for the replica can be cancelled: $where', async ({ before, status }) => {
-    const patient = await secondProxy(on, { freshWaitMs: 600_000 });
-    const c = await WireClient.login(patient.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
+    const longWaitProxy = await startExtraProxy(fixture, { freshWaitMs: 600_000 });
+    const c = await WireClient.login(longWaitProxy.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
     const read = frontend.query('SELECT count(*) FROM t');
     c.send(read, frontend.query(before), read);
     await c.untilReady(3);
     await delayReplay('1h');
     try {
-      await sql(on.primary, 'UPDATE t SET i = i');
+      await sql(fixture.primary, 'UPDATE t SET i = i');
       c.send(read);
       // Cancel repeatedly, because a cancel request that arrives before its statement has no effect.
       await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
-      expect((await c.untilReady()).map(shape)).toEqual([expect.stringContaining('57014'), expect.stringContaining(status)]);
+      expect((await c.untilReady()).map(formatWireMessage)).toEqual([expect.stringContaining('57014'), expect.stringContaining(status)]);
     } finally {
       await delayReplay('0');
       await c.end();
@@ -90,50 +90,50 @@ describe('a lagging replica', () => {
     { what: 'a cancel while it waits', text: 'SELECT count(*) FROM t', code: '57014' },
     { what: 'a wish that is refused', text: `SET understudy.consistency = 'none'`, code: '22023' },
   ])('$what aborts the transaction back to its savepoint, and takes no stale snapshot', async ({ text, code }) => {
-    const patient = await secondProxy(on, { freshWaitMs: 600_000 });
-    const c = await WireClient.login(patient.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
-    const said = async (query: string): Promise<string> => {
+    const longWaitProxy = await startExtraProxy(fixture, { freshWaitMs: 600_000 });
+    const c = await WireClient.login(longWaitProxy.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'replica' });
+    const roundTrip = async (query: string): Promise<string> => {
       c.send(frontend.query(query));
-      return (await c.untilReady()).map(shape).join();
+      return (await c.untilReady()).map(formatWireMessage).join();
     };
     const hasAll = 'SELECT 1 / count(*) FROM t WHERE i = -1';
-    for (const query of [hasAll, 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SAVEPOINT s']) await said(query);
+    for (const query of [hasAll, 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SAVEPOINT s']) await roundTrip(query);
     await delayReplay('1h');
     try {
-      await sql(on.primary, 'INSERT INTO t VALUES (-1)');
+      await sql(fixture.primary, 'INSERT INTO t VALUES (-1)');
       c.send(frontend.query(text));
       await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
-      expect((await c.untilReady()).map(shape).join()).toContain(code);
+      expect((await c.untilReady()).map(formatWireMessage).join()).toContain(code);
       await delayReplay('0');
-      for (const query of ['SELECT 1', 'SHOW understudy.route']) expect(await said(query)).toContain('25P02');
-      expect(await said('ROLLBACK TO s')).toMatch(/ROLLBACK.*T$/);
-      expect(await said(hasAll)).toMatch(/SELECT 1.*T$/);
+      for (const query of ['SELECT 1', 'SHOW understudy.route']) expect(await roundTrip(query)).toContain('25P02');
+      expect(await roundTrip('ROLLBACK TO s')).toMatch(/ROLLBACK.*T$/);
+      expect(await roundTrip(hasAll)).toMatch(/SELECT 1.*T$/);
     } finally {
       await delayReplay('0');
       await c.end();
-      await sql(on.primary, 'DELETE FROM t WHERE i = -1');
+      await sql(fixture.primary, 'DELETE FROM t WHERE i = -1');
     }
   });
 
   test('an error from the router reports the settings that it reverts, and pipelined requests see an aborted transaction', async () => {
-    const c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { TimeZone: 'UTC' });
-    const said = async (...messages: readonly Buffer[]): Promise<string> => {
+    const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { TimeZone: 'UTC' });
+    const roundTrip = async (...messages: readonly Buffer[]): Promise<string> => {
       c.send(Buffer.concat(messages));
-      return (await c.untilReady()).map(shape).join();
+      return (await c.untilReady()).map(formatWireMessage).join();
     };
-    await said(frontend.parse('s', 'SELECT 1 AS only_here'), frontend.SYNC);
+    await roundTrip(frontend.parse('s', 'SELECT 1 AS only_here'), frontend.SYNC);
     // A query text seen only once is the unnamed statement on its backend, which this simple query drops.
-    await said(frontend.query(`BEGIN; SAVEPOINT s; SET TimeZone = 'Asia/Tokyo'`));
+    await roundTrip(frontend.query(`BEGIN; SAVEPOINT s; SET TimeZone = 'Asia/Tokyo'`));
     const run = (name: string): Buffer[] => [frontend.bind('', name), frontend.execute()];
     const back = [frontend.parse('', 'ROLLBACK TO s'), ...run(''), ...run('s'), frontend.SYNC];
-    const refusal = await said(frontend.query(`SET understudy.consistency = 'none'`), ...back);
-    const behind = await said();
+    const refusal = await roundTrip(frontend.query(`SET understudy.consistency = 'none'`), ...back);
+    const pipelined = await roundTrip();
     await c.end();
-    expect([refusal, behind]).toEqual([expect.stringMatching(/22023.*TimeZone.*E$/), expect.stringMatching(/ROLLBACK.*SELECT 1.*T$/)]);
+    expect([refusal, pipelined]).toEqual([expect.stringMatching(/22023.*TimeZone.*E$/), expect.stringMatching(/ROLLBACK.*SELECT 1.*T$/)]);
   });
 
   test('a token gives read-your-writes across sessions', async () => {
-    const [writer, reader] = await Promise.all([client(on), client(on)]);
+    const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
     await reader.query("SET understudy.consistency = 'session'");
     await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
     await delayReplay('1h');
@@ -151,28 +151,28 @@ describe('a lagging replica', () => {
 
 describe('a replica whose replay is paused', () => {
   test('gets no reads at any consistency level, and reads still succeed', async () => {
-    const sessions = await Promise.all([client(on), client(on), client(on)]);
+    const sessions = await Promise.all([connectClient(fixture), connectClient(fixture), connectClient(fixture)]);
     await sessions[0]?.query("SET understudy.consistency = 'eventual'");
     await sessions[1]?.query("SET understudy.consistency = 'session'");
-    const everywhere = (place: string) => async (): Promise<boolean> => {
+    const allReadFrom = (memberId: string) => async (): Promise<boolean> => {
       const routes = await Promise.all(sessions.map(count));
-      return routes.every(route => route[1] === place);
+      return routes.every(route => route[1] === memberId);
     };
-    await eventually(everywhere('n2'), 'all read on the replica');
+    await eventually(allReadFrom('n2'), 'all read on the replica');
     await sql(n2, 'SELECT pg_wal_replay_pause()');
-    await eventually(everywhere('n1'), 'all read on the primary');
+    await eventually(allReadFrom('n1'), 'all read on the primary');
     await sql(n2, 'SELECT pg_wal_replay_resume()');
-    await eventually(everywhere('n2'), 'all read on the replica again');
+    await eventually(allReadFrom('n2'), 'all read on the replica again');
   });
 });
 
 describe('a session never reads older data than it has already seen', () => {
-  let late: pg.Client;
-  let past: pg.Client;
+  let routed: pg.Client;
+  let directClient: pg.Client;
   const n = async (c: pg.Client): Promise<number> => (await c.query('SELECT count(*)::int AS n FROM t')).rows[0]?.n;
 
   beforeAll(async () => {
-    [late, past] = [await client(on), await direct(on)];
+    [routed, directClient] = [await connectClient(fixture), await connectDirectly(fixture)];
     await delayReplay('1h');
   });
 
@@ -180,33 +180,33 @@ describe('a session never reads older data than it has already seen', () => {
 
   test('a strong read sees writes that bypassed the router, also on a multiplexed connection', async () => {
     for (let i = 0; i < 8; i++) {
-      await past.query('INSERT INTO t VALUES (5)');
-      expect(await n(late)).toBe(await n(past));
+      await directClient.query('INSERT INTO t VALUES (5)');
+      expect(await n(routed)).toBe(await n(directClient));
       // With no writes in between, the replica's results are fresh and the read qualifies for a lane.
-      for (let again = 0; again < 4; again++) await late.query('SELECT count(*)::int AS n FROM t');
+      for (let again = 0; again < 4; again++) await routed.query('SELECT count(*)::int AS n FROM t');
     }
   });
 
   test('a read on the primary, in a transaction or by a hint, is never followed by an older read', async () => {
-    await late.query("SET understudy.consistency = 'session'");
+    await routed.query("SET understudy.consistency = 'session'");
     for (const statements of [
       ['BEGIN', 'SELECT count(*) FROM t', 'COMMIT'],
       ['/* understudy:primary */ SELECT count(*) FROM t'],
       ["SET understudy.route = 'primary'", 'SELECT count(*) FROM t', "SET understudy.route = 'auto'"],
     ]) {
-      await past.query('INSERT INTO t VALUES (6)');
-      for (const statement of statements) await late.query(statement);
-      expect(await n(late)).toBe(await n(past));
+      await directClient.query('INSERT INTO t VALUES (6)');
+      for (const statement of statements) await routed.query(statement);
+      expect(await n(routed)).toBe(await n(directClient));
     }
   });
 
   test('a client that is notified of a row can read it', async () => {
-    await late.query('LISTEN jobs');
-    const told = new Promise(resolve => late.once('notification', resolve));
-    await past.query('BEGIN; INSERT INTO t VALUES (7); NOTIFY jobs; COMMIT');
-    await told;
-    expect(await n(late)).toBe(await n(past));
-    await late.query('UNLISTEN jobs');
+    await routed.query('LISTEN jobs');
+    const notified = new Promise(resolve => routed.once('notification', resolve));
+    await directClient.query('BEGIN; INSERT INTO t VALUES (7); NOTIFY jobs; COMMIT');
+    await notified;
+    expect(await n(routed)).toBe(await n(directClient));
+    await routed.query('UNLISTEN jobs');
   });
 
   test.each([
@@ -215,10 +215,10 @@ describe('a session never reads older data than it has already seen', () => {
     ['a chain', ['BEGIN', 'INSERT INTO t VALUES (8)', 'COMMIT AND CHAIN']],
     ['a write behind the commit', ['BEGIN', 'COMMIT; BEGIN; INSERT INTO t VALUES (8)', 'COMMIT']],
   ])('a commit that also starts the next transaction is visible to other clients: %s', async (_, statements) => {
-    const writer = await client(on);
+    const writer = await connectClient(fixture);
     for (const statement of statements) await writer.query(statement);
-    const other = await client(on);
-    expect(await n(other)).toBe(await n(past));
+    const other = await connectClient(fixture);
+    expect(await n(other)).toBe(await n(directClient));
     await writer.query('ROLLBACK');
   });
 });
@@ -227,7 +227,7 @@ describe('a read after a Flush sees writes made since the previous read', () => 
   afterEach(() => delayReplay('0'));
 
   test.each(['SELECT 1', 'BEGIN READ ONLY'])('after %s', async first => {
-    const [writer, wire] = [await client(on), await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser)];
+    const [writer, wire] = [await connectClient(fixture), await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser)];
     const read = async (): Promise<string> => {
       const text = 'SELECT count(*), pg_is_in_recovery() FROM t';
       wire.send(frontend.parse('', text), frontend.bind('', ''), frontend.execute(), frontend.FLUSH);
@@ -255,8 +255,8 @@ describe('a read after a Flush sees writes made since the previous read', () => 
 });
 
 test('a transaction that cannot leave its replica gets an error for a primary-only statement late in a request', async () => {
-  await sql(on.primary, 'CREATE SEQUENCE late');
-  const wire = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser);
+  await sql(fixture.primary, 'CREATE SEQUENCE late');
+  const wire = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   const run = (text: string): Buffer[] => [frontend.parse('', text), frontend.bind('', ''), frontend.execute()];
   await eventually(async () => {
     const texts = ['ROLLBACK', 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery()'];
@@ -273,11 +273,11 @@ test('a transaction that cannot leave its replica gets an error for a primary-on
 });
 
 test('uncommitted writes of an open transaction do not keep reads off the replicas', async () => {
-  const [writer, reader] = [await client(on), await client(on)];
+  const [writer, reader] = [await connectClient(fixture), await connectClient(fixture)];
   await eventually(async () => (await count(reader))[1] === 'n2', 'reads on the replica');
   // Suspend these processes, because they occasionally write a WAL record that flushes all earlier WAL with it.
   const others = await sql(
-    on.primary,
+    fixture.primary,
     "SELECT pid FROM pg_stat_activity WHERE backend_type IN ('background writer', 'autovacuum launcher')",
   );
   const pids = others.map(({ pid }) => Number(pid));
@@ -298,14 +298,14 @@ test('uncommitted writes of an open transaction do not keep reads off the replic
 });
 
 test('a read that fails on the disk of a replica is retried on the primary', async () => {
-  await sql(on.primary, 'CREATE TABLE cold AS SELECT 1 AS i');
-  const [row] = await sql(on.primary, "SELECT pg_relation_filepath('cold') AS path, pg_current_wal_flush_lsn()::text AS lsn");
+  await sql(fixture.primary, 'CREATE TABLE cold AS SELECT 1 AS i');
+  const [row] = await sql(fixture.primary, "SELECT pg_relation_filepath('cold') AS path, pg_current_wal_flush_lsn()::text AS lsn");
   await eventually(
     async () => (await sql(n2, `SELECT pg_last_wal_replay_lsn() >= '${row?.['lsn']}' AS there`))[0]?.['there'] === true,
     'the replica has it',
   );
   const path = join(n2.spec.paths.dataDirectory, String(row?.['path']));
-  const c = await client(on);
+  const c = await connectClient(fixture);
   chmodSync(path, 0);
   try {
     await expect(sql(n2, 'SELECT i FROM cold')).rejects.toMatchObject({ code: '42501' });

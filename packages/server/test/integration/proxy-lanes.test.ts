@@ -5,7 +5,7 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, sql } from './postgres-fixture.ts';
-import { client, ManualTopology, openProxyBench, openTopology, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { connectClient, ManualTopology, startProxyFixture, topologyWithPrimary, type ProxyFixture, startExtraProxy } from './proxy-fixture.ts';
 
 const ROWS = 400;
 /** Returns the text of a row. Sizes range from a few bytes to several kilobytes, so that the response for another row can never look correct. */
@@ -28,36 +28,36 @@ function randomFrom(seed: number): () => number {
 }
 
 describe('multiplexed reads of many clients', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
 
   beforeAll(async () => {
-    on = await openProxyBench(1);
-    const c = await client(on);
+    fixture = await startProxyFixture(1);
+    const c = await connectClient(fixture);
     await c.query('CREATE TABLE carried (id int PRIMARY KEY, text text)');
     await c.query('INSERT INTO carried SELECT * FROM unnest($1::int[], $2::text[])', [
       Array.from({ length: ROWS }, (_, id) => id),
       Array.from({ length: ROWS }, (_, id) => textOf(id)),
     ]);
-    await untilLanesRun(on);
+    await waitForLaneReads(fixture);
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
   /** Repeats a read until the router has measured it as fast and sends it over a lane. */
-  async function untilLanesRun(bench: ProxyBench): Promise<void> {
-    const c = await client(bench);
-    while (bench.proxy.stats().laneReads === 0) expect((await c.query(READ, [1])).rows[0]?.text).toBe(textOf(1));
+  async function waitForLaneReads(sandbox: ProxyFixture): Promise<void> {
+    const c = await connectClient(sandbox);
+    while (sandbox.proxy.stats().laneReads === 0) expect((await c.query(READ, [1])).rows[0]?.text).toBe(textOf(1));
     await c.end();
   }
 
-  const laneReads = (): number => on.proxy.stats().laneReads;
+  const laneReads = (): number => fixture.proxy.stats().laneReads;
 
   test('every client gets its own rows, errors and messages', async () => {
     const before = laneReads();
     const random = randomFrom(11);
     await Promise.all(
       Array.from({ length: 24 }, async (_, n) => {
-        const c = await client(on, { application_name: 'same' });
+        const c = await connectClient(fixture, { application_name: 'same' });
         for (let i = 0; i < 60; i++) {
           const id = Math.floor(random() * ROWS);
           const kind = random();
@@ -85,11 +85,11 @@ describe('multiplexed reads of many clients', () => {
   test('no response reaches the wrong client while backends are killed and clients cancel, disconnect or send byte by byte', async () => {
     const before = laneReads();
     const random = randomFrom(12);
-    let over = false;
+    let finished = false;
     const killing = (async () => {
-      while (!over) {
+      while (!finished) {
         await sql(
-          on.replicas[0] as never,
+          fixture.replicas[0] as never,
           "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'postgres' AND application_name = 'rider' ORDER BY random() LIMIT 1",
         );
         await new Promise(resolve => setTimeout(resolve, 20));
@@ -105,7 +105,7 @@ describe('multiplexed reads of many clients', () => {
       ]);
     await Promise.all(
       Array.from({ length: 16 }, async (_, n) => {
-        let c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
+        let c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
         for (let i = 0; i < 40; i++) {
           const id = Math.floor(random() * ROWS);
           const bytes = run(id);
@@ -118,13 +118,13 @@ describe('multiplexed reads of many clients', () => {
           } else c.send(bytes);
           const cancels = random() < 0.15;
           if (cancels && c.key !== null)
-            connect({ host: '127.0.0.1', port: on.port })
+            connect({ host: '127.0.0.1', port: fixture.port })
               .on('error', () => undefined)
               .end(cancelRequest(c.key));
           if (random() < 0.05) {
             // Disconnect without waiting for the response, and continue with a new client.
             await c.end();
-            c = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
+            c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { application_name: 'rider' });
             continue;
           }
           const received = await c.untilReady();
@@ -141,16 +141,16 @@ describe('multiplexed reads of many clients', () => {
         await c.end();
       }),
     );
-    over = true;
+    finished = true;
     await killing;
     // On a busy machine no read may have been fast enough for a lane so far. Check that lanes are used again now.
-    const c = await client(on);
+    const c = await connectClient(fixture);
     while (laneReads() === before) expect((await c.query(READ, [1])).rows[0]?.text).toBe(textOf(1));
     await c.end();
   });
 
   test('a multiplexed read sees earlier writes', async () => {
-    const [writer, reader] = [await client(on), await client(on)];
+    const [writer, reader] = [await connectClient(fixture), await connectClient(fixture)];
     for (let i = 1; i <= 40; i++) {
       await writer.query('UPDATE carried SET text = $1 WHERE id = 0', [`v${i}`]);
       expect((await reader.query(READ, [0])).rows[0]?.text).toBe(`v${i}`);
@@ -158,24 +158,24 @@ describe('multiplexed reads of many clients', () => {
   });
 
   test('clients with different settings use different lanes, and a client with a statement_timeout uses none', async () => {
-    const [a, b] = [await client(on), await client(on)];
+    const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
     await b.query("SET timezone = 'Asia/Tokyo'");
     const zone = async (c: pg.Client): Promise<unknown> =>
       (await c.query("SELECT extract(timezone_hour FROM '2020-01-01 00:00'::timestamptz)::int AS h FROM carried WHERE id = $1", [1]))
         .rows[0]?.h;
     for (let i = 0; i < 10; i++) expect([await zone(a), await zone(b)]).toEqual([0, 9]);
     const before = laneReads();
-    const c = await client(on, { options: '-c statement_timeout=60000' });
+    const c = await connectClient(fixture, { options: '-c statement_timeout=60000' });
     for (let i = 0; i < 10; i++) await c.query(READ, [1]);
     expect(laneReads()).toBe(before);
   });
 
   test('a lane does not inherit a setting that another client made with dynamic SQL', async () => {
-    const alone = await secondProxy({ ...on, topology: new ManualTopology(openTopology(1, on.primary, [])) }, {});
-    const [a, b] = [await client(alone), await client(alone)];
+    const primaryOnly = await startExtraProxy({ ...fixture, topology: new ManualTopology(topologyWithPrimary(1, fixture.primary, [])) }, {});
+    const [a, b] = [await connectClient(primaryOnly), await connectClient(primaryOnly)];
     const read = async (): Promise<unknown> => (await b.query("SELECT coalesce(current_setting('app.who', true), '') AS who")).rows[0]?.who;
     await a.query('CREATE FUNCTION run(command text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN EXECUTE command; END $$');
-    for (let round = 0; alone.proxy.stats().laneReads < 5; round++) {
+    for (let round = 0; primaryOnly.proxy.stats().laneReads < 5; round++) {
       // New settings need a new lane, which takes the most recently released connection.
       await b.query(`SET application_name = 'round ${round}'`);
       await a.query('SELECT run($1)', ["SET app.who = 'a'"]);
@@ -185,8 +185,8 @@ describe('multiplexed reads of many clients', () => {
   });
 
   test('reads return the same results with lanes off', async () => {
-    const off = await secondProxy(on, { lanes: 'off' });
-    const c = await client(off);
+    const off = await startExtraProxy(fixture, { lanes: 'off' });
+    const c = await connectClient(off);
     for (let i = 0; i < 10; i++) expect((await c.query(READ, [5])).rows[0]?.text).toBe(textOf(5));
     expect(off.proxy.stats()).toMatchObject({ laneReads: 0, lanes: 0 });
   });

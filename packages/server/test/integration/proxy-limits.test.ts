@@ -4,73 +4,73 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { ProxyServer } from '../../src/proxy/proxy-server.ts';
 import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, eventually, sql } from './postgres-fixture.ts';
-import { client, openProxyBench, optionsWith, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { connectClient, startProxyFixture, testProxyOptions, type ProxyFixture, startExtraProxy } from './proxy-fixture.ts';
 
 // Each limit gets its own proxy. On a slow machine it would otherwise trigger in the tests of the other limits.
 describe('limits of the proxy', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
 
   beforeAll(async () => {
-    on = await openProxyBench(1);
+    fixture = await startProxyFixture(1);
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
-  const login = ({ port }: ProxyBench): Promise<WireClient> => WireClient.login(port, 'postgres', CREDENTIALS.superuser);
+  const login = ({ port }: ProxyFixture): Promise<WireClient> => WireClient.login(port, 'postgres', CREDENTIALS.superuser);
   /** Returns the SQLSTATE of the next error, and checks that the connection is closed right after it. */
-  const lastWords = async (c: WireClient): Promise<string> => {
+  const fatalErrorCode = async (c: WireClient): Promise<string> => {
     const received = await c.until('E');
     await expect(c.next()).rejects.toThrow('closed');
     return readErrorFields((received.at(-1) as { frame: Buffer }).frame).code;
   };
 
   test('a stopping proxy disconnects idle clients, and lets an open transaction finish first', async () => {
-    const going = new ProxyServer(optionsWith({}), on.topology);
-    const { port } = await going.start();
-    const [resting, writing] = [
+    const stopping = new ProxyServer(testProxyOptions({}), fixture.topology);
+    const { port } = await stopping.start();
+    const [idle, writing] = [
       await WireClient.login(port, 'postgres', CREDENTIALS.superuser),
       await WireClient.login(port, 'postgres', CREDENTIALS.superuser),
     ];
     writing.send(frontend.query('begin'), frontend.query('create table drained (i int)'));
     await writing.untilReady(2);
-    const drained = going.drain(3_600_000);
-    expect(await lastWords(resting)).toBe('57P01');
+    const drained = stopping.drain(3_600_000);
+    expect(await fatalErrorCode(idle)).toBe('57P01');
     await expect(WireClient.login(port, 'postgres', CREDENTIALS.superuser)).rejects.toThrow();
     writing.send(frontend.query('commit'));
     await writing.untilReady(1);
-    expect(await lastWords(writing)).toBe('57P01');
+    expect(await fatalErrorCode(writing)).toBe('57P01');
     await drained;
-    await going.stop();
-    expect(await sql(on.primary, "select to_regclass('drained') is not null as there")).toEqual([{ there: true }]);
+    await stopping.stop();
+    expect(await sql(fixture.primary, "select to_regclass('drained') is not null as there")).toEqual([{ there: true }]);
   });
 
   test('an idle client is disconnected', async () => {
-    expect(await lastWords(await login(await secondProxy(on, { idleTimeoutMs: 300 })))).toBe('57P05');
+    expect(await fatalErrorCode(await login(await startExtraProxy(fixture, { idleTimeoutMs: 300 })))).toBe('57P05');
   });
 
   test('an idle transaction is terminated and its locks are released', async () => {
-    await sql(on.primary, 'CREATE TABLE locked (i int)');
-    const c = await login(await secondProxy(on, { idleInTransactionTimeoutMs: 300 }));
+    await sql(fixture.primary, 'CREATE TABLE locked (i int)');
+    const c = await login(await startExtraProxy(fixture, { idleInTransactionTimeoutMs: 300 }));
     c.send(frontend.query('begin'), frontend.query('lock table locked'));
     await c.untilReady(2);
-    expect(await lastWords(c)).toBe('25P03');
-    await sql(on.primary, "SET lock_timeout = '20s'; LOCK TABLE locked");
+    expect(await fatalErrorCode(c)).toBe('25P03');
+    await sql(fixture.primary, "SET lock_timeout = '20s'; LOCK TABLE locked");
   });
 
   test('a statement that takes too long is cancelled, and the session continues', async () => {
-    const hasty = await secondProxy(on, { queryTimeoutMs: 500 });
-    const c = await login(hasty);
+    const withTimeout = await startExtraProxy(fixture, { queryTimeoutMs: 500 });
+    const c = await login(withTimeout);
     c.send(frontend.query('select pg_sleep(60)'));
     const error = (await c.untilReady()).find(m => m.type === 'E');
     expect(error && readErrorFields(error.frame).code).toBe('57014');
-    await hasty.proxy.reload(optionsWith({}));
+    await withTimeout.proxy.reload(testProxyOptions({}));
     c.send(frontend.query('select 1'));
     expect((await c.untilReady()).map(m => m.type).join('')).toBe('TDCZ');
     await c.end();
   });
 
   test('clients beyond maxClients get 53300 until another one disconnects', async () => {
-    const small = await secondProxy(on, { maxClients: 6 });
+    const small = await startExtraProxy(fixture, { maxClients: 6 });
     const all = await Promise.all(Array.from({ length: 6 }, () => login(small)));
     await expect(login(small)).rejects.toThrow('too many clients');
     await all[0]?.end();
@@ -80,7 +80,7 @@ describe('limits of the proxy', () => {
   });
 
   test('connections that never log in do not block other clients', async () => {
-    const small = await secondProxy(on, { maxClients: 6, loginTimeoutMs: 3_600_000 });
+    const small = await startExtraProxy(fixture, { maxClients: 6, loginTimeoutMs: 3_600_000 });
     const silent: Socket[] = [];
     for (let i = 0; i < 30; i++) silent.push((await WireClient.raw(small.port)).socket);
     const c = await login(small);
@@ -90,7 +90,7 @@ describe('limits of the proxy', () => {
   });
 
   test('SHOW understudy.clients, servers, pools and stats are tables', async () => {
-    const c = await client(on, { application_name: 'looker' });
+    const c = await connectClient(fixture, { application_name: 'looker' });
     await c.query('SELECT 1');
     const clients = (await c.query('SHOW understudy.clients')).rows;
     expect(clients).toContainEqual(

@@ -3,29 +3,29 @@ import { connect } from 'node:net';
 import { frontend, startupMessage } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { shape, WireClient } from '../support/wire-client.ts';
-import { CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openCluster, openProxyOn, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../support/wire-client.ts';
+import { CREDENTIALS, eventually, type TestMember, sql } from './postgres-fixture.ts';
+import { connectClient, lastRoute, startTestCluster, startProxyOn, type ProxyFixture, startExtraProxy } from './proxy-fixture.ts';
 
 const { bind, execute, parse, query, SYNC } = frontend;
 
 /** These tests do the same through the router and directly on the server. The client must receive the same messages both ways. */
-let on: ProxyBench;
+let fixture: ProxyFixture;
 
 beforeAll(async () => {
-  on = await openProxyOn(await openCluster(1, { superuser_reserved_connections: '2' }), {});
-  await sql(on.primary, "CREATE FUNCTION one() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'");
+  fixture = await startProxyOn(await startTestCluster(1, { superuser_reserved_connections: '2' }), {});
+  await sql(fixture.primary, "CREATE FUNCTION one() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'");
 });
 
-afterAll(() => on?.close());
+afterAll(() => fixture?.close());
 
-async function alike(run: (port: number) => Promise<unknown>): Promise<void> {
-  const direct = await run(on.primary.spec.settings.port);
-  expect(await run(on.port)).toEqual(direct);
+async function expectSameAsDirect(run: (port: number) => Promise<unknown>): Promise<void> {
+  const direct = await run(fixture.primary.spec.settings.port);
+  expect(await run(fixture.port)).toEqual(direct);
 }
 
 /** Returns the messages that a client receives for each exchange, with durations masked. */
-async function heard(
+async function collectResponses(
   port: number,
   exchanges: readonly (readonly Buffer[])[],
   before: readonly string[] = [],
@@ -38,7 +38,7 @@ async function heard(
   const all: string[][] = [];
   for (const exchange of exchanges) {
     c.send(...exchange);
-    all.push((await c.untilReady()).map(message => shape(message).replace(/\d+\.\d+ ms/, 'so many ms')));
+    all.push((await c.untilReady()).map(message => formatWireMessage(message).replace(/\d+\.\d+ ms/, 'so many ms')));
   }
   await c.end();
   return all;
@@ -64,15 +64,15 @@ describe('internal queries of the router are invisible', () => {
     ['debug messages', ['SET client_min_messages = debug2']],
     ['warnings of escapes', ['SET standard_conforming_strings = off', "SET app.path = E'a\\\\b'"]],
   ])('to a client that asks for %s', async (_name, before) => {
-    await alike(port => heard(port, exchanges, before));
+    await expectSameAsDirect(port => collectResponses(port, exchanges, before));
   });
 
   test('as is the warning when a loaded library removes a setting of another client', async () => {
-    await alike(async port => {
+    await expectSameAsDirect(async port => {
       const all: unknown[] = [];
       for (let i = 0; i < 4; i++) {
-        all.push(await heard(port, simple(`SET plpgsql.nothing = ${i}`)).catch(() => 'reserved'));
-        all.push(await heard(port, simple('CREATE TEMP TABLE called AS SELECT one()')));
+        all.push(await collectResponses(port, simple(`SET plpgsql.nothing = ${i}`)).catch(() => 'reserved'));
+        all.push(await collectResponses(port, simple('CREATE TEMP TABLE called AS SELECT one()')));
       }
       // Ignore the results of SET: another client may already have loaded the library on the backend.
       return all.filter((_, i) => i % 2 === 1);
@@ -90,12 +90,12 @@ describe('a read-only transaction on a replica ends as it does on a plain server
     ['with one that would have begun the next', ['BEGIN READ ONLY', 'SELECT 1 / 0; COMMIT AND CHAIN', 'ROLLBACK AND CHAIN', 'COMMIT']],
     ['after a savepoint', ['BEGIN READ ONLY', 'SAVEPOINT a', 'SELECT 1 / 0', 'ROLLBACK TO a', 'SELECT one()', 'COMMIT', 'SELECT 1']],
   ])('%s', async (_name, texts) => {
-    await alike(port => heard(port, simple(...texts)));
+    await expectSameAsDirect(port => collectResponses(port, simple(...texts)));
   });
 });
 
 describe('an invalid startup packet gets the same response as from PostgreSQL', () => {
-  const said = async (port: number, bytes: Buffer): Promise<string> => {
+  const rawResponse = async (port: number, bytes: Buffer): Promise<string> => {
     const socket = connect(port, '127.0.0.1');
     const parts: Buffer[] = [];
     socket.on('data', part => parts.push(part));
@@ -114,13 +114,13 @@ describe('an invalid startup packet gets the same response as from PostgreSQL', 
     ['a version to come', startupMessage(new Map([['user', 'postgres']])).fill(4, 5, 6)],
     ['a kind of replication that there is not', startupMessage(new Map(Object.entries({ user: 'postgres', replication: 'maybe' })))],
   ])('%s', async (_name, bytes) => {
-    await alike(port => said(port, bytes));
+    await expectSameAsDirect(port => rawResponse(port, bytes));
   });
 });
 
 describe('backend processes', () => {
   test('a client can tell its own notifications from others by the process ID that it got at login', async () => {
-    const [one, other] = await Promise.all([1, 2].map(() => WireClient.login(on.port, 'postgres', CREDENTIALS.superuser)));
+    const [one, other] = await Promise.all([1, 2].map(() => WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser)));
     const senders: number[] = [];
     for (const text of ['LISTEN news', 'NOTIFY news', "SELECT pg_notify('news', 'again')"]) {
       one?.send(query(text));
@@ -134,12 +134,12 @@ describe('backend processes', () => {
   });
 
   /** Returns all messages that the client receives until its connection closes. */
-  const last = async (c: WireClient): Promise<string[]> => {
+  const readUntilClosed = async (c: WireClient): Promise<string[]> => {
     const all: string[] = [];
     for (;;) {
       const message = await c.next().catch(() => null);
       if (message === null) return all;
-      all.push(shape(message));
+      all.push(formatWireMessage(message));
     }
   };
   const terminate = 'SELECT pg_terminate_backend(pg_backend_pid())';
@@ -154,14 +154,14 @@ describe('backend processes', () => {
     ],
     ['by the time limit of transactions', ['BEGIN; SELECT 1', "SELECT set_config('transaction_timeout', '50ms', true), pg_sleep(10)"]],
   ])('a session that is terminated %s disconnects its client', async (_name, texts) => {
-    await alike(async port => {
+    await expectSameAsDirect(async port => {
       const c = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
       for (const text of texts.slice(0, -1)) {
         c.send(query(text));
         await c.untilReady();
       }
       c.send(query(texts.at(-1) ?? ''));
-      return await last(c);
+      return await readUntilClosed(c);
     });
   });
 
@@ -169,7 +169,7 @@ describe('backend processes', () => {
     ['pg_cancel_backend', 'canceling statement due to user request'],
     ['pg_terminate_backend', 'terminating connection due to administrator command'],
   ])('a long read on any server shows in pg_stat_activity through the proxy, and can be ended by %s', async (by, why) => {
-    const [reader, operator] = await Promise.all([client(on), client(on)]);
+    const [reader, operator] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
     const reading = reader.query('SELECT pg_sleep($1), pg_is_in_recovery() LIMIT 1', [60]).then(
       () => 'answered',
       (error: pg.DatabaseError) => error.message,
@@ -185,32 +185,32 @@ describe('backend processes', () => {
   });
 
   /** Keeps a read running by not consuming its rows. Once `isReadRunning` is true, alters its table and checks that the ALTER waits for the read. */
-  async function changeUnderRead(
+  async function alterTableDuringRead(
     table: string,
-    isDue: (operator: pg.Client) => Promise<unknown>,
+    isReadRunning: (operator: pg.Client) => Promise<unknown>,
     text: string = `SELECT i, repeat('x', 50000) FROM ${table}`,
   ): Promise<void> {
-    await sql(on.primary, `CREATE TABLE ${table} AS SELECT generate_series(1, 1000) AS i`);
-    const [reader, operator] = await Promise.all([client(on), client(on)]);
+    await sql(fixture.primary, `CREATE TABLE ${table} AS SELECT generate_series(1, 1000) AS i`);
+    const [reader, operator] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
     const { stream } = reader.connection;
     stream.pause();
     const reading = reader.query(text);
-    await eventually(() => isDue(operator), 'the read is under way');
+    await eventually(() => isReadRunning(operator), 'the read is under way');
     const changing = operator.query(`ALTER TABLE ${table} ADD COLUMN j int`);
     const waiting = "SELECT FROM pg_stat_activity WHERE query LIKE 'ALTER TABLE%' AND wait_event_type = 'Lock'";
-    await eventually(async () => (await sql(on.primary, waiting)).length, 'the change waits').finally(() => stream.resume());
+    await eventually(async () => (await sql(fixture.primary, waiting)).length, 'the change waits').finally(() => stream.resume());
     expect((await reading).rowCount).toBe(1000);
     await changing;
   }
 
   test('ALTER TABLE waits for a long read of the table', async () => {
     const shown = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%' AND wait_event = 'PgSleep'";
-    await changeUnderRead('long', async operator => (await operator.query(shown)).rowCount);
+    await alterTableDuringRead('long', async operator => (await operator.query(shown)).rowCount);
   });
 
   test('ALTER TABLE waits for a read that has just started', async () => {
     const running = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%young' AND now() - query_start > '50 ms'";
-    await changeUnderRead('young', async () => (await sql(on.replicas[0] as Member, running)).length);
+    await alterTableDuringRead('young', async () => (await sql(fixture.replicas[0] as TestMember, running)).length);
   });
 
   test.each([
@@ -219,7 +219,7 @@ describe('backend processes', () => {
     ['copied', "COPY (SELECT i, repeat('x', 50000) FROM copied) TO STDOUT (FORMAT csv)"],
   ])('ALTER TABLE waits for a read that is %s', async (table, text) => {
     const running = `SELECT FROM pg_stat_activity WHERE query LIKE '%FROM ${table}%' AND state = 'active' AND now() - query_start > '50 ms'`;
-    await changeUnderRead(table, async () => (await sql(on.replicas[0] as Member, running)).length, text);
+    await alterTableDuringRead(table, async () => (await sql(fixture.replicas[0] as TestMember, running)).length, text);
   });
 
   const beginOnReplica = (c: pg.Client): Promise<unknown> =>
@@ -231,14 +231,14 @@ describe('backend processes', () => {
     }, 'a replica has the transaction');
 
   test('a long read outlasts a statement_timeout that its transaction has disabled', async () => {
-    const reader = await client(on);
+    const reader = await connectClient(fixture);
     await reader.query('SET statement_timeout = 1000');
     await beginOnReplica(reader);
     await reader.query('SET LOCAL statement_timeout = 0');
     const reading = reader.query('SELECT pg_sleep(60) AS lifted').catch(() => null);
     const outlasts = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS lifted%OFFSET%'
       AND wait_event = 'PgSleep' AND now() - query_start > '1100 ms'`;
-    await eventually(async () => (await sql(on.primary, outlasts)).length, 'it is shown for longer than the limit');
+    await eventually(async () => (await sql(fixture.primary, outlasts)).length, 'it is shown for longer than the limit');
     await reading;
     await reader.end();
   });
@@ -248,48 +248,48 @@ describe('backend processes', () => {
     ['by_role', ['SET LOCAL ROLE by_role']],
     ['by_savepoint', ['SET search_path = by_savepoint', 'SAVEPOINT s', 'SET LOCAL search_path = nowhere', 'ROLLBACK TO s']],
   ])('a long read locks the table that the name resolves to in its transaction: %s', async (tenant, texts) => {
-    await sql(on.primary, `CREATE ROLE ${tenant}; CREATE SCHEMA AUTHORIZATION ${tenant} CREATE TABLE own (i int)`);
-    const reader = await client(on);
+    await sql(fixture.primary, `CREATE ROLE ${tenant}; CREATE SCHEMA AUTHORIZATION ${tenant} CREATE TABLE own (i int)`);
+    const reader = await connectClient(fixture);
     await eventually(async () => (await reader.query(`TABLE ${tenant}.own`)) && (await lastRoute(reader)).startsWith('n2'), 'it is known');
     await beginOnReplica(reader);
     for (const text of texts) await reader.query(text);
     const reading = reader.query('SELECT pg_sleep(60), count(*) FROM own').catch(() => null);
     const holds = `SELECT pg_cancel_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
       WHERE relation = '${tenant}.own'::regclass AND query LIKE '%OFFSET%' AND wait_event = 'PgSleep'`;
-    await eventually(async () => (await sql(on.primary, holds)).length, 'the primary holds the table');
+    await eventually(async () => (await sql(fixture.primary, holds)).length, 'the primary holds the table');
     await reading;
     await reader.end();
   });
 
   test('a long read holds no locks on the primary after its router stops', async () => {
-    const leaving = await secondProxy(on, {});
-    const reader = await client(leaving);
+    const leaving = await startExtraProxy(fixture, {});
+    const reader = await connectClient(leaving);
     await beginOnReplica(reader);
     void reader.query('SELECT pg_sleep(60) AS orphan').catch(() => null);
     const shown = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS orphan%OFFSET%' AND wait_event = 'PgSleep'";
-    await eventually(async () => (await sql(on.primary, shown)).length, 'the read is shown');
+    await eventually(async () => (await sql(fixture.primary, shown)).length, 'the read is shown');
     await leaving.proxy.stop();
-    await eventually(async () => (await sql(on.primary, shown)).length === 0, 'it is shown no more');
+    await eventually(async () => (await sql(fixture.primary, shown)).length === 0, 'it is shown no more');
   });
 });
 
 test('only a superuser gets in when all server connections are in use', async () => {
-  const busy = await secondProxy(on, { maxServerConnections: 2, maxClients: 4, queueTimeoutMs: 6_000 });
-  await sql(on.primary, "CREATE ROLE plain LOGIN PASSWORD 'pw'");
+  const busy = await startExtraProxy(fixture, { maxServerConnections: 2, maxClients: 4, queueTimeoutMs: 6_000 });
+  await sql(fixture.primary, "CREATE ROLE plain LOGIN PASSWORD 'pw'");
   const plain = { user: 'plain', password: 'pw' };
   const lock = (c: pg.Client, key: number): Promise<pg.QueryResult> =>
     c.query('SELECT pg_advisory_lock($1), current_user::text AS u', [key]);
-  const clients = await Promise.all([1, 2, 3, 4].map(() => client(busy, plain)));
+  const clients = await Promise.all([1, 2, 3, 4].map(() => connectClient(busy, plain)));
   await Promise.all(clients.slice(0, 2).map(lock));
   const refused = expect(lock(clients[2] as pg.Client, 2)).rejects.toMatchObject({ code: '53300' });
-  await expect(client(busy, plain)).rejects.toMatchObject({ code: '53300' });
-  expect((await lock(await client(busy), 3)).rows).toMatchObject([{ u: 'postgres' }]);
+  await expect(connectClient(busy, plain)).rejects.toMatchObject({ code: '53300' });
+  expect((await lock(await connectClient(busy), 3)).rows).toMatchObject([{ u: 'postgres' }]);
   await refused;
 });
 
 test('a connection past its lifetime is replaced when it is idle', async () => {
-  const young = await secondProxy(on, { serverLifetimeMs: 0 });
-  const c = await client(young);
+  const shortLived = await startExtraProxy(fixture, { serverLifetimeMs: 0 });
+  const c = await connectClient(shortLived);
   const process = async (): Promise<unknown> => (await c.query('SELECT pg_backend_pid() AS p')).rows[0]?.p;
   const first = await process();
   await eventually(async () => (await process()) !== first, 'another process serves the client', 60_000);

@@ -2,73 +2,73 @@ import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { type ProxyOptions } from '../../src/proxy/options.ts';
 import { eventually, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openProxyBench, optionsWith, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { connectClient, lastRoute, startProxyFixture, testProxyOptions, type ProxyFixture, startExtraProxy } from './proxy-fixture.ts';
 
 /** One connection per server, so that all clients must share it. */
-const ONE: Partial<ProxyOptions> = { poolSize: 1 };
+const SINGLE_CONNECTION: Partial<ProxyOptions> = { poolSize: 1 };
 
 describe('backends shared by sessions', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
 
   beforeAll(async () => {
-    on = await openProxyBench(1, ONE);
+    fixture = await startProxyFixture(1, SINGLE_CONNECTION);
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
-  const answer = async (c: pg.Client, text: string, values: readonly unknown[] = []): Promise<unknown> => {
+  const queryValue = async (c: pg.Client, text: string, values: readonly unknown[] = []): Promise<unknown> => {
     const row = (await c.query(text, [...values])).rows[0];
     return row === undefined ? undefined : Object.values(row)[0];
   };
   const onPrimary = (text: string): string => `/* understudy:primary */ ${text}`;
   /** Returns the number of client backends on the primary. */
-  const backends = async (): Promise<number> => {
+  const countBackends = async (): Promise<number> => {
     const [row] = await sql(
-      on.primary,
+      fixture.primary,
       "SELECT count(*)::int AS n FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename = 'postgres' AND pid <> pg_backend_pid()",
     );
     return Number(row?.['n']);
   };
 
   test('idle clients use no backend, and many active clients share one', async () => {
-    const clients = await Promise.all(Array.from({ length: 20 }, () => client(on)));
-    expect(await backends()).toBe(1);
+    const clients = await Promise.all(Array.from({ length: 20 }, () => connectClient(fixture)));
+    expect(await countBackends()).toBe(1);
     await clients[0]?.query('CREATE TABLE shared (i int, by int)');
     await Promise.all(
       clients.map(async (c, n) => {
         for (let i = 0; i < 5; i++) {
           await c.query('BEGIN');
           await c.query('INSERT INTO shared VALUES ($1, $2)', [i, n]);
-          expect(await answer(c, 'SELECT count(*)::int FROM shared WHERE by = $1', [n])).toBe(i + 1);
+          expect(await queryValue(c, 'SELECT count(*)::int FROM shared WHERE by = $1', [n])).toBe(i + 1);
           await c.query('COMMIT');
-          expect(await answer(c, 'SELECT count(*)::int FROM shared WHERE by = $1', [n])).toBe(i + 1);
+          expect(await queryValue(c, 'SELECT count(*)::int FROM shared WHERE by = $1', [n])).toBe(i + 1);
         }
       }),
     );
-    expect(await backends()).toBe(1);
+    expect(await countBackends()).toBe(1);
   });
 
   describe('settings', () => {
     test('follow their client to any backend', async () => {
-      const [a, b] = [await client(on), await client(on, { options: '-c work_mem=9MB', application_name: 'b' })];
-      const workMem = (c: pg.Client): Promise<unknown> => answer(c, onPrimary("SELECT current_setting('work_mem')"));
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture, { options: '-c work_mem=9MB', application_name: 'b' })];
+      const workMem = (c: pg.Client): Promise<unknown> => queryValue(c, onPrimary("SELECT current_setting('work_mem')"));
       const byDefault = await workMem(a);
       await a.query("SET work_mem = '11MB'");
       await a.query("SET app.tenant = 'a'");
       expect([await workMem(a), await workMem(b)]).toEqual(['11MB', '9MB']);
-      expect((await answer(b, onPrimary("SELECT current_setting('app.tenant', true)"))) || null).toBeNull();
+      expect((await queryValue(b, onPrimary("SELECT current_setting('app.tenant', true)"))) || null).toBeNull();
       await b.query("SET work_mem = '12MB'");
       expect([await workMem(a), await workMem(b)]).toEqual(['11MB', '12MB']);
       await a.query('RESET work_mem');
       await b.query('RESET ALL');
       expect([await workMem(a), await workMem(b)]).toEqual([byDefault, '9MB']);
-      expect(await answer(b, 'SHOW application_name')).toBe('b');
-      expect(await answer(a, onPrimary("SELECT current_setting('app.tenant')"))).toBe('a');
+      expect(await queryValue(b, 'SHOW application_name')).toBe('b');
+      expect(await queryValue(a, onPrimary("SELECT current_setting('app.tenant')"))).toBe('a');
     });
 
     test('custom settings survive a full session audit, and are reset for other clients', async () => {
-      const [a, b] = [await client(on), await client(on)];
-      const own = (c: pg.Client, name: string): Promise<unknown> => answer(c, onPrimary(`SELECT current_setting('app.${name}', true)`));
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
+      const own = (c: pg.Client, name: string): Promise<unknown> => queryValue(c, onPrimary(`SELECT current_setting('app.${name}', true)`));
       await a.query("SET app.kept = 'of a'");
       await a.query("SET app.empty = ''");
       // The router audits the whole session after statements that may have created or dropped session state.
@@ -90,29 +90,29 @@ describe('backends shared by sessions', () => {
     });
 
     test('a role is reset before another client gets the backend', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       await a.query('CREATE ROLE guest');
       await a.query('SET ROLE guest');
-      expect(await answer(b, onPrimary('SELECT current_user::text'))).toBe('postgres');
-      expect(await answer(a, onPrimary('SELECT current_user::text'))).toBe('guest');
+      expect(await queryValue(b, onPrimary('SELECT current_user::text'))).toBe('postgres');
+      expect(await queryValue(a, onPrimary('SELECT current_user::text'))).toBe('guest');
       await a.query("SET SESSION AUTHORIZATION 'guest'");
-      expect(await answer(b, onPrimary('SELECT session_user::text'))).toBe('postgres');
-      expect(await answer(a, onPrimary('SELECT session_user::text'))).toBe('guest');
+      expect(await queryValue(b, onPrimary('SELECT session_user::text'))).toBe('postgres');
+      expect(await queryValue(a, onPrimary('SELECT session_user::text'))).toBe('guest');
     });
 
     test('settings made inside a function do not leak to the next client', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       await a.query(
         "CREATE FUNCTION hide() RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM set_config('app.secret', 'a', false); PERFORM set_config('work_mem', '13MB', false); END $$",
       );
       await a.query('SELECT hide()');
-      expect((await answer(b, onPrimary("SELECT current_setting('app.secret', true)"))) || null).toBeNull();
-      expect(await answer(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('13MB');
-      expect(await answer(a, onPrimary("SELECT current_setting('work_mem')"))).toBe('13MB');
+      expect((await queryValue(b, onPrimary("SELECT current_setting('app.secret', true)"))) || null).toBeNull();
+      expect(await queryValue(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('13MB');
+      expect(await queryValue(a, onPrimary("SELECT current_setting('work_mem')"))).toBe('13MB');
     });
 
     test('state left by a trigger, or by a function that it calls, does not leak to the next client', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       await a.query(
         `CREATE TABLE fired (i int);
          CREATE FUNCTION note_down() RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM set_config('work_mem', '14MB', false); END $$;
@@ -122,15 +122,15 @@ describe('backends shared by sessions', () => {
       );
       await a.query('INSERT INTO fired VALUES (1)');
       // The trigger took a session-level lock, so the client stays pinned to its backend until it unlocks.
-      expect(await answer(a, onPrimary('SELECT pg_advisory_unlock(99)'))).toBe(true);
-      expect((await answer(b, onPrimary("SELECT current_setting('app.trigger', true)"))) || null).toBeNull();
-      expect(await answer(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('14MB');
-      expect(await answer(a, onPrimary("SELECT current_setting('work_mem')"))).toBe('14MB');
+      expect(await queryValue(a, onPrimary('SELECT pg_advisory_unlock(99)'))).toBe(true);
+      expect((await queryValue(b, onPrimary("SELECT current_setting('app.trigger', true)"))) || null).toBeNull();
+      expect(await queryValue(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('14MB');
+      expect(await queryValue(a, onPrimary("SELECT current_setting('work_mem')"))).toBe('14MB');
       await a.query('DROP TABLE fired');
     });
 
     test('statements are parsed with the settings of their own client', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       const named = { name: 'day', text: onPrimary("SELECT to_char('01/02/2020'::date, 'Mon')") };
       const month = async (c: pg.Client): Promise<unknown> => (await c.query(named)).rows[0]?.to_char;
       await b.query("SET datestyle = 'DMY'");
@@ -140,7 +140,7 @@ describe('backends shared by sessions', () => {
 
   describe('session state', () => {
     test('pins the backend for exactly as long as it exists', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       const states: readonly (readonly [make: string, drop: string])[] = [
         ['CREATE TEMP TABLE mine (i int)', 'DROP TABLE mine'],
         ['SELECT pg_advisory_lock(3)', 'SELECT pg_advisory_unlock(3)'],
@@ -152,7 +152,7 @@ describe('backends shared by sessions', () => {
       for (const [make, drop] of states) {
         await a.query(make);
         let done = false;
-        const other = answer(b, onPrimary('SELECT 1 AS one')).then(one => {
+        const other = queryValue(b, onPrimary('SELECT 1 AS one')).then(one => {
           done = true;
           return one;
         });
@@ -165,37 +165,37 @@ describe('backends shared by sessions', () => {
     });
 
     test('that was rolled back does not pin the backend', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       await a.query('BEGIN');
       await a.query('CREATE TEMP TABLE undone (i int)');
       await a.query('ROLLBACK');
-      expect(await answer(b, onPrimary('SELECT 1 AS one'))).toBe(1);
+      expect(await queryValue(b, onPrimary('SELECT 1 AS one'))).toBe(1);
     });
 
     test('of a disconnected client is discarded, along with its open transaction', async () => {
-      const a = await client(on);
+      const a = await connectClient(fixture);
       await a.query('CREATE TABLE kept (i int)');
       await a.query('CREATE TEMP TABLE left_over (i int)');
       await a.query("SET work_mem = '17MB'");
       await a.query('BEGIN');
       await a.query('INSERT INTO kept VALUES (1)');
       await a.end();
-      const b = await client(on);
-      expect(await answer(b, 'SELECT count(*)::int FROM kept')).toBe(0);
-      expect(await answer(b, onPrimary("SELECT to_regclass('left_over')"))).toBeNull();
-      expect(await answer(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('17MB');
+      const b = await connectClient(fixture);
+      expect(await queryValue(b, 'SELECT count(*)::int FROM kept')).toBe(0);
+      expect(await queryValue(b, onPrimary("SELECT to_regclass('left_over')"))).toBeNull();
+      expect(await queryValue(b, onPrimary("SELECT current_setting('work_mem')"))).not.toBe('17MB');
     });
 
     test('sequences: currval returns the value of the same client or an error, never the value of another client', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       await a.query('CREATE SEQUENCE numbers');
       await a.query("SELECT nextval('numbers')");
       await b.query("SELECT nextval('numbers')");
       await expect(a.query("SELECT currval('numbers')")).rejects.toMatchObject({ code: '55000' });
       // The router now knows that this client calls currval, and pins its backend.
       const later = b.query("SELECT nextval('numbers')");
-      expect(await answer(a, "SELECT nextval('numbers')")).toBe('3');
-      expect(await answer(a, "SELECT currval('numbers')")).toBe('3');
+      expect(await queryValue(a, "SELECT nextval('numbers')")).toBe('3');
+      expect(await queryValue(a, "SELECT currval('numbers')")).toBe('3');
       await a.query('DISCARD ALL');
       await later;
     });
@@ -203,7 +203,7 @@ describe('backends shared by sessions', () => {
 
   describe('prepared statements', () => {
     test('with the same name but different texts do not collide', async () => {
-      const clients = await Promise.all(Array.from({ length: 4 }, () => client(on)));
+      const clients = await Promise.all(Array.from({ length: 4 }, () => connectClient(fixture)));
       for (let round = 0; round < 3; round++) {
         const rows = await Promise.all(
           clients.map((c, n) => c.query({ name: 's', text: onPrimary(`SELECT ${n} AS n, $1::int AS i`), values: [round] })),
@@ -213,11 +213,11 @@ describe('backends shared by sessions', () => {
     });
 
     test('with the same text share one statement on the server, including unnamed ones', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       const text = onPrimary('SELECT $1::int + 1000 AS sum');
-      for (const c of [a, b, a, b]) expect(await answer(c, text, [1])).toBe(1001);
+      for (const c of [a, b, a, b]) expect(await queryValue(c, text, [1])).toBe(1001);
       await a.query({ name: 'mine', text, values: [1] });
-      const own = await answer(
+      const own = await queryValue(
         a,
         onPrimary("SELECT count(*)::int FROM pg_prepared_statements WHERE statement LIKE '%+ 1000%' AND name <> ''"),
       );
@@ -225,7 +225,7 @@ describe('backends shared by sessions', () => {
     });
 
     test('survive a change to the table that they read', async () => {
-      const [a, b] = [await client(on), await client(on)];
+      const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
       await a.query('CREATE TABLE growing (i int)');
       await a.query('INSERT INTO growing VALUES (1)');
       const named = { name: 'all', text: onPrimary('SELECT * FROM growing') };
@@ -235,7 +235,7 @@ describe('backends shared by sessions', () => {
         expect((await unnamed(c)).rows).toEqual([{ i: 1 }]);
       }
       // Bypass the proxy, so that it cannot know about the change.
-      await sql(on.primary, "ALTER TABLE growing ADD COLUMN t text DEFAULT 'new'");
+      await sql(fixture.primary, "ALTER TABLE growing ADD COLUMN t text DEFAULT 'new'");
       for (const c of [a, b]) {
         expect((await unnamed(c)).rows).toEqual([{ i: 1, t: 'new' }]);
         expect((await c.query({ ...named, name: 'again' })).rows).toEqual([{ i: 1, t: 'new' }]);
@@ -244,7 +244,7 @@ describe('backends shared by sessions', () => {
   });
 
   test('a read goes to the replica while its client is pinned to the primary', async () => {
-    const c = await client(on);
+    const c = await connectClient(fixture);
     await c.query('LISTEN here');
     await c.query('SELECT 1');
     expect(await lastRoute(c)).toMatch(/^n2/);
@@ -253,55 +253,55 @@ describe('backends shared by sessions', () => {
 
   describe('limits and modes', () => {
     test('a client that waits too long for a backend gets an error', async () => {
-      const other = await secondProxy(on, ONE);
-      const [a, b] = [await client(other), await client(other)];
+      const other = await startExtraProxy(fixture, SINGLE_CONNECTION);
+      const [a, b] = [await connectClient(other), await connectClient(other)];
       await a.query('BEGIN');
       await a.query('SELECT 1');
       // Shorten the timeout only for this wait, because it also covers the time to open a connection.
-      await other.proxy.reload(optionsWith({ ...ONE, queueTimeoutMs: 200 }));
+      await other.proxy.reload(testProxyOptions({ ...SINGLE_CONNECTION, queueTimeoutMs: 200 }));
       await expect(b.query(onPrimary('SELECT 1'))).rejects.toMatchObject({ code: '53300' });
-      await other.proxy.reload(optionsWith(ONE));
+      await other.proxy.reload(testProxyOptions(SINGLE_CONNECTION));
       await a.query('COMMIT');
-      expect(await answer(b, onPrimary('SELECT 1 AS one'))).toBe(1);
+      expect(await queryValue(b, onPrimary('SELECT 1 AS one'))).toBe(1);
     });
 
     test('pool mode session: a client keeps its backend until it disconnects', async () => {
-      const other = await secondProxy(on, { ...ONE, poolMode: 'session' });
-      const a = await client(other);
-      const b = await client(other);
+      const other = await startExtraProxy(fixture, { ...SINGLE_CONNECTION, poolMode: 'session' });
+      const a = await connectClient(other);
+      const b = await connectClient(other);
       await a.query("SELECT set_config('work_mem', '19MB', false)");
-      const waiting = answer(b, onPrimary("SELECT current_setting('work_mem')"));
-      expect(await answer(a, onPrimary("SELECT current_setting('work_mem')"))).toBe('19MB');
+      const waiting = queryValue(b, onPrimary("SELECT current_setting('work_mem')"));
+      expect(await queryValue(a, onPrimary("SELECT current_setting('work_mem')"))).toBe('19MB');
       await a.end();
       expect(await waiting).not.toBe('19MB');
     });
 
     test('pool mode transaction: session state is neither kept for its client nor leaked to others', async () => {
-      const other = await secondProxy(on, { ...ONE, poolMode: 'transaction' });
-      const [a, b] = [await client(other), await client(other)];
+      const other = await startExtraProxy(fixture, { ...SINGLE_CONNECTION, poolMode: 'transaction' });
+      const [a, b] = [await connectClient(other), await connectClient(other)];
       await a.query('CREATE TEMP TABLE brief (i int)');
-      expect(await answer(b, onPrimary("SELECT to_regclass('brief')"))).toBeNull();
-      expect(await answer(a, onPrimary("SELECT to_regclass('brief')"))).toBeNull();
+      expect(await queryValue(b, onPrimary("SELECT to_regclass('brief')"))).toBeNull();
+      expect(await queryValue(a, onPrimary("SELECT to_regclass('brief')"))).toBeNull();
     });
 
     test('a backend caches a limited number of prepared statements, and all of them keep working', async () => {
-      const other = await secondProxy(on, { ...ONE, maxServerStatements: 5 });
-      const c = await client(other);
+      const other = await startExtraProxy(fixture, { ...SINGLE_CONNECTION, maxServerStatements: 5 });
+      const c = await connectClient(other);
       for (let round = 0; round < 2; round++) {
         for (let i = 0; i < 20; i++) {
           expect((await c.query({ name: `n${i}`, text: onPrimary(`SELECT ${i} AS n`) })).rows).toEqual([{ n: i }]);
         }
       }
-      expect(Number(await answer(c, onPrimary('SELECT count(*)::int FROM pg_prepared_statements')))).toBeLessThanOrEqual(7);
+      expect(Number(await queryValue(c, onPrimary('SELECT count(*)::int FROM pg_prepared_statements')))).toBeLessThanOrEqual(7);
     });
 
     test('an idle backend is closed', async () => {
-      const before = await backends();
-      const other = await secondProxy(on, { serverIdleMs: 100 });
-      const c = await client(other);
+      const before = await countBackends();
+      const other = await startExtraProxy(fixture, { serverIdleMs: 100 });
+      const c = await connectClient(other);
       await c.query(onPrimary('SELECT 1'));
-      await eventually(async () => (await backends()) <= before, 'it is closed');
-      expect(await answer(c, onPrimary('SELECT 1 AS one'))).toBe(1);
+      await eventually(async () => (await countBackends()) <= before, 'it is closed');
+      expect(await queryValue(c, onPrimary('SELECT 1 AS one'))).toBe(1);
     });
   });
 });

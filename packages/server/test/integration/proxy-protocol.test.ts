@@ -1,14 +1,14 @@
 import { frontend } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { shape, WireClient } from '../support/wire-client.ts';
+import { formatWireMessage, WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS } from './postgres-fixture.ts';
-import { openProxyBench, type ProxyBench } from './proxy-fixture.ts';
-import { COPY_DONE, copyData, type Exchanges, type Step, step } from './exchanges.ts';
-import { BEHIND_A_COPY } from './exchanges-copy.ts';
-import { FAILED } from './exchanges-failed.ts';
-import { CHANGES } from './exchanges-changes.ts';
+import { startProxyFixture, type ProxyFixture } from './proxy-fixture.ts';
+import { COPY_DONE, copyData, type Exchanges, type ExchangeStep, step } from './exchanges.ts';
+import { COPY_EXCHANGES } from './exchanges-copy.ts';
+import { FAILURE_EXCHANGES } from './exchanges-failed.ts';
+import { AUTOCOMMIT_EXCHANGES } from './exchanges-changes.ts';
 
-const { bind, close, copyFail, describe: ask, execute, FLUSH, parse, query, SYNC } = frontend;
+const { bind, close, copyFail, describe: describeTarget, execute, FLUSH, parse, query, SYNC } = frontend;
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 const portal = (name: string) => ({ kind: 'portal', name }) as const;
 
@@ -30,22 +30,22 @@ const TRAPS: Exchanges = {
   ],
   'trap 1: several simple queries in one packet': [step(3, query('select 1'), query('select 2'), query('select 3'))],
   'trap 4: Flush answers Describe before the Sync': [
-    step('T', parse('', 'select 1 as one'), ask(statement('')), FLUSH),
+    step('T', parse('', 'select 1 as one'), describeTarget(statement('')), FLUSH),
     step(1, bind('', ''), execute(), SYNC),
   ],
   'trap 4: Flush after Execute': [step('C', parse('', 'select 1'), bind('', ''), execute(), FLUSH), step(1, SYNC)],
   'Flush after a Parse that fails: all is passed over up to the Sync': [
     step('E', parse('', 'selec 1'), FLUSH),
-    step(2, parse('', 'select 1'), ask(statement('')), FLUSH, bind('', ''), execute(), SYNC, query('select 2')),
+    step(2, parse('', 'select 1'), describeTarget(statement('')), FLUSH, bind('', ''), execute(), SYNC, query('select 2')),
     step(1, query('begin')),
     step('E', parse('', 'select nothing'), FLUSH),
     step(1, SYNC),
     step(1, parse('', 'select 1'), SYNC),
     step(1, query('rollback')),
   ],
-  'Flush after Describe, and nothing more of it': [step('T', parse('', 'select 1 as one'), ask(statement('')), FLUSH), step(1, SYNC)],
+  'Flush after Describe, and nothing more of it': [step('T', parse('', 'select 1 as one'), describeTarget(statement('')), FLUSH), step(1, SYNC)],
   'trap 3: a unit that begins as a read and turns into a write': [
-    step('T', parse('r', 'select 1'), ask(statement('r')), FLUSH),
+    step('T', parse('r', 'select 1'), describeTarget(statement('r')), FLUSH),
     step(1, bind('', 'r'), execute(), parse('', 'create temp table turned (i int)'), bind('', ''), execute(), SYNC),
     step(1, query('drop table turned')),
     step(1, close(statement('r')), SYNC),
@@ -68,7 +68,7 @@ const TRAPS: Exchanges = {
   ],
   'trap 7: a failed Parse, then Close of it': [step(2, parse('bad', 'selec 1'), SYNC, close(statement('bad')), SYNC)],
   'Bind to a statement that is not there': [step(1, bind('', 'nothing'), execute(), SYNC)],
-  'trap 9: Describe of a statement that is not there': [step(1, ask(statement('nothing')), SYNC)],
+  'trap 9: Describe of a statement that is not there': [step(1, describeTarget(statement('nothing')), SYNC)],
   'Bind to a name of the proxy': [step(1, bind('', 'understudy_1'), execute(), SYNC)],
   'the same name parsed twice': [
     step(1, parse('twice', 'select 1'), SYNC),
@@ -91,9 +91,9 @@ const TRAPS: Exchanges = {
     step(1, parse('', 'select generate_series(1, 5)'), bind('', ''), execute('', 2), execute('', 2), execute('', 0), SYNC),
   ],
   'a portal ends with its implicit transaction': [step(2, parse('', 'select 1'), bind('p', ''), SYNC, execute('p'), SYNC)],
-  'Describe of a portal alone': [step(1, parse('', 'select 1 as a, 2 as b'), bind('p', ''), ask(portal('p')), SYNC)],
+  'Describe of a portal alone': [step(1, parse('', 'select 1 as a, 2 as b'), bind('p', ''), describeTarget(portal('p')), SYNC)],
   'trap 10: the unnamed statement lives from one unit to the next': [
-    step(1, parse('', 'select $1::int', [23]), ask(statement('')), SYNC),
+    step(1, parse('', 'select $1::int', [23]), describeTarget(statement('')), SYNC),
     step(1, bind('', '', ['5']), execute(), SYNC),
     step(1, bind('', '', ['6']), execute(), SYNC),
   ],
@@ -160,7 +160,7 @@ const TRAPS: Exchanges = {
   ],
   'COPY in with the extended protocol': [
     step(1, query('create temp table c6 (i int)')),
-    step('G', parse('', 'copy c6 from stdin'), bind('', ''), ask(portal('')), execute(), SYNC),
+    step('G', parse('', 'copy c6 from stdin'), bind('', ''), describeTarget(portal('')), execute(), SYNC),
     step(1, copyData('1\n'), copyData('2\n'), COPY_DONE, SYNC),
     step(1, query('select count(*) from c6')),
   ],
@@ -227,7 +227,7 @@ const TRAPS: Exchanges = {
   'trap 16: a large Bind': [step(1, parse('', 'select length($1)'), bind('', '', ['x'.repeat(3_000_000)]), execute(), SYNC)],
   'trap 3: extended messages before a Query, without Sync': [step(1, parse('', 'select 1'), bind('', ''), execute(), query('select 2'))],
   'trap 2: a Describe of a portal waits for Flush, then Sync is held back': [
-    step('T', parse('', 'select 1 as one'), bind('', ''), ask(portal('')), FLUSH),
+    step('T', parse('', 'select 1 as one'), bind('', ''), describeTarget(portal('')), FLUSH),
     step('C', execute(), FLUSH),
     step(1, SYNC),
   ],
@@ -290,8 +290,8 @@ const TRAPS: Exchanges = {
     step(1, query('drop table fine')),
   ],
   'trap 31: BEGIN with the extended protocol, described': [
-    step(1, parse('', 'begin'), ask(statement('')), SYNC),
-    step(1, bind('', ''), ask(portal('')), execute(), SYNC),
+    step(1, parse('', 'begin'), describeTarget(statement('')), SYNC),
+    step(1, bind('', ''), describeTarget(portal('')), execute(), SYNC),
     step(1, parse('', 'select 1'), bind('', ''), execute(), SYNC),
     step(2, parse('', 'commit'), bind('', ''), execute(), SYNC, parse('', 'begin'), bind('', ''), execute(), SYNC),
     step(1, query('rollback')),
@@ -325,22 +325,22 @@ const TRAPS: Exchanges = {
 };
 
 describe('protocol edge cases get the same responses as from PostgreSQL', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
 
   beforeAll(async () => {
-    on = await openProxyBench(1);
+    fixture = await startProxyFixture(1);
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
-  async function answers(port: number, steps: readonly Step[]): Promise<string[]> {
+  async function runExchange(port: number, steps: readonly ExchangeStep[]): Promise<string[]> {
     const client = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
     const seen: string[] = [];
     try {
       for (const { send, until } of steps) {
         client.send(...send);
         const received = await (typeof until === 'number' ? client.untilReady(until) : client.until(until));
-        seen.push(...received.map(shape));
+        seen.push(...received.map(formatWireMessage));
       }
       expect(client.pending).toBe('');
     } catch (error) {
@@ -351,11 +351,11 @@ describe('protocol edge cases get the same responses as from PostgreSQL', () => 
     return seen;
   }
 
-  test.each(Object.entries({ ...TRAPS, ...BEHIND_A_COPY, ...FAILED, ...CHANGES }))('%s', async (_name, steps) => {
-    const direct = await answers(on.primary.spec.settings.port, steps);
-    const proxied = await answers(on.port, steps);
+  test.each(Object.entries({ ...TRAPS, ...COPY_EXCHANGES, ...FAILURE_EXCHANGES, ...AUTOCOMMIT_EXCHANGES }))('%s', async (_name, steps) => {
+    const direct = await runExchange(fixture.primary.spec.settings.port, steps);
+    const proxied = await runExchange(fixture.port, steps);
     // A notification includes the PID of its sender, which differs between the two runs.
-    const still = (lines: readonly string[]): string[] => lines.map(line => (line.startsWith('A ') ? `A ${line.slice(6)}` : line));
-    expect(still(proxied)).toEqual(still(direct));
+    const withoutSenderPid = (lines: readonly string[]): string[] => lines.map(line => (line.startsWith('A ') ? `A ${line.slice(6)}` : line));
+    expect(withoutSenderPid(proxied)).toEqual(withoutSenderPid(direct));
   });
 });

@@ -1,15 +1,15 @@
-import { ASK_FINGERPRINT } from '@understudy/core/sql';
+import { CATALOG_FINGERPRINT_QUERY } from '@understudy/core/sql';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { eventually, sql } from './postgres-fixture.ts';
-import { direct } from './beside-plain.ts';
-import { client, lastRoute, openCluster, openProxyOn, type ProxyBench } from './proxy-fixture.ts';
+import { connectDirectly } from './beside-plain.ts';
+import { connectClient, lastRoute, startTestCluster, startProxyOn, type ProxyFixture } from './proxy-fixture.ts';
 
-let on: ProxyBench;
+let fixture: ProxyFixture;
 
 beforeAll(async () => {
-  on = await openProxyOn(await openCluster(1, { max_prepared_transactions: '2' }), {});
+  fixture = await startProxyOn(await startTestCluster(1, { max_prepared_transactions: '2' }), {});
   await sql(
-    on.primary,
+    fixture.primary,
     `CREATE ROLE migrator SUPERUSER LOGIN PASSWORD 'secret'; CREATE SCHEMA other; CREATE TYPE mood AS ENUM ('good');
      CREATE FUNCTION one() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
      CREATE FUNCTION two() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
@@ -23,9 +23,9 @@ beforeAll(async () => {
   );
 });
 
-afterAll(() => on?.close());
+afterAll(() => fixture?.close());
 
-const fingerprint = async (): Promise<unknown> => Object.values((await sql(on.primary, ASK_FINGERPRINT))[0] ?? {})[0];
+const fingerprint = async (): Promise<unknown> => Object.values((await sql(fixture.primary, CATALOG_FINGERPRINT_QUERY))[0] ?? {})[0];
 
 describe('the catalog fingerprint', () => {
   test.each([
@@ -43,12 +43,12 @@ describe('the catalog fingerprint', () => {
     "ALTER TYPE mood RENAME VALUE 'good' TO 'fine'",
   ])('changes with %s', async change => {
     const before = await fingerprint();
-    await sql(on.primary, change);
+    await sql(fixture.primary, change);
     expect(await fingerprint()).not.toBe(before);
   });
 
   test('does not change with routine application work', async () => {
-    const c = await direct(on);
+    const c = await connectDirectly(fixture);
     // The first temporary table creates a temporary schema.
     await c.query('CREATE TEMP TABLE first (i int)');
     const before = await fingerprint();
@@ -77,44 +77,44 @@ test.each([
 ])('a frequently repeated query is parsed again after %s', async (_, text, change, expected) => {
   const config = { options: '-c search_path=other,public' };
   // A different role uses a different pool.
-  const [c, migrator] = [await client(on, config), await client(on, { ...config, user: 'migrator', password: 'secret' })];
-  const ask = async (): Promise<unknown> => {
+  const [c, migrator] = [await connectClient(fixture, config), await connectClient(fixture, { ...config, user: 'migrator', password: 'secret' })];
+  const runQuery = async (): Promise<unknown> => {
     const query = { text: `/* understudy:primary */ ${text}`, rowMode: 'array' as const, queryMode: 'extended' };
     return (await c.query(query)).rows[0]?.[0];
   };
   // The router shares no prepared statements while its catalog is stale.
-  const known = (): Promise<unknown> =>
+  const waitForCatalog = (): Promise<unknown> =>
     eventually(async () => (await migrator.query(text)) && (await lastRoute(migrator)).startsWith('n2'), 'the definitions are known');
-  await known();
-  for (let i = 0; i < 4; i++) await ask();
+  await waitForCatalog();
+  for (let i = 0; i < 4; i++) await runQuery();
   await migrator.query(change);
-  await known();
-  expect([await ask(), await ask(), await ask()]).toEqual([expected, expected, expected]);
+  await waitForCatalog();
+  expect([await runQuery(), await runQuery(), await runQuery()]).toEqual([expected, expected, expected]);
 });
 
 test('a view that replaces a table without the router seeing it is classified by what it does', async () => {
   await sql(
-    on.primary,
+    fixture.primary,
     'CREATE TABLE numbers AS SELECT 1::bigint AS n; CREATE SEQUENCE s; CREATE VIEW drawn AS SELECT last_value AS n FROM s',
   );
-  const c = await client(on);
+  const c = await connectClient(fixture);
   const read = async (): Promise<string> => `${(await c.query('SELECT n FROM numbers')).rows[0].n} from ${await lastRoute(c)}`;
   await eventually(async () => (await read()).startsWith('1 from n2'), 'a replica answers');
   // A replica sees a sequence 32 values ahead of the primary.
-  await sql(on.primary, "SELECT nextval('s'), nextval('s'); ALTER TABLE numbers RENAME TO old; ALTER VIEW drawn RENAME TO numbers");
+  await sql(fixture.primary, "SELECT nextval('s'), nextval('s'); ALTER TABLE numbers RENAME TO old; ALTER VIEW drawn RENAME TO numbers");
   await eventually(async () => (await read()).startsWith('2 from n1'), 'the primary answers');
 });
 
 test('a frequently repeated query is parsed again after a configuration reload changes the time zone', async () => {
-  await sql(on.primary, 'CREATE TABLE events (at timestamptz, i int)');
-  const c = await client(on);
+  await sql(fixture.primary, 'CREATE TABLE events (at timestamptz, i int)');
+  const c = await connectClient(fixture);
   const isLocal = async (): Promise<boolean> =>
     (await c.query("INSERT INTO events VALUES ('2020-01-01', $1) RETURNING at::time = '00:00' AS local", [1])).rows[0].local;
   // The router shares no prepared statements while its catalog is stale.
   await eventually(async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'), 'the definitions are known');
   for (let i = 0; i < 4; i++) await isLocal();
-  await sql(on.primary, "ALTER SYSTEM SET timezone = 'Asia/Kathmandu'");
-  await sql(on.primary, 'SELECT pg_reload_conf()');
+  await sql(fixture.primary, "ALTER SYSTEM SET timezone = 'Asia/Kathmandu'");
+  await sql(fixture.primary, 'SELECT pg_reload_conf()');
   const offset = async (): Promise<unknown> =>
     (await c.query("INSERT INTO events VALUES (now()) RETURNING to_char(at, 'OF') AS o")).rows[0].o;
   await eventually(async () => (await offset()) === '+05:45', 'the server has read its configuration');
@@ -123,27 +123,27 @@ test('a frequently repeated query is parsed again after a configuration reload c
 });
 
 test('a catalog that has changed but cannot be read is treated as stale', async () => {
-  await sql(on.primary, "CREATE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
-  const c = await client(on);
-  const isAnsweredBy = async (id: string): Promise<boolean> => (await c.query('SELECT memory()')) && (await lastRoute(c)).startsWith(id);
-  await eventually(() => isAnsweredBy('n2'), 'a replica answers');
+  await sql(fixture.primary, "CREATE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
+  const c = await connectClient(fixture);
+  const isServedBy = async (id: string): Promise<boolean> => (await c.query('SELECT memory()')) && (await lastRoute(c)).startsWith(id);
+  await eventually(() => isServedBy('n2'), 'a replica answers');
   // The fingerprint query does not read this table, but loading the catalog does.
   await sql(
-    on.primary,
+    fixture.primary,
     "REVOKE SELECT ON pg_language FROM PUBLIC; CREATE OR REPLACE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$",
   );
   try {
-    await eventually(() => isAnsweredBy('n1'), 'the primary answers');
+    await eventually(() => isServedBy('n1'), 'the primary answers');
     expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([{ set: '7MB' }]);
   } finally {
-    await sql(on.primary, 'GRANT SELECT ON pg_language TO PUBLIC');
+    await sql(fixture.primary, 'GRANT SELECT ON pg_language TO PUBLIC');
   }
   await eventually(async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'), 'the definitions are known');
 });
 
 test('a schema change that another session commits with COMMIT PREPARED takes effect immediately', async () => {
-  await sql(on.primary, "CREATE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
-  const [c, preparer, committer] = [await client(on), await client(on), await client(on)];
+  await sql(fixture.primary, "CREATE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
+  const [c, preparer, committer] = [await connectClient(fixture), await connectClient(fixture), await connectClient(fixture)];
   await preparer.query(`BEGIN; CREATE OR REPLACE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$;
     PREPARE TRANSACTION 'defines'`);
   await preparer.query("BEGIN; PREPARE TRANSACTION 'other'");

@@ -2,11 +2,11 @@ import { once } from 'node:events';
 import { backend, frontend, readErrorFields } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
-import { shape, WireClient } from '../support/wire-client.ts';
+import { formatWireMessage, WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS, eventually, sql } from './postgres-fixture.ts';
-import { client, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { connectClient, startProxyFixture, type ProxyFixture, startExtraProxy } from './proxy-fixture.ts';
 
-const { bind, close, describe: ask, execute, parse, query, SYNC } = frontend;
+const { bind, close, describe: describeTarget, execute, parse, query, SYNC } = frontend;
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 
 /** More concurrent clients than pooled connections, so that any state that one client leaves on a backend is found by another. */
@@ -16,33 +16,33 @@ const SHARED = { poolSize: 3 };
 const HOLDERS = 2;
 
 describe('clients that share a few backends are isolated from each other', () => {
-  let on: ProxyBench;
+  let fixture: ProxyFixture;
 
   beforeAll(async () => {
-    on = await openProxyBench(1, SHARED);
+    fixture = await startProxyFixture(1, SHARED);
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
-  const several = (count = CLIENTS): Promise<pg.Client[]> => Promise.all(Array.from({ length: count }, () => client(on)));
-  const ended = (clients: readonly pg.Client[]): Promise<unknown> => Promise.all(clients.map(c => c.end()));
-  const answer = async (c: pg.Client, text: string, values: unknown[] = []): Promise<unknown> => {
+  const connectClients = (count = CLIENTS): Promise<pg.Client[]> => Promise.all(Array.from({ length: count }, () => connectClient(fixture)));
+  const endAll = (clients: readonly pg.Client[]): Promise<unknown> => Promise.all(clients.map(c => c.end()));
+  const queryValue = async (c: pg.Client, text: string, values: unknown[] = []): Promise<unknown> => {
     const row = (await c.query(text, values)).rows[0] as Record<string, unknown> | undefined;
     return row === undefined ? undefined : Object.values(row)[0];
   };
   const opened: WireClient[] = [];
   const wire = async (more: Readonly<Record<string, string>> = {}): Promise<WireClient> => {
-    const made = await WireClient.login(on.port, 'postgres', CREDENTIALS.superuser, more);
-    opened.push(made);
-    return made;
+    const wireClient = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, more);
+    opened.push(wireClient);
+    return wireClient;
   };
   // A test that fails midway must not keep connections that later tests need.
   afterEach(async () => {
     for (const { socket } of opened.splice(0)) socket.destroy();
-    await ended(on.clients.splice(0));
+    await endAll(fixture.clients.splice(0));
   });
   /** Sends the messages, and returns the first column of every row and the SQLSTATE of every error in the response. */
-  const told = async (c: WireClient, ...send: Buffer[]): Promise<string[]> => {
+  const roundTrip = async (c: WireClient, ...send: Buffer[]): Promise<string[]> => {
     c.send(...send);
     const received = await c.untilReady(send.filter(m => m[0] === 0x51 || m[0] === 0x53).length);
     return received.flatMap(({ type, frame }) => {
@@ -69,50 +69,50 @@ describe('clients that share a few backends are isolated from each other', () =>
     };
 
     test('trap 24: of every kind, reported or not, apply only to their own client', async () => {
-      const clients = await several();
+      const clients = await connectClients();
       await Promise.all(
         clients.map(async (c, i) => {
           for (const name of NAMES) {
             await c.query(`SELECT set_config('${name}', $1, false)`, [valueOf(name, i)]);
             for (const seen of NAMES.slice(0, NAMES.indexOf(name) + 1)) {
-              expect(await answer(c, `SELECT current_setting('${seen}')`)).toBe(valueOf(seen, i));
+              expect(await queryValue(c, `SELECT current_setting('${seen}')`)).toBe(valueOf(seen, i));
               // In a transaction the query runs on the primary; outside of one it may run on a replica.
               await c.query('BEGIN');
-              expect(await answer(c, `SELECT current_setting('${seen}')`)).toBe(valueOf(seen, i));
+              expect(await queryValue(c, `SELECT current_setting('${seen}')`)).toBe(valueOf(seen, i));
               await c.query(`SET LOCAL work_mem = '99MB'`);
               await c.query(i % 2 === 0 ? 'COMMIT' : 'ROLLBACK');
             }
           }
         }),
       );
-      const fresh = await client(on);
+      const fresh = await connectClient(fixture);
       const direct = (name: string): Promise<unknown> =>
-        sql(on.primary, `SELECT current_setting('${name}', true) AS v`).then(rows => rows[0]?.['v']);
+        sql(fixture.primary, `SELECT current_setting('${name}', true) AS v`).then(rows => rows[0]?.['v']);
       for (const name of NAMES.filter(n => n !== 'application_name')) {
-        expect([name, (await answer(fresh, `SELECT current_setting('${name}', true)`)) || null]).toEqual([
+        expect([name, (await queryValue(fresh, `SELECT current_setting('${name}', true)`)) || null]).toEqual([
           name,
           (await direct(name)) || null,
         ]);
       }
-      await ended([...clients, fresh]);
+      await endAll([...clients, fresh]);
     });
 
     test('trap 24: the search_path of one client never affects the table that another reads', async () => {
-      const [maker] = await several(1);
-      for (let i = 0; i < CLIENTS; i++) await maker?.query(`CREATE SCHEMA own${i}; CREATE TABLE own${i}.things AS SELECT ${i} AS owner`);
-      const clients = await several();
+      const [admin] = await connectClients(1);
+      for (let i = 0; i < CLIENTS; i++) await admin?.query(`CREATE SCHEMA own${i}; CREATE TABLE own${i}.things AS SELECT ${i} AS owner`);
+      const clients = await connectClients();
       await Promise.all(clients.map((c, i) => c.query(`SET search_path TO own${i}`)));
       for (let round = 0; round < 10; round++) {
-        const owners = await Promise.all(clients.map(c => answer(c, 'SELECT owner FROM things')));
+        const owners = await Promise.all(clients.map(c => queryValue(c, 'SELECT owner FROM things')));
         expect(owners).toEqual(clients.map((_, i) => i));
         const prepared = await Promise.all(clients.map(c => c.query({ name: 'same', text: 'SELECT owner FROM things' })));
         expect(prepared.map(({ rows }) => rows[0].owner)).toEqual(clients.map((_, i) => i));
       }
-      await ended(clients);
+      await endAll(clients);
     });
 
     test('trap 25: a SET that is rolled back, also to a savepoint, is undone even when other clients run in between', async () => {
-      const clients = await several();
+      const clients = await connectClients();
       await Promise.all(
         clients.map(async (c, i) => {
           const own = `${i + 20}MB`;
@@ -123,30 +123,30 @@ describe('clients that share a few backends are isolated from each other', () =>
             await c.query('SAVEPOINT a');
             await c.query("SET work_mem = '78MB'");
             await c.query('ROLLBACK TO a');
-            expect(await answer(c, 'SHOW work_mem')).toBe('77MB');
+            expect(await queryValue(c, 'SHOW work_mem')).toBe('77MB');
             await c.query('ROLLBACK');
-            expect(await answer(c, 'SHOW work_mem')).toBe(own);
+            expect(await queryValue(c, 'SHOW work_mem')).toBe(own);
             await c.query("BEGIN; SET LOCAL work_mem = '79MB'; SELECT 1; COMMIT");
-            expect(await answer(c, 'SHOW work_mem')).toBe(own);
+            expect(await queryValue(c, 'SHOW work_mem')).toBe(own);
             await expect(c.query("BEGIN; SET work_mem = '80MB'; SELECT 1/0; COMMIT")).rejects.toMatchObject({ code: '22012' });
             await c.query('ROLLBACK');
-            expect(await answer(c, 'SHOW work_mem')).toBe(own);
+            expect(await queryValue(c, 'SHOW work_mem')).toBe(own);
           }
         }),
       );
-      await ended(clients);
+      await endAll(clients);
     });
 
     test('trap 25: options in the startup message apply, with escapes and several at once', async () => {
       const clients = await Promise.all(
         Array.from({ length: CLIENTS }, (_, i) =>
-          client(on, { options: `-c work_mem=${i + 30}MB -c app.name=a\\ b${i} --statement_timeout=${i + 1}min` }),
+          connectClient(fixture, { options: `-c work_mem=${i + 30}MB -c app.name=a\\ b${i} --statement_timeout=${i + 1}min` }),
         ),
       );
       for (let round = 0; round < 3; round++) {
         const seen = await Promise.all(
           clients.map(c =>
-            answer(
+            queryValue(
               c,
               "SELECT concat_ws('|', current_setting('work_mem'), current_setting('app.name'), current_setting('statement_timeout'))",
             ),
@@ -156,30 +156,30 @@ describe('clients that share a few backends are isolated from each other', () =>
       }
       await clients[0]?.query("SET work_mem = '1MB'");
       await clients[0]?.query('RESET work_mem');
-      expect(await answer(clients[0] as pg.Client, 'SHOW work_mem')).toBe('30MB');
-      await ended(clients);
+      expect(await queryValue(clients[0] as pg.Client, 'SHOW work_mem')).toBe('30MB');
+      await endAll(clients);
     });
 
     test('trap 28: DISCARD ALL and RESET ALL of one client do not reset the settings of others', async () => {
-      const clients = await several();
+      const clients = await connectClients();
       await Promise.all(clients.map((c, i) => c.query(`SET work_mem = '${i + 40}MB'`)));
       await clients[0]?.query('DISCARD ALL');
       await clients[1]?.query('RESET ALL');
-      const byDefault = (await sql(on.primary, 'SHOW work_mem'))[0]?.['work_mem'];
-      const seen = await Promise.all(clients.map(c => answer(c, 'SHOW work_mem')));
+      const byDefault = (await sql(fixture.primary, 'SHOW work_mem'))[0]?.['work_mem'];
+      const seen = await Promise.all(clients.map(c => queryValue(c, 'SHOW work_mem')));
       expect(seen).toEqual([byDefault, byDefault, ...clients.slice(2).map((_, i) => `${i + 42}MB`)]);
-      await ended(clients);
+      await endAll(clients);
     });
 
     test('trap 33: row-level security works with SET LOCAL ROLE and a per-transaction tenant', async () => {
-      const [maker] = await several(1);
-      await maker?.query(
+      const [admin] = await connectClients(1);
+      await admin?.query(
         `CREATE ROLE tenant; CREATE TABLE notes (tenant text, body text); GRANT SELECT ON notes TO tenant;
          ALTER TABLE notes ENABLE ROW LEVEL SECURITY;
          CREATE POLICY own ON notes USING (tenant = current_setting('app.tenant', true));
          INSERT INTO notes SELECT 't' || i, 'of ' || i FROM generate_series(0, 9) i`,
       );
-      const clients = await several();
+      const clients = await connectClients();
       await Promise.all(
         clients.map(async (c, i) => {
           for (let round = 0; round < 10; round++) {
@@ -188,30 +188,30 @@ describe('clients that share a few backends are isolated from each other', () =>
             await c.query("SELECT set_config('app.tenant', $1, true)", [`t${i}`]);
             expect((await c.query('SELECT body FROM notes')).rows).toEqual([{ body: `of ${i}` }]);
             await c.query('COMMIT');
-            expect(await answer(c, 'SELECT current_user::text')).toBe('postgres');
-            expect(await answer(c, "SELECT coalesce(current_setting('app.tenant', true), '')")).toBe('');
+            expect(await queryValue(c, 'SELECT current_user::text')).toBe('postgres');
+            expect(await queryValue(c, "SELECT coalesce(current_setting('app.tenant', true), '')")).toBe('');
           }
         }),
       );
-      await ended(clients);
+      await endAll(clients);
     });
 
     test('trap 24: SET ROLE and SET SESSION AUTHORIZATION stay with their client', async () => {
-      await sql(on.primary, 'CREATE ROLE actor');
-      const [a, b, c] = (await several(3)) as [pg.Client, pg.Client, pg.Client];
+      await sql(fixture.primary, 'CREATE ROLE actor');
+      const [a, b, c] = (await connectClients(3)) as [pg.Client, pg.Client, pg.Client];
       await a.query('SET ROLE actor');
       await b.query('SET SESSION AUTHORIZATION actor');
       for (let round = 0; round < 10; round++) {
-        const seen = await Promise.all([a, b, c].map(x => answer(x, "SELECT current_user || ' ' || session_user")));
+        const seen = await Promise.all([a, b, c].map(x => queryValue(x, "SELECT current_user || ' ' || session_user")));
         expect(seen).toEqual(['actor postgres', 'actor actor', 'postgres postgres']);
       }
-      await ended([a, b, c]);
-      expect(await answer(await client(on), "SELECT current_user || ' ' || session_user")).toBe('postgres postgres');
+      await endAll([a, b, c]);
+      expect(await queryValue(await connectClient(fixture), "SELECT current_user || ' ' || session_user")).toBe('postgres postgres');
     });
 
     test('a setting that one client may not set, or may no longer reset, does not affect other clients', async () => {
-      await sql(on.primary, "CREATE ROLE plain LOGIN PASSWORD 'plain'; CREATE TABLE for_all (i int); GRANT ALL ON for_all TO public");
-      const asPlain = (): Promise<pg.Client> => client(on, { user: 'plain', password: 'plain' });
+      await sql(fixture.primary, "CREATE ROLE plain LOGIN PASSWORD 'plain'; CREATE TABLE for_all (i int); GRANT ALL ON for_all TO public");
+      const asPlain = (): Promise<pg.Client> => connectClient(fixture, { user: 'plain', password: 'plain' });
       const NAME = 'session_replication_role';
       for (const text of [
         `SET ${NAME} = origin`,
@@ -223,25 +223,25 @@ describe('clients that share a few backends are isolated from each other', () =>
         await expect(denied.query(text)).rejects.toMatchObject({ code: '42501' });
         await denied.query('ROLLBACK');
         for (const c of [denied, other]) await c.query('INSERT INTO for_all VALUES (1)');
-        await ended([denied, other]);
+        await endAll([denied, other]);
       }
-      await sql(on.primary, `GRANT SET ON PARAMETER ${NAME} TO plain`);
+      await sql(fixture.primary, `GRANT SET ON PARAMETER ${NAME} TO plain`);
       const [once, other] = [await asPlain(), await asPlain()];
       await once.query(`SET ${NAME} = local`);
-      await sql(on.primary, `REVOKE SET ON PARAMETER ${NAME} FROM plain`);
+      await sql(fixture.primary, `REVOKE SET ON PARAMETER ${NAME} FROM plain`);
       await other.query('INSERT INTO for_all VALUES (1)');
-      await ended([once, other]);
+      await endAll([once, other]);
     });
 
     test('trap 27: clients with the same settings cause no extra SET on the servers', async () => {
-      await sql(on.primary, 'CREATE DATABASE quiet');
+      await sql(fixture.primary, 'CREATE DATABASE quiet');
       const options = { database: 'quiet', options: '-c DateStyle=iso -c extra_float_digits=2' };
-      const [a, b] = [await client(on, options), await client(on, options)];
+      const [a, b] = [await connectClient(fixture, options), await connectClient(fixture, options)];
       await a.query('CREATE TABLE t (i int)');
       // Force the backends to flush their statistics now. The two queries run concurrently, so that each uses a different backend.
       const transactions = async (): Promise<number> => {
         await Promise.all([a, b].map(c => c.query('SELECT pg_stat_force_next_flush(), pg_sleep(0.05)')));
-        return Number((await sql(on.primary, "SELECT xact_commit AS n FROM pg_stat_database WHERE datname = 'quiet'"))[0]?.['n']);
+        return Number((await sql(fixture.primary, "SELECT xact_commit AS n FROM pg_stat_database WHERE datname = 'quiet'"))[0]?.['n']);
       };
       // Until the router knows that no trigger in this database changes session state, it audits the session after every write.
       await eventually(async () => {
@@ -253,7 +253,7 @@ describe('clients that share a few backends are isolated from each other', () =>
       for (let i = 0; i < 100; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
       await eventually(async () => (await transactions()) - before >= 100, 'the transactions are counted');
       expect((await transactions()) - before).toBeLessThan(150);
-      await ended([a, b]);
+      await endAll([a, b]);
     });
   });
 
@@ -264,7 +264,7 @@ describe('clients that share a few backends are isolated from each other', () =>
         const seen = await Promise.all(
           clients.map((c, i) => {
             const columns = Array.from({ length: i + 1 }, (_, n) => `${i * 100 + n} AS c${n}`).join(', ');
-            c.send(parse('', `SELECT ${columns}`), bind('', ''), ask({ kind: 'portal', name: '' }), execute(), SYNC);
+            c.send(parse('', `SELECT ${columns}`), bind('', ''), describeTarget({ kind: 'portal', name: '' }), execute(), SYNC);
             return c.untilReady();
           }),
         );
@@ -280,10 +280,10 @@ describe('clients that share a few backends are isolated from each other', () =>
     test('trap 10: an unnamed statement survives until the next request, even when other clients run in between', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
       for (let round = 0; round < 10; round++) {
-        await Promise.all(clients.map((c, i) => told(c, parse('', `SELECT $1::int + ${i}`), ask(statement('')), SYNC)));
-        const seen = await Promise.all(clients.map(c => told(c, bind('', '', ['1000']), execute(), SYNC)));
+        await Promise.all(clients.map((c, i) => roundTrip(c, parse('', `SELECT $1::int + ${i}`), describeTarget(statement('')), SYNC)));
+        const seen = await Promise.all(clients.map(c => roundTrip(c, bind('', '', ['1000']), execute(), SYNC)));
         expect(seen).toEqual(clients.map((_, i) => [String(1000 + i)]));
-        const again = await Promise.all(clients.map(c => told(c, bind('', '', ['2000']), execute(), SYNC)));
+        const again = await Promise.all(clients.map(c => roundTrip(c, bind('', '', ['2000']), execute(), SYNC)));
         expect(again).toEqual(clients.map((_, i) => [String(2000 + i)]));
       }
       await Promise.all(clients.map(c => c.end()));
@@ -294,57 +294,57 @@ describe('clients that share a few backends are isolated from each other', () =>
       const text = "SELECT 'of its own'";
       const GROUPS: Readonly<Record<string, readonly (readonly Buffer[])[]>> = {
         'for one that has parsed nothing': [BIND],
-        'for one that describes without a Parse': [[ask(statement('')), SYNC]],
+        'for one that describes without a Parse': [[describeTarget(statement('')), SYNC]],
         'for one that has closed its own': [[parse('', text), SYNC], [close(statement('')), SYNC], BIND],
         'for one whose simple Query has dropped its own': [[parse('', text), SYNC], [query('SELECT 1')], BIND],
         'for one whose Parse has failed': [[parse('', text), SYNC], [parse('', 'SELECT no_such_column'), SYNC], BIND],
         'for one whose Parse was passed over': [[parse('x', 'SELECT no_such_column'), parse('', text), SYNC], BIND],
         'while its own still is': [[parse('', text), SYNC], BIND, BIND],
       };
-      const answers = async (c: WireClient, group: readonly Buffer[]): Promise<string[]> => {
+      const responses = async (c: WireClient, group: readonly Buffer[]): Promise<string[]> => {
         c.send(...group);
-        return (await c.untilReady()).map(shape);
+        return (await c.untilReady()).map(formatWireMessage);
       };
 
       test.each(Object.entries(GROUPS))('%s', async (name, groups) => {
-        const one = await secondProxy(on, { poolSize: 1 });
+        const one = await startExtraProxy(fixture, { poolSize: 1 });
         const login = (): Promise<WireClient> =>
           WireClient.login(one.port, 'postgres', CREDENTIALS.superuser, { 'understudy.route': 'primary' });
-        const direct = await WireClient.login(on.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser);
+        const direct = await WireClient.login(fixture.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser);
         const [owner, other] = await Promise.all([login(), login()]);
         for (const [i, group] of groups.entries()) {
           // A query text seen only once gets no name on the server, so it becomes the unnamed statement of the one shared backend.
-          expect(await told(owner, parse('', `SELECT 'of the owner ${name} ${i}'`), SYNC)).toEqual([]);
-          expect(await answers(other, group)).toEqual(await answers(direct, group));
+          expect(await roundTrip(owner, parse('', `SELECT 'of the owner ${name} ${i}'`), SYNC)).toEqual([]);
+          expect(await responses(other, group)).toEqual(await responses(direct, group));
         }
         await Promise.all([owner, other, direct].map(c => c.end()));
         // Stop the extra proxy, because it holds connections and the servers have few.
-        await on.others.pop()?.stop();
+        await fixture.extraProxies.pop()?.stop();
       });
     });
 
     test('trap 7: messages pipelined behind a failing Parse find no statement', async () => {
-      const [c, direct] = [await wire(), await WireClient.login(on.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser)];
-      const answers = async (to: WireClient): Promise<string[]> => {
+      const [c, direct] = [await wire(), await WireClient.login(fixture.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser)];
+      const responses = async (to: WireClient): Promise<string[]> => {
         to.send(parse('s', 'SELECT no_such_column'), parse('', "SELECT 'passed over'"), SYNC);
-        for (const name of ['', 's']) to.send(bind('', name), execute(), SYNC, ask(statement(name)), SYNC);
-        return (await to.untilReady(5)).map(shape);
+        for (const name of ['', 's']) to.send(bind('', name), execute(), SYNC, describeTarget(statement(name)), SYNC);
+        return (await to.untilReady(5)).map(formatWireMessage);
       };
       for (let round = 0; round < 5; round++) {
-        expect(await answers(c)).toEqual(await answers(direct));
-        for (const to of [c, direct]) expect(await told(to, parse('s', 'SELECT 1'), bind('', 's'), execute(), SYNC)).toEqual(['1']);
-        for (const to of [c, direct]) expect(await told(to, close(statement('s')), SYNC)).toEqual([]);
+        expect(await responses(c)).toEqual(await responses(direct));
+        for (const to of [c, direct]) expect(await roundTrip(to, parse('s', 'SELECT 1'), bind('', 's'), execute(), SYNC)).toEqual(['1']);
+        for (const to of [c, direct]) expect(await roundTrip(to, close(statement('s')), SYNC)).toEqual([]);
       }
       await Promise.all([c.end(), direct.end()]);
     });
 
     test('trap 9: Describe alone of a named statement works on every server connection', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
-      await Promise.all(clients.map((c, i) => told(c, parse('s', `SELECT ${i} AS one, $1::text AS two`), SYNC)));
+      await Promise.all(clients.map((c, i) => roundTrip(c, parse('s', `SELECT ${i} AS one, $1::text AS two`), SYNC)));
       for (let round = 0; round < 10; round++) {
         await Promise.all(
           clients.map(async c => {
-            c.send(ask(statement('s')), SYNC);
+            c.send(describeTarget(statement('s')), SYNC);
             expect((await c.untilReady()).map(m => m.type).join('')).toBe('tTZ');
           }),
         );
@@ -354,11 +354,11 @@ describe('clients that share a few backends are isolated from each other', () =>
 
     test('trap 12: DEALLOCATE ALL and DISCARD ALL of one client keep the statements of others', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
-      await Promise.all(clients.map((c, i) => told(c, parse('s', `SELECT ${i}`), SYNC)));
-      expect(await told(clients[0] as WireClient, query('DEALLOCATE ALL'))).toEqual([]);
-      expect(await told(clients[1] as WireClient, query('DISCARD ALL'))).toEqual([]);
+      await Promise.all(clients.map((c, i) => roundTrip(c, parse('s', `SELECT ${i}`), SYNC)));
+      expect(await roundTrip(clients[0] as WireClient, query('DEALLOCATE ALL'))).toEqual([]);
+      expect(await roundTrip(clients[1] as WireClient, query('DISCARD ALL'))).toEqual([]);
       for (let round = 0; round < 5; round++) {
-        const seen = await Promise.all(clients.map(c => told(c, bind('', 's'), execute(), SYNC)));
+        const seen = await Promise.all(clients.map(c => roundTrip(c, bind('', 's'), execute(), SYNC)));
         expect(seen).toEqual([['error 26000'], ['error 26000'], ...clients.slice(2).map((_, i) => [String(i + 2)])]);
       }
       await Promise.all(clients.map(c => c.end()));
@@ -369,18 +369,18 @@ describe('clients that share a few backends are isolated from each other', () =>
       for (let round = 0; round < 10; round++) {
         const name = `p${round}`;
         const [failed, foreign] = await Promise.all([
-          told(a, query(`PREPARE ${name} AS SELECT broken_column`)),
-          told(b, query(`EXECUTE ${name}`)),
+          roundTrip(a, query(`PREPARE ${name} AS SELECT broken_column`)),
+          roundTrip(b, query(`EXECUTE ${name}`)),
         ]);
         expect([failed, foreign]).toEqual([['error 42703'], ['error 26000']]);
-        expect(await told(a, query(`PREPARE ${name} AS SELECT 'of a'`))).toEqual([]);
-        expect(await told(c, query(`EXECUTE ${name}`))).toEqual(['error 26000']);
-        expect(await told(c, query(`PREPARE ${name} AS SELECT 'of c'`))).toEqual([]);
-        expect(await Promise.all([told(a, query(`EXECUTE ${name}`)), told(c, query(`EXECUTE ${name}`))])).toEqual([['of a'], ['of c']]);
-        expect(await told(b, query(`EXECUTE ${name}`))).toEqual(['error 26000']);
-        expect(await told(c, query(`DEALLOCATE ${name}`))).toEqual([]);
-        expect(await told(a, query(`EXECUTE ${name}`))).toEqual(['of a']);
-        expect(await told(a, query(`DEALLOCATE ${name}`))).toEqual([]);
+        expect(await roundTrip(a, query(`PREPARE ${name} AS SELECT 'of a'`))).toEqual([]);
+        expect(await roundTrip(c, query(`EXECUTE ${name}`))).toEqual(['error 26000']);
+        expect(await roundTrip(c, query(`PREPARE ${name} AS SELECT 'of c'`))).toEqual([]);
+        expect(await Promise.all([roundTrip(a, query(`EXECUTE ${name}`)), roundTrip(c, query(`EXECUTE ${name}`))])).toEqual([['of a'], ['of c']]);
+        expect(await roundTrip(b, query(`EXECUTE ${name}`))).toEqual(['error 26000']);
+        expect(await roundTrip(c, query(`DEALLOCATE ${name}`))).toEqual([]);
+        expect(await roundTrip(a, query(`EXECUTE ${name}`))).toEqual(['of a']);
+        expect(await roundTrip(a, query(`DEALLOCATE ${name}`))).toEqual([]);
       }
       await Promise.all([a, b, c].map(x => x.end()));
     });
@@ -388,33 +388,33 @@ describe('clients that share a few backends are isolated from each other', () =>
     test('trap 7: a failed Parse does not break the same statement for other clients', async () => {
       const [a, b] = await Promise.all([wire(), wire()]);
       const text = 'SELECT i FROM made_later';
-      expect(await told(a, parse('s', text), SYNC)).toEqual(['error 42P01']);
-      expect(await told(a, close(statement('s')), SYNC)).toEqual([]);
-      expect(await told(b, query('CREATE TABLE made_later AS SELECT 5 AS i'))).toEqual([]);
+      expect(await roundTrip(a, parse('s', text), SYNC)).toEqual(['error 42P01']);
+      expect(await roundTrip(a, close(statement('s')), SYNC)).toEqual([]);
+      expect(await roundTrip(b, query('CREATE TABLE made_later AS SELECT 5 AS i'))).toEqual([]);
       for (const c of [a, b, a, b]) {
-        expect(await told(c, parse('s', text), bind('', 's'), execute(), SYNC)).toEqual(['5']);
-        expect(await told(c, close(statement('s')), SYNC)).toEqual([]);
+        expect(await roundTrip(c, parse('s', text), bind('', 's'), execute(), SYNC)).toEqual(['5']);
+        expect(await roundTrip(c, close(statement('s')), SYNC)).toEqual([]);
       }
       await Promise.all([a.end(), b.end()]);
     });
 
     test('trap 14: statements prepared again after a table change work for all clients', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
-      const [maker] = await several(1);
-      await maker?.query('CREATE TABLE shifting AS SELECT 1 AS a');
-      await Promise.all(clients.map(c => told(c, parse('s', 'SELECT * FROM shifting'), bind('', 's'), execute(), SYNC)));
-      await maker?.query('ALTER TABLE shifting ADD COLUMN b int DEFAULT 2');
+      const [admin] = await connectClients(1);
+      await admin?.query('CREATE TABLE shifting AS SELECT 1 AS a');
+      await Promise.all(clients.map(c => roundTrip(c, parse('s', 'SELECT * FROM shifting'), bind('', 's'), execute(), SYNC)));
+      await admin?.query('ALTER TABLE shifting ADD COLUMN b int DEFAULT 2');
       // PostgreSQL itself rejects the old plan (0A000). A statement with the same text but another name must work immediately.
       await Promise.all(
         clients.map(async c => {
-          c.send(parse('s2', 'SELECT * FROM shifting'), ask(statement('s2')), bind('', 's2'), execute(), SYNC);
+          c.send(parse('s2', 'SELECT * FROM shifting'), describeTarget(statement('s2')), bind('', 's2'), execute(), SYNC);
           const received = await c.untilReady();
           expect(received.find(m => m.type === 'T')?.frame.readUInt16BE(5)).toBe(2);
           const row = received.find(m => m.type === 'D');
           expect(row && backend.readDataRow(row.frame)).toEqual(['1', '2']);
         }),
       );
-      const old = await Promise.all(clients.map(c => told(c, bind('', 's'), execute(), SYNC)));
+      const old = await Promise.all(clients.map(c => roundTrip(c, bind('', 's'), execute(), SYNC)));
       for (const seen of old) expect([['error 0A000'], ['1']]).toContainEqual(seen);
       await Promise.all(clients.map(c => c.end()));
     });
@@ -424,10 +424,10 @@ describe('clients that share a few backends are isolated from each other', () =>
       const COUNT = 1_200;
       for (let from = 0; from < COUNT; from += 200) {
         const names = Array.from({ length: 200 }, (_, i) => from + i);
-        await Promise.all([a, b].map((c, n) => told(c, ...names.map(i => parse(`s${i}`, `SELECT ${i} + ${n} * 10000`)), SYNC)));
+        await Promise.all([a, b].map((c, n) => roundTrip(c, ...names.map(i => parse(`s${i}`, `SELECT ${i} + ${n} * 10000`)), SYNC)));
       }
       for (const i of [0, 1, 250, 600, COUNT - 1, 0]) {
-        const seen = await Promise.all([a, b].map(c => told(c, bind('', `s${i}`), execute(), SYNC)));
+        const seen = await Promise.all([a, b].map(c => roundTrip(c, bind('', `s${i}`), execute(), SYNC)));
         expect(seen).toEqual([[String(i)], [String(i + 10000)]]);
       }
       await Promise.all([a.end(), b.end()]);
@@ -436,97 +436,97 @@ describe('clients that share a few backends are isolated from each other', () =>
 
   describe('state on a server connection', () => {
     test('temporary tables of the same name', async () => {
-      const clients = await several(HOLDERS);
+      const clients = await connectClients(HOLDERS);
       await Promise.all(clients.map((c, i) => c.query(`CREATE TEMP TABLE mine AS SELECT ${i} AS owner`)));
-      const fresh = await client(on);
+      const fresh = await connectClient(fixture);
       await expect(fresh.query('SELECT * FROM mine')).rejects.toMatchObject({ code: '42P01' });
       for (let round = 0; round < 5; round++) {
-        expect(await Promise.all(clients.map(c => answer(c, 'SELECT owner FROM mine')))).toEqual(clients.map((_, i) => i));
+        expect(await Promise.all(clients.map(c => queryValue(c, 'SELECT owner FROM mine')))).toEqual(clients.map((_, i) => i));
       }
-      await ended(clients);
+      await endAll(clients);
       await expect(fresh.query('SELECT * FROM mine')).rejects.toMatchObject({ code: '42P01' });
-      await ended([fresh]);
+      await endAll([fresh]);
     });
 
     test('advisory locks are held until they are unlocked or their client disconnects', async () => {
-      const [a, b, ...others] = (await several()) as [pg.Client, pg.Client, ...pg.Client[]];
+      const [a, b, ...others] = (await connectClients()) as [pg.Client, pg.Client, ...pg.Client[]];
       await a.query('SELECT pg_advisory_lock(11)');
-      for (const c of [b, ...others]) expect(await answer(c, 'SELECT pg_try_advisory_lock(11)')).toBe(false);
-      expect(await answer(a, 'SELECT pg_try_advisory_lock(11)')).toBe(true);
+      for (const c of [b, ...others]) expect(await queryValue(c, 'SELECT pg_try_advisory_lock(11)')).toBe(false);
+      expect(await queryValue(a, 'SELECT pg_try_advisory_lock(11)')).toBe(true);
       await a.query('SELECT pg_advisory_unlock(11)');
       await a.query('SELECT pg_advisory_unlock(11)');
-      expect(await answer(b, 'SELECT pg_try_advisory_lock(11)')).toBe(true);
+      expect(await queryValue(b, 'SELECT pg_try_advisory_lock(11)')).toBe(true);
       await b.end();
-      await eventually(async () => (await answer(a, 'SELECT pg_try_advisory_lock(11)')) === true, 'the lock is free');
-      await ended([a, ...others]);
+      await eventually(async () => (await queryValue(a, 'SELECT pg_try_advisory_lock(11)')) === true, 'the lock is free');
+      await endAll([a, ...others]);
       await eventually(
-        async () => (await sql(on.primary, "SELECT 1 FROM pg_locks WHERE locktype = 'advisory'")).length === 0,
+        async () => (await sql(fixture.primary, "SELECT 1 FROM pg_locks WHERE locktype = 'advisory'")).length === 0,
         'no lock is left',
       );
     });
 
     test('cursors with hold, currval, and LISTEN', async () => {
-      const [a, b] = (await several(2)) as [pg.Client, pg.Client];
+      const [a, b] = (await connectClients(2)) as [pg.Client, pg.Client];
       await a.query('CREATE SEQUENCE shared_numbers');
       await a.query('DECLARE kept CURSOR WITH HOLD FOR SELECT generate_series(1, 3)');
       await a.query("SELECT nextval('shared_numbers')");
       await a.query('LISTEN own');
-      const heardByB: unknown[] = [];
-      b.on('notification', n => heardByB.push(n));
-      const heard = once(a, 'notification');
+      const receivedByB: unknown[] = [];
+      b.on('notification', n => receivedByB.push(n));
+      const notified = once(a, 'notification');
       for (let round = 0; round < 3; round++) {
         await expect(b.query('FETCH 1 FROM kept')).rejects.toMatchObject({ code: '34000' });
         await expect(b.query("SELECT currval('shared_numbers')")).rejects.toMatchObject({ code: '55000' });
       }
       await b.query("NOTIFY own, 'x'");
-      expect((await heard)[0]).toMatchObject({ channel: 'own', payload: 'x' });
+      expect((await notified)[0]).toMatchObject({ channel: 'own', payload: 'x' });
       expect((await a.query('FETCH 2 FROM kept')).rows).toHaveLength(2);
-      expect(await answer(a, "SELECT currval('shared_numbers')")).toBe('1');
-      expect(await answer(b, 'SELECT count(*)::int FROM pg_listening_channels()')).toBe(0);
-      expect(heardByB).toEqual([]);
-      await ended([a, b]);
+      expect(await queryValue(a, "SELECT currval('shared_numbers')")).toBe('1');
+      expect(await queryValue(b, 'SELECT count(*)::int FROM pg_listening_channels()')).toBe(0);
+      expect(receivedByB).toEqual([]);
+      await endAll([a, b]);
     });
 
     test('trap 8: a portal with a row limit resumes where it stopped', async () => {
       const clients = await Promise.all(Array.from({ length: HOLDERS }, () => wire()));
-      await Promise.all(clients.map(c => told(c, query('BEGIN'))));
+      await Promise.all(clients.map(c => roundTrip(c, query('BEGIN'))));
       await Promise.all(
         clients.map((c, i) =>
-          told(c, parse('', `SELECT generate_series(${i * 100}, ${i * 100 + 3})`), bind('c', ''), execute('c', 1), SYNC),
+          roundTrip(c, parse('', `SELECT generate_series(${i * 100}, ${i * 100 + 3})`), bind('c', ''), execute('c', 1), SYNC),
         ),
       );
       for (let n = 1; n <= 3; n++) {
-        expect(await Promise.all(clients.map(c => told(c, execute('c', 1), SYNC)))).toEqual(clients.map((_, i) => [String(i * 100 + n)]));
+        expect(await Promise.all(clients.map(c => roundTrip(c, execute('c', 1), SYNC)))).toEqual(clients.map((_, i) => [String(i * 100 + n)]));
       }
-      await Promise.all(clients.map(c => told(c, query('COMMIT'))));
+      await Promise.all(clients.map(c => roundTrip(c, query('COMMIT'))));
       await Promise.all(clients.map(c => c.end()));
     });
 
     test('trap 45: the open transaction of a client that disconnects leaves no trace', async () => {
-      const [maker] = await several(1);
-      await maker?.query('CREATE TABLE left_behind (i int primary key)');
+      const [admin] = await connectClients(1);
+      await admin?.query('CREATE TABLE left_behind (i int primary key)');
       for (let round = 0; round < 10; round++) {
         const c = await wire();
-        expect(await told(c, query('BEGIN'), query('INSERT INTO left_behind VALUES (1)'), query("SET LOCAL work_mem = '66MB'"))).toEqual(
+        expect(await roundTrip(c, query('BEGIN'), query('INSERT INTO left_behind VALUES (1)'), query("SET LOCAL work_mem = '66MB'"))).toEqual(
           [],
         );
         if (round % 2 === 0) c.socket.destroy();
         else await c.end();
       }
-      const clients = await several();
+      const clients = await connectClients();
       await Promise.all(
         clients.map(async (c, i) => {
           await c.query('INSERT INTO left_behind VALUES ($1)', [i]);
-          expect(await answer(c, 'SHOW work_mem')).not.toBe('66MB');
+          expect(await queryValue(c, 'SHOW work_mem')).not.toBe('66MB');
         }),
       );
-      expect(await answer(maker as pg.Client, 'SELECT count(*)::int FROM left_behind')).toBe(CLIENTS);
-      await ended(clients);
+      expect(await queryValue(admin as pg.Client, 'SELECT count(*)::int FROM left_behind')).toBe(CLIENTS);
+      await endAll(clients);
     });
 
     test('trap 20: a failed or abandoned COPY leaves the backend usable for the next client', async () => {
-      const [maker] = await several(1);
-      await maker?.query('CREATE TABLE copied (i int)');
+      const [admin] = await connectClients(1);
+      await admin?.query('CREATE TABLE copied (i int)');
       const data = (text: string): Buffer => frame(0x64, Buffer.from(text));
       const DONE = frame(0x63, Buffer.alloc(0));
       for (let round = 0; round < 5; round++) {
@@ -535,30 +535,30 @@ describe('clients that share a few backends are isolated from each other', () =>
         await bad.until('G');
         bad.send(data('no number\n'), data('1\n'), DONE);
         expect((await bad.untilReady()).map(m => m.type).join('')).toBe('EZ');
-        expect(await told(bad, query('SELECT 1'))).toEqual(['1']);
+        expect(await roundTrip(bad, query('SELECT 1'))).toEqual(['1']);
         gone.send(query('COPY copied FROM STDIN'));
         await gone.until('G');
         gone.send(data('2\n'));
         gone.socket.destroy();
         await bad.end();
       }
-      const clients = await several();
-      expect(await Promise.all(clients.map(c => answer(c, 'SELECT count(*)::int FROM copied')))).toEqual(clients.map(() => 0));
-      await ended(clients);
+      const clients = await connectClients();
+      expect(await Promise.all(clients.map(c => queryValue(c, 'SELECT count(*)::int FROM copied')))).toEqual(clients.map(() => 0));
+      await endAll(clients);
     });
 
     test('trap 43: a connection that its server has closed is not checked out', async () => {
-      const clients = await several();
+      const clients = await connectClients();
       await Promise.all(clients.map(c => c.query('SELECT 1')));
-      for (const server of [on.primary, ...on.replicas]) {
+      for (const server of [fixture.primary, ...fixture.replicas]) {
         await sql(
           server,
           "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
         );
       }
-      expect(await Promise.all(clients.map(c => answer(c, 'SELECT 1')))).toEqual(clients.map(() => 1));
+      expect(await Promise.all(clients.map(c => queryValue(c, 'SELECT 1')))).toEqual(clients.map(() => 1));
       await Promise.all(clients.slice(0, HOLDERS).map(c => c.query('CREATE TEMP TABLE again (i int)')));
-      await ended(clients);
+      await endAll(clients);
     });
   });
 
@@ -573,7 +573,7 @@ describe('clients that share a few backends are isolated from each other', () =>
           expect(codes.filter(code => code !== '57014')).toEqual([]);
           await cancelled;
         });
-        const seen = await Promise.all(victims.map(c => told(c, query('SELECT pg_sleep(0.01)'), query('SELECT 7'))));
+        const seen = await Promise.all(victims.map(c => roundTrip(c, query('SELECT pg_sleep(0.01)'), query('SELECT 7'))));
         expect(seen).toEqual(victims.map(() => ['', '7']));
         await Promise.all(late);
       }
@@ -586,15 +586,15 @@ describe('clients that share a few backends are isolated from each other', () =>
       await eventually(
         async () =>
           (
-            await Promise.all([on.primary, ...on.replicas].map(s => sql(s, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")))
+            await Promise.all([fixture.primary, ...fixture.replicas].map(s => sql(s, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")))
           ).some(rows => rows.length > 0),
         'it sleeps',
       );
       const wrong = { processId: target.key?.processId ?? 0, secret: Buffer.alloc(4, 9) };
       await Promise.all(Array.from({ length: 100 }, (_, i) => target.cancel(i % 2 === 0 ? wrong : target.key)));
       expect((await target.untilReady()).filter(m => m.type === 'E').map(m => readErrorFields(m.frame).code)).toEqual(['57014']);
-      expect(await told(bystander, query('SELECT 8'))).toEqual(['8']);
-      expect(await told(target, query('SELECT 9'))).toEqual(['9']);
+      expect(await roundTrip(bystander, query('SELECT 8'))).toEqual(['8']);
+      expect(await roundTrip(target, query('SELECT 9'))).toEqual(['9']);
       await Promise.all([target.end(), bystander.end()]);
     });
   });
@@ -611,7 +611,7 @@ describe('clients that share a few backends are isolated from each other', () =>
         async () =>
           (
             await Promise.all(
-              [on.primary, ...on.replicas].map(s => sql(s, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'ClientWrite'")),
+              [fixture.primary, ...fixture.replicas].map(s => sql(s, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'ClientWrite'")),
             )
           ).some(rows => rows.length > 0) || c.socket.writableLength > 0,
         'the way is full',
@@ -628,7 +628,7 @@ describe('clients that share a few backends are isolated from each other', () =>
       const COUNT = 65_535;
       const list = Array.from({ length: COUNT }, (_, i) => `$${i + 1}::int`).join(',');
       expect(
-        await told(
+        await roundTrip(
           c,
           parse('', `SELECT cardinality(array[${list}])`),
           bind(
@@ -667,14 +667,14 @@ describe('clients that share a few backends are isolated from each other', () =>
         'CREATE DATABASE closed',
         'REVOKE CONNECT ON DATABASE closed FROM PUBLIC',
       ]) {
-        await sql(on.primary, text);
+        await sql(fixture.primary, text);
       }
       const attempts = await Promise.allSettled([
-        client(on, { user: 'reader', password: 'wrong' }),
-        client(on, { user: 'reader', password: 'pw', database: 'closed' }),
-        client(on, { user: 'reader', password: 'pw', database: 'nowhere' }),
-        client(on, { user: 'reader', password: 'pw' }),
-        client(on, { database: 'closed' }),
+        connectClient(fixture, { user: 'reader', password: 'wrong' }),
+        connectClient(fixture, { user: 'reader', password: 'pw', database: 'closed' }),
+        connectClient(fixture, { user: 'reader', password: 'pw', database: 'nowhere' }),
+        connectClient(fixture, { user: 'reader', password: 'pw' }),
+        connectClient(fixture, { database: 'closed' }),
       ]);
       expect(attempts.map(a => (a.status === 'rejected' ? (a.reason as { code: string }).code : 'in'))).toEqual([
         '28P01',
@@ -683,12 +683,12 @@ describe('clients that share a few backends are isolated from each other', () =>
         'in',
         'in',
       ]);
-      expect(await answer(await client(on, { user: 'reader', password: 'pw' }), 'SELECT current_user::text')).toBe('reader');
+      expect(await queryValue(await connectClient(fixture, { user: 'reader', password: 'pw' }), 'SELECT current_user::text')).toBe('reader');
     });
 
     test('trap 16: a startup message that arrives byte by byte, and one close to the maximum size', async () => {
       const c = await wire({ options: `-c app.long=${'x'.repeat(9_000)}` });
-      expect(await told(c, query("SELECT length(current_setting('app.long'))"))).toEqual(['9000']);
+      expect(await roundTrip(c, query("SELECT length(current_setting('app.long'))"))).toEqual(['9000']);
       await c.end();
       await expect(wire({ options: `-c app.long=${'x'.repeat(11_000)}` })).rejects.toThrow(/closed/);
     });

@@ -1,29 +1,29 @@
 import { existsSync } from 'node:fs';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest';
-import { withSockets } from '../../src/proxy/topology/local-sockets.ts';
-import { direct } from './beside-plain.ts';
-import { CREDENTIALS, eventually, type Member, sql } from './postgres-fixture.ts';
-import { client, openProxyBench, type ProxyBench, secondProxy } from './proxy-fixture.ts';
+import { withUnixSockets } from '../../src/proxy/topology/local-sockets.ts';
+import { connectDirectly } from './beside-plain.ts';
+import { CREDENTIALS, eventually, type TestMember, sql } from './postgres-fixture.ts';
+import { connectClient, startProxyFixture, type ProxyFixture, startExtraProxy } from './proxy-fixture.ts';
 
-let on: ProxyBench;
-let n2: Member;
+let fixture: ProxyFixture;
+let n2: TestMember;
 let reader: pg.Client;
 
 const count = async (): Promise<number> => (await reader.query('SELECT count(*)::int AS n FROM t')).rows[0].n;
 
-async function proven(): Promise<number> {
+async function countSkippedProbes(): Promise<number> {
   const { rows } = await reader.query<{ name: string; value: string }>('SHOW understudy.stats');
   return Number(rows.find(({ name }) => name === 'floors.proven')?.value);
 }
 
 /** Reads repeatedly until a read needs no probe of the primary. */
-async function untilProven(): Promise<void> {
+async function waitUntilProbeSkipped(): Promise<void> {
   await eventually(async () => {
     for (let i = 0; i < 50; i++) await count();
-    const before = await proven();
+    const before = await countSkippedProbes();
     await count();
-    return (await proven()) > before;
+    return (await countSkippedProbes()) > before;
   }, 'a read needs no question to the primary');
 }
 
@@ -35,128 +35,128 @@ async function delayReplay(by: string): Promise<void> {
 }
 
 /** Waits until reads skip the probe, then delays replay. Returns the row count, which the replica will keep returning. */
-async function lastOnReplica(): Promise<number> {
-  await untilProven();
+async function freezeReplicaCount(): Promise<number> {
+  await waitUntilProbeSkipped();
   const last = await count();
   await delayReplay('1h');
   return last;
 }
 
-const pidOf = async (of: pg.Client): Promise<number> => (await of.query('SELECT pg_backend_pid() AS pid')).rows[0].pid;
+const pidOf = async (pgClient: pg.Client): Promise<number> => (await pgClient.query('SELECT pg_backend_pid() AS pid')).rows[0].pid;
 
-async function leave(of: pg.Client): Promise<void> {
-  const pid = await pidOf(of);
-  await of.end();
+async function disconnectAndWait(pgClient: pg.Client): Promise<void> {
+  const pid = await pidOf(pgClient);
+  await pgClient.end();
   await eventually(async () => !existsSync(`/proc/${pid}`), 'its process is gone');
 }
 
 describe.runIf(existsSync('/proc/thread-self/children'))('strong reads, when the router is the only client of a primary on the same machine', () => {
   beforeAll(async () => {
-    on = await openProxyBench(1, { freshWaitMs: 50 });
-    n2 = on.replicas[0] as Member;
-    on.topology.set({ ...withSockets(on.topology.current(), `${on.primary.spec.paths.memberDirectory}/..`), term: 2 });
-    await sql(on.primary, 'CREATE TABLE t (i int)');
-    reader = await client(on);
+    fixture = await startProxyFixture(1, { freshWaitMs: 50 });
+    n2 = fixture.replicas[0] as TestMember;
+    fixture.topology.set({ ...withUnixSockets(fixture.topology.current(), `${fixture.primary.spec.paths.memberDirectory}/..`), term: 2 });
+    await sql(fixture.primary, 'CREATE TABLE t (i int)');
+    reader = await connectClient(fixture);
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
   afterEach(() => delayReplay('0'));
 
   test('see the write of a direct client that has disconnected', async () => {
-    const before = await lastOnReplica();
-    const stranger = await direct(on);
-    await stranger.query('SET synchronous_commit = off; INSERT INTO t VALUES (1)');
-    await leave(stranger);
+    const before = await freezeReplicaCount();
+    const directClient = await connectDirectly(fixture);
+    await directClient.query('SET synchronous_commit = off; INSERT INTO t VALUES (1)');
+    await disconnectAndWait(directClient);
     expect(await count()).toBe(before + 1);
   });
 
   test('see the write of a direct client that is still connected', async () => {
-    const before = await lastOnReplica();
-    const stranger = await direct(on);
-    await stranger.query('INSERT INTO t VALUES (2)');
+    const before = await freezeReplicaCount();
+    const directClient = await connectDirectly(fixture);
+    await directClient.query('INSERT INTO t VALUES (2)');
     expect(await count()).toBe(before + 1);
-    await leave(stranger);
+    await disconnectAndWait(directClient);
   });
 
   test('see a direct write while other reads are in flight', async () => {
-    const endless = (await client(on)).query('/* understudy:replica */ SELECT pg_sleep(3600)').catch(() => undefined);
+    const endless = (await connectClient(fixture)).query('/* understudy:replica */ SELECT pg_sleep(3600)').catch(() => undefined);
     const sleeping = `FROM pg_stat_activity WHERE wait_event = 'PgSleep'`;
     await eventually(async () => (await sql(n2, `SELECT ${sleeping}`)).length === 1, 'it is under way');
-    const before = await lastOnReplica();
-    const stranger = await direct(on);
-    await stranger.query('INSERT INTO t VALUES (5)');
-    await leave(stranger);
+    const before = await freezeReplicaCount();
+    const directClient = await connectDirectly(fixture);
+    await directClient.query('INSERT INTO t VALUES (5)');
+    await disconnectAndWait(directClient);
     expect(await count()).toBe(before + 1);
     await sql(n2, `SELECT pg_cancel_backend(pid) ${sleeping}`);
     await endless;
   });
 
   test('probe the primary while a direct client is connected, even an idle one', async () => {
-    const stranger = await direct(on);
-    const before = await proven();
+    const directClient = await connectDirectly(fixture);
+    const before = await countSkippedProbes();
     for (let i = 0; i < 500; i++) await count();
-    expect(await proven()).toBe(before);
-    await leave(stranger);
-    await untilProven();
+    expect(await countSkippedProbes()).toBe(before);
+    await disconnectAndWait(directClient);
+    await waitUntilProbeSkipped();
   });
 
   test('see a write through the router, also from a transaction that was open the whole time', async () => {
-    const writer = await client(on);
+    const writer = await connectClient(fixture);
     await writer.query('BEGIN; INSERT INTO t VALUES (3)');
-    const before = await lastOnReplica();
+    const before = await freezeReplicaCount();
     await writer.query('COMMIT');
     expect(await count()).toBe(before + 1);
   });
 
   test('probe the primary while a routed statement is running there', async () => {
-    const [holder, waiter] = [await client(on), await client(on)];
+    const [holder, waiter] = [await connectClient(fixture), await connectClient(fixture)];
     await holder.query('SELECT pg_advisory_lock(1)');
     await waiter.query('BEGIN; SELECT pg_advisory_xact_lock(2)');
-    await untilProven();
+    await waitUntilProbeSkipped();
     const waiting = waiter.query('SELECT pg_advisory_xact_lock(1)');
     await eventually(async () => (await holder.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount === 1, 'it waits');
-    const before = await proven();
+    const before = await countSkippedProbes();
     for (let i = 0; i < 500; i++) await count();
-    expect(await proven()).toBe(before);
+    expect(await countSkippedProbes()).toBe(before);
     await holder.query('SELECT pg_advisory_unlock(1)');
     await waiting;
     await waiter.query('COMMIT');
   });
 
   test('probe the primary while it runs a statement for a client that has disconnected', async () => {
-    const [holder, leaver] = [await client(on), await client(on)];
+    const [holder, leaver] = [await connectClient(fixture), await connectClient(fixture)];
     await holder.query('SELECT pg_advisory_lock(3)');
     await leaver.query('BEGIN; SELECT pg_advisory_xact_lock(4)');
     const pid = await pidOf(leaver);
-    await untilProven();
+    await waitUntilProbeSkipped();
     const waiting = leaver.query('SELECT pg_advisory_xact_lock(3); COMMIT').catch(() => undefined);
     await eventually(async () => (await holder.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount === 1, 'it waits');
     await Promise.all([leaver.end(), waiting]);
-    const before = await proven();
+    const before = await countSkippedProbes();
     for (let i = 0; i < 500; i++) await count();
-    expect([existsSync(`/proc/${pid}`), await proven()]).toEqual([true, before]);
+    expect([existsSync(`/proc/${pid}`), await countSkippedProbes()]).toEqual([true, before]);
     await holder.query('SELECT pg_advisory_unlock(3)');
   });
 
   test('probe the primary while a login is in progress that may turn out not to be a replica', async () => {
-    await untilProven();
-    let tellPassword: ((password: string) => void) | undefined;
-    const password = (): Promise<string> => new Promise(resolve => (tellPassword = resolve));
-    const at = { host: '127.0.0.1', port: on.primary.spec.settings.port, user: 'postgres', database: 'postgres' };
+    await waitUntilProbeSkipped();
+    let sendPassword: ((password: string) => void) | undefined;
+    const password = (): Promise<string> => new Promise(resolve => (sendPassword = resolve));
+    const at = { host: '127.0.0.1', port: fixture.primary.spec.settings.port, user: 'postgres', database: 'postgres' };
     const slow = new pg.Client({ ...at, password, replication: 'database' } as pg.ClientConfig);
     const connected = slow.connect();
-    await eventually(async () => tellPassword !== undefined, 'it is asked for its password');
-    const before = await proven();
+    await eventually(async () => sendPassword !== undefined, 'it is asked for its password');
+    const before = await countSkippedProbes();
     for (let i = 0; i < 500; i++) await count();
-    const after = await proven();
-    tellPassword?.(CREDENTIALS.superuser);
+    const after = await countSkippedProbes();
+    sendPassword?.(CREDENTIALS.superuser);
     await connected;
-    await leave(slow);
+    await disconnectAndWait(slow);
     expect(after).toBe(before);
   });
 
   test('see a write through another router', async () => {
-    const writer = await client(await secondProxy(on, {}));
+    const writer = await connectClient(await startExtraProxy(fixture, {}));
     await writer.query('INSERT INTO t SELECT 4 WHERE false');
     for (let i = 0; i < 300; i++) await count();
     await delayReplay('1h');

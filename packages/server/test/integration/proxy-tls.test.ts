@@ -7,11 +7,11 @@ import { connect as connectTls, type TLSSocket } from 'node:tls';
 import { promisify } from 'node:util';
 import { cancelRequest, readErrorFields, startupMessage } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { type CertifiedKey, createAuthority, issueCertificate } from '../../src/certificates/authority.ts';
+import { type CertificateWithKey, createAuthority, issueCertificate } from '../../src/certificates/authority.ts';
 import { ClientTls } from '../../src/proxy/door/client-tls.ts';
 import { WireClient } from '../support/wire-client.ts';
 import { CREDENTIALS } from './postgres-fixture.ts';
-import { client, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { connectClient, startProxyFixture, type ProxyFixture } from './proxy-fixture.ts';
 import { has } from '../../../../test/support/requirements.ts';
 
 const run = promisify(execFile);
@@ -25,42 +25,42 @@ function closed(socket: TLSSocket): Promise<void> {
 }
 
 describe('TLS at the proxy', () => {
-  let on: ProxyBench;
-  let authority: CertifiedKey;
+  let fixture: ProxyFixture;
+  let authority: CertificateWithKey;
   let directory: string;
 
   beforeAll(async () => {
     authority = await createAuthority('test', Date.now());
-    const own = await issueCertificate(authority, ['localhost', '127.0.0.1'], Date.now());
-    on = await openProxyBench(1, { tls: { ...own, ...PLAIN } });
+    const issued = await issueCertificate(authority, ['localhost', '127.0.0.1'], Date.now());
+    fixture = await startProxyFixture(1, { tls: { ...issued, ...PLAIN } });
     directory = await mkdtemp(join(tmpdir(), 'understudy-tls-'));
     await writeFile(join(directory, 'ca.crt'), authority.cert);
   });
 
   afterAll(async () => {
-    await on?.close();
+    await fixture?.close();
     await rm(directory, { recursive: true, force: true });
   });
 
   test('a client that verifies the certificate connects with channel binding', async () => {
-    const config = { host: 'localhost', ssl: { ca: authority.cert }, enableChannelBinding: true } as Parameters<typeof client>[1];
-    const c = await client(on, config);
+    const config = { host: 'localhost', ssl: { ca: authority.cert }, enableChannelBinding: true } as Parameters<typeof connectClient>[1];
+    const c = await connectClient(fixture, config);
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
 
   test('a client that trusts a different authority cannot connect', async () => {
-    await expect(client(on, { host: 'localhost', ssl: true })).rejects.toThrow(/self.signed|certificate/);
+    await expect(connectClient(fixture, { host: 'localhost', ssl: true })).rejects.toThrow(/self.signed|certificate/);
   });
 
   test('a client without TLS can connect too', async () => {
-    const c = await client(on);
+    const c = await connectClient(fixture);
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
 
   test('TLS 1.1 is refused', async () => {
     const old = connectTls({
       host: '127.0.0.1',
-      port: on.port,
+      port: fixture.port,
       ca: authority.cert,
       ALPNProtocols: ['postgresql'],
       minVersion: 'TLSv1.1',
@@ -72,20 +72,20 @@ describe('TLS at the proxy', () => {
 
   test.each(['TLSv1.2', 'TLSv1.3'] as const)('trap 37: direct %s requires ALPN', async version => {
     const versions = { minVersion: version, maxVersion: version };
-    const named = connectTls({ host: 'localhost', port: on.port, ca: authority.cert, ALPNProtocols: ['postgresql'], ...versions });
+    const named = connectTls({ host: 'localhost', port: fixture.port, ca: authority.cert, ALPNProtocols: ['postgresql'], ...versions });
     await once(named, 'secureConnect');
     expect(named.getProtocol()).toBe(version);
     named.write(startupMessage(new Map([['user', 'postgres']])));
     expect((await once(named, 'data'))[0][0]).toBe(0x52);
     named.destroy();
-    const unnamed = connectTls({ host: 'localhost', port: on.port, ca: authority.cert, ...versions });
+    const unnamed = connectTls({ host: 'localhost', port: fixture.port, ca: authority.cert, ...versions });
     await closed(unnamed);
-    const other = connectTls({ host: 'localhost', port: on.port, ca: authority.cert, ALPNProtocols: ['http/1.1'], ...versions });
+    const other = connectTls({ host: 'localhost', port: fixture.port, ca: authority.cert, ALPNProtocols: ['http/1.1'], ...versions });
     await closed(other);
   });
 
   test('large results go through TLS', async () => {
-    const c = await client(on, { host: 'localhost', ssl: { ca: authority.cert } });
+    const c = await connectClient(fixture, { host: 'localhost', ssl: { ca: authority.cert } });
     const { rows } = await c.query("SELECT repeat('x', 1000) AS t FROM generate_series(1, 20000)");
     expect(rows).toHaveLength(20_000);
     expect(rows.every(row => row.t.length === 1000)).toBe(true);
@@ -93,7 +93,7 @@ describe('TLS at the proxy', () => {
 
   describe.runIf(has('psql'))('psql', () => {
     const psql = (host: string, more: string): Promise<{ stdout: string }> =>
-      run('psql', ['-At', `host=${host} port=${on.port} user=postgres dbname=postgres ${more}`, '-c', 'SELECT 1'], {
+      run('psql', ['-At', `host=${host} port=${fixture.port} user=postgres dbname=postgres ${more}`, '-c', 'SELECT 1'], {
         env: { ...process.env, PGPASSWORD: CREDENTIALS.superuser },
       });
 
@@ -114,38 +114,38 @@ describe('TLS at the proxy', () => {
 });
 
 describe('mutual TLS at the proxy', () => {
-  let on: ProxyBench;
-  let authority: CertifiedKey;
+  let fixture: ProxyFixture;
+  let authority: CertificateWithKey;
 
   beforeAll(async () => {
     authority = await createAuthority('test', Date.now());
-    const own = await issueCertificate(authority, ['localhost'], Date.now());
-    on = await openProxyBench(0, { tls: { ...own, clientCa: authority.cert, required: false } });
+    const issued = await issueCertificate(authority, ['localhost'], Date.now());
+    fixture = await startProxyFixture(0, { tls: { ...issued, clientCa: authority.cert, required: false } });
   });
 
-  afterAll(() => on?.close());
+  afterAll(() => fixture?.close());
 
   test('a certificate from the authority lets a client proceed to password authentication', async () => {
-    const own = await issueCertificate(authority, ['ann'], Date.now());
-    const c = await client(on, { host: 'localhost', ssl: { ca: authority.cert, ...own } });
+    const issued = await issueCertificate(authority, ['ann'], Date.now());
+    const c = await connectClient(fixture, { host: 'localhost', ssl: { ca: authority.cert, ...issued } });
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
-    await expect(client(on, { host: 'localhost', password: 'wrong', ssl: { ca: authority.cert, ...own } })).rejects.toMatchObject({
+    await expect(connectClient(fixture, { host: 'localhost', password: 'wrong', ssl: { ca: authority.cert, ...issued } })).rejects.toMatchObject({
       code: '28P01',
     });
   });
 
   test('a client with no certificate, or one from another authority, is rejected', async () => {
-    const stranger = await issueCertificate(await createAuthority('other', Date.now()), ['ann'], Date.now());
-    await expect(client(on, { host: 'localhost', ssl: { ca: authority.cert } })).rejects.toThrow();
-    await expect(client(on, { host: 'localhost', ssl: { ca: authority.cert, ...stranger } })).rejects.toThrow();
+    const foreign = await issueCertificate(await createAuthority('other', Date.now()), ['ann'], Date.now());
+    await expect(connectClient(fixture, { host: 'localhost', ssl: { ca: authority.cert } })).rejects.toThrow();
+    await expect(connectClient(fixture, { host: 'localhost', ssl: { ca: authority.cert, ...foreign } })).rejects.toThrow();
   });
 
   test('a connection without TLS may only send a cancel request', async () => {
-    const c = await WireClient.raw(on.port);
+    const c = await WireClient.raw(fixture.port);
     c.send(startupMessage(new Map([['user', 'postgres']])));
     const { type, frame } = await c.next();
     expect([type, readErrorFields(frame).code]).toEqual(['E', '28000']);
-    const canceller = await WireClient.raw(on.port);
+    const canceller = await WireClient.raw(fixture.port);
     canceller.send(cancelRequest({ processId: 1, secret: Buffer.alloc(4) }));
     await expect(canceller.next()).rejects.toThrow('closed');
   });

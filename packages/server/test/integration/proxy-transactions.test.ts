@@ -1,22 +1,22 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { answersOf, besidePlain, direct } from './beside-plain.ts';
+import { runStatements, runRoutedAndDirect, connectDirectly } from './beside-plain.ts';
 import { eventually, sql } from './postgres-fixture.ts';
-import { client, lastRoute, openProxyBench, type ProxyBench } from './proxy-fixture.ts';
+import { connectClient, lastRoute, startProxyFixture, type ProxyFixture } from './proxy-fixture.ts';
 
-let on: ProxyBench;
+let fixture: ProxyFixture;
 
 beforeAll(async () => {
-  on = await openProxyBench(1);
+  fixture = await startProxyFixture(1);
   await sql(
-    on.primary,
+    fixture.primary,
     `CREATE TABLE t (i int); INSERT INTO t VALUES (1), (2); CREATE SEQUENCE numbers; CREATE UNLOGGED TABLE quick AS SELECT 3 AS x;
      CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1'; CREATE FUNCTION fails() RETURNS int LANGUAGE sql AS 'SELECT 1 / 0'`,
   );
   // This leaves a lastval on the backend that the other clients will get.
-  await (await client(on)).query("SELECT nextval('numbers')");
+  await (await connectClient(fixture)).query("SELECT nextval('numbers')");
 });
 
-afterAll(() => on?.close());
+afterAll(() => fixture?.close());
 
 const HOLD = 'declare c cursor with hold for select 1 union all select 2';
 
@@ -59,28 +59,28 @@ describe('a transaction gets the same results as on a plain server', () => {
     ["the last number, which is another client's", ['begin', 'select 1', 'select lastval()', 'rollback']],
     ['a setting that stays', ['begin read only', "set work_mem = '6MB'", 'select 1', 'select one()', 'commit', 'show work_mem']],
   ])('%s', async (_, statements) => {
-    const { router, plain } = await besidePlain(on, statements);
+    const { router, plain } = await runRoutedAndDirect(fixture, statements);
     expect(router).toEqual(plain);
   });
 
   test('an error from the router itself aborts the transaction', async () => {
-    const c = await client(on);
-    await answersOf(c, ['begin', 'insert into t values (77)']);
-    expect(await answersOf(c, ["set understudy.consistency = 'no such level'", 'select 1'])).toEqual([
+    const c = await connectClient(fixture);
+    await runStatements(c, ['begin', 'insert into t values (77)']);
+    expect(await runStatements(c, ["set understudy.consistency = 'no such level'", 'select 1'])).toEqual([
       expect.stringMatching(/^22023 .* E$/),
       expect.stringMatching(/^25P02 .* E$/),
     ]);
-    expect(await answersOf(c, ['commit', 'select count(*)::int from t where i = 77'])).toEqual(['ROLLBACK [] I', 'SELECT [[0]] I']);
+    expect(await runStatements(c, ['commit', 'select count(*)::int from t where i = 77'])).toEqual(['ROLLBACK [] I', 'SELECT [[0]] I']);
   });
 });
 
 test('a snapshot exported by one transaction can be imported by others', async () => {
   for (const begin of ['begin isolation level repeatable read', 'begin isolation level repeatable read read only']) {
-    const lead = await client(on);
+    const lead = await connectClient(fixture);
     await lead.query(begin);
     const snapshot = (await lead.query('select pg_export_snapshot() as s')).rows[0]?.s;
     for (let i = 0; i < 3; i++) {
-      const worker = await client(on);
+      const worker = await connectClient(fixture);
       await worker.query('begin isolation level repeatable read read only');
       await worker.query(`set transaction snapshot '${snapshot}'`);
       await worker.query('select count(*) from t');
@@ -91,36 +91,36 @@ test('a snapshot exported by one transaction can be imported by others', async (
 });
 
 test('BEGIN needs no server, because it is sent with the first statement', async () => {
-  const c = await client(on);
-  const whole = on.topology.current();
-  on.topology.set({ ...whole, primary: { kind: 'absent', reason: 'for this test' } });
-  expect(await answersOf(c, ['begin', 'commit', 'begin'])).toEqual(['BEGIN [] T', 'COMMIT [] I', 'BEGIN [] T']);
-  const written = answersOf(c, ['insert into t values (5)', 'rollback']);
-  on.topology.set(whole);
+  const c = await connectClient(fixture);
+  const fullTopology = fixture.topology.current();
+  fixture.topology.set({ ...fullTopology, primary: { kind: 'absent', reason: 'for this test' } });
+  expect(await runStatements(c, ['begin', 'commit', 'begin'])).toEqual(['BEGIN [] T', 'COMMIT [] I', 'BEGIN [] T']);
+  const written = runStatements(c, ['insert into t values (5)', 'rollback']);
+  fixture.topology.set(fullTopology);
   expect(await written).toEqual(['INSERT [] T', 'ROLLBACK [] I']);
 });
 
 describe('a read-only transaction whose replica is lost', () => {
-  const takeAway = async (): Promise<void> => {
-    const whole = on.topology.current();
-    on.topology.set({ ...whole, replicas: [] });
-    on.topology.set(whole);
+  const dropReplicaBriefly = async (): Promise<void> => {
+    const fullTopology = fixture.topology.current();
+    fixture.topology.set({ ...fullTopology, replicas: [] });
+    fixture.topology.set(fullTopology);
   };
 
   test('continues if the replay returns the same results', async () => {
-    const c = await client(on);
-    await answersOf(c, ['begin isolation level repeatable read read only', 'savepoint a', 'select i from t order by i']);
+    const c = await connectClient(fixture);
+    await runStatements(c, ['begin isolation level repeatable read read only', 'savepoint a', 'select i from t order by i']);
     expect(await lastRoute(c)).toMatch(/^n2/);
-    await takeAway();
-    expect(await answersOf(c, ['select 4', 'commit'])).toEqual(['SELECT [[4]] T', 'COMMIT [] I']);
+    await dropReplicaBriefly();
+    expect(await runStatements(c, ['select 4', 'commit'])).toEqual(['SELECT [[4]] T', 'COMMIT [] I']);
   });
 
   test('fails with 40001 if the replay returns different results', async () => {
-    const [c, other] = [await client(on), await direct(on)];
-    await answersOf(c, ['begin isolation level repeatable read read only', 'select count(*) from t']);
+    const [c, other] = [await connectClient(fixture), await connectDirectly(fixture)];
+    await runStatements(c, ['begin isolation level repeatable read read only', 'select count(*) from t']);
     await other.query('insert into t values (6)');
-    await takeAway();
-    expect(await answersOf(c, ['select 4', 'select 5', 'rollback', 'select 6'])).toEqual([
+    await dropReplicaBriefly();
+    expect(await runStatements(c, ['select 4', 'select 5', 'rollback', 'select 6'])).toEqual([
       expect.stringMatching(/^40001 .*statement 1 .* E$/),
       expect.stringMatching(/^25P02 .* E$/),
       'ROLLBACK [] I',
@@ -131,18 +131,18 @@ describe('a read-only transaction whose replica is lost', () => {
 
 test('no statement of a transaction runs if its BEGIN fails', async () => {
   // A standby refuses to begin a read-write transaction. The statement sent right behind BEGIN must not run in autocommit mode.
-  const [replica] = on.replicas;
-  const c = await direct(on, { port: replica?.spec.settings.port ?? 0 });
+  const [replica] = fixture.replicas;
+  const c = await connectDirectly(fixture, { port: replica?.spec.settings.port ?? 0 });
   await expect(c.query('begin read write')).rejects.toMatchObject({ code: '0A000' });
-  const whole = on.topology.current();
+  const fullTopology = fixture.topology.current();
   const asPrimary = { id: 'n9', host: '127.0.0.1', port: replica?.spec.settings.port ?? 0, timeline: 1, weight: 100, zone: null };
-  on.topology.set({ ...whole, term: 2, primary: { kind: 'open', server: asPrimary }, replicas: [] });
-  const through = await client(on);
-  expect(await answersOf(through, ['begin read write', 'select 1', 'rollback'])).toEqual([
+  fixture.topology.set({ ...fullTopology, term: 2, primary: { kind: 'open', server: asPrimary }, replicas: [] });
+  const routed = await connectClient(fixture);
+  expect(await runStatements(routed, ['begin read write', 'select 1', 'rollback'])).toEqual([
     'BEGIN [] T',
     expect.stringMatching(/^0A000 .* I$/),
     expect.stringMatching(/^ROLLBACK \[\] I$/),
   ]);
-  on.topology.set({ ...whole, term: 3 });
-  await eventually(async () => (await through.query('select 1')).rows.length === 1, 'the primary serves again');
+  fixture.topology.set({ ...fullTopology, term: 3 });
+  await eventually(async () => (await routed.query('select 1')).rows.length === 1, 'the primary serves again');
 });

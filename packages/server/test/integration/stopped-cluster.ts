@@ -2,44 +2,44 @@
 
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
-import { type Bench, type Member, openBench } from './postgres-fixture.ts';
-import { openCluster, type OpenCluster, startReplica } from './proxy-fixture.ts';
+import { type Sandbox, type TestMember, createSandbox } from './postgres-fixture.ts';
+import { startTestCluster, type RunningCluster, startReplica } from './proxy-fixture.ts';
 
 /** A cluster that is prepared once and then shut down. Tests that kill their primary each start a copy of it, which is much faster than creating a new cluster. */
-export class StoppedCluster {
-  readonly #bench: Bench;
-  readonly #members: readonly Member[];
+export class ClusterTemplate {
+  readonly #sandbox: Sandbox;
+  readonly #members: readonly TestMember[];
 
-  private constructor(bench: Bench, members: readonly Member[]) {
-    this.#bench = bench;
+  private constructor(sandbox: Sandbox, members: readonly TestMember[]) {
+    this.#sandbox = sandbox;
     this.#members = members;
   }
 
-  static async make(replicaCount: number, prepare: (primary: Member) => Promise<unknown>): Promise<StoppedCluster> {
-    const { bench, primary, replicas } = await openCluster(replicaCount);
+  static async create(replicaCount: number, prepare: (primary: TestMember) => Promise<unknown>): Promise<ClusterTemplate> {
+    const { sandbox, primary, replicas } = await startTestCluster(replicaCount);
     await prepare(primary);
     // Stop the primary first: a clean shutdown sends its last WAL record to the replicas.
     for (const { server } of [primary, ...replicas]) await server.stop(20_000);
-    return new StoppedCluster(bench, [primary, ...replicas]);
+    return new ClusterTemplate(sandbox, [primary, ...replicas]);
   }
 
   /** Copies the servers and starts the copies on new ports. */
-  async open(): Promise<OpenCluster> {
-    const bench = await openBench('embedded');
-    const copy = async (of: Member): Promise<Member> => {
-      const member = await bench.member(of.id);
+  async startCopy(): Promise<RunningCluster> {
+    const sandbox = await createSandbox('embedded');
+    const copy = async (original: TestMember): Promise<TestMember> => {
+      const member = await sandbox.member(original.id);
       // `cp -a` keeps owners and modes, and avoids copying the bytes on file systems that support it.
-      await promisify(execFile)('cp', ['-a', of.spec.paths.memberDirectory, member.spec.paths.memberDirectory]);
+      await promisify(execFile)('cp', ['-a', original.spec.paths.memberDirectory, member.spec.paths.memberDirectory]);
       return member;
     };
-    const [primary, ...replicas] = (await Promise.all(this.#members.map(copy))) as [Member, ...Member[]];
+    const [primary, ...replicas] = (await Promise.all(this.#members.map(copy))) as [TestMember, ...TestMember[]];
     await primary.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await primary.server.waitUntilReady(20_000);
     await Promise.all(replicas.map(replica => startReplica(primary, replica, 1)));
-    return { bench, primary, replicas };
+    return { sandbox, primary, replicas };
   }
 
   close(): Promise<void> {
-    return this.#bench.close();
+    return this.#sandbox.close();
   }
 }

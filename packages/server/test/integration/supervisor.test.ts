@@ -4,10 +4,10 @@ import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { serverProcesses } from '../../src/postgres/index.ts';
+import { listServerProcesses } from '../../src/postgres/index.ts';
 import { loadSettings } from '../../src/settings/load.ts';
 import { startSupervisor, type Supervisor } from '../../src/supervisor/index.ts';
-import { lockDirectory, lockHolder } from '../../src/supervisor/lock.ts';
+import { lockDirectory, findLockHolder } from '../../src/supervisor/lock.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../../src/supervisor/paths.ts';
 import { prepareCluster } from '../../src/supervisor/prepare-cluster.ts';
 import { eventually } from './postgres-fixture.ts';
@@ -43,15 +43,15 @@ async function start(): Promise<Supervisor> {
   return supervisor;
 }
 
-async function serversOf(...ids: readonly string[]): Promise<number> {
-  const found = await Promise.all(ids.map(id => serverProcesses(join(memberDirectory(paths, id), 'data'))));
+async function countServerProcesses(...ids: readonly string[]): Promise<number> {
+  const found = await Promise.all(ids.map(id => listServerProcesses(join(memberDirectory(paths, id), 'data'))));
   return found.flat().length;
 }
 
 /** Checks what must hold after every stop: no processes, no lock and no runtime file. */
 async function expectNothingLeft(): Promise<void> {
-  expect(await serversOf('n1', 'n2', 'n3')).toBe(0);
-  expect(lockHolder(paths.lock)).toBeNull();
+  expect(await countServerProcesses('n1', 'n2', 'n3')).toBe(0);
+  expect(findLockHolder(paths.lock)).toBeNull();
   expect(existsSync(paths.runtime)).toBe(false);
 }
 
@@ -150,7 +150,7 @@ describe('a cluster directory', () => {
     const again = prepareCluster(settings({ port: await freePort() }), paths.root);
     await expect(again).rejects.toMatchObject({ code: 'already-running', details: { pid: process.pid } });
     expect(readFileSync(paths.marker, 'utf8')).toBe(before);
-    expect(lockHolder(paths.lock)).toBe(process.pid);
+    expect(findLockHolder(paths.lock)).toBe(process.pid);
     cluster.lock.release();
   });
 

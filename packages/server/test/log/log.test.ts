@@ -1,7 +1,7 @@
-import { type EventDraft, EVENT_KINDS, type EventKind, levelOf } from '@understudy/core/cluster';
+import { type EventDraft, EVENT_KINDS, type EventKind, getEventLogLevel } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
-import { Log, type LogOptions } from '../../src/log/log.ts';
-import { redacted } from '../../src/log/redact.ts';
+import { Logger, type LogOptions } from '../../src/log/log.ts';
+import { redactSecrets } from '../../src/log/redact.ts';
 
 const draft = (kind: EventKind, message: string = kind): EventDraft => ({
   kind,
@@ -12,21 +12,21 @@ const draft = (kind: EventKind, message: string = kind): EventDraft => ({
   inputs: { pid: 7, url: 'postgres://u:pw@h/d' },
 });
 
-function logged(change: Partial<LogOptions>, isTty: boolean, say: (log: Log) => void): string {
+function logged(change: Partial<LogOptions>, isTty: boolean, writeLines: (log: Logger) => void): string {
   let text = '';
-  const sink = { isTty, write: (line: string) => void (text += line), eventLine: ({ kind, message }: EventDraft) => `${kind}  ${message}` };
-  say(new Log({ level: 'info', format: 'auto', name: 'member n1', ...change }, sink));
+  const sink = { isTty, write: (line: string) => void (text += line), formatEvent: ({ kind, message }: EventDraft) => `${kind}  ${message}` };
+  writeLines(new Logger({ level: 'info', format: 'auto', name: 'member n1', ...change }, sink));
   return text;
 }
 
 describe('the log', () => {
-  const say = (log: Log): void => {
+  const writeLines = (log: Logger): void => {
     log.info('It runs.');
     log.event(draft('server-exited', 'It was killed.'));
   };
 
   it('writes one JSON object per line when the output is not a terminal', () => {
-    const lines = logged({}, false, say).trimEnd().split('\n');
+    const lines = logged({}, false, writeLines).trimEnd().split('\n');
     expect(lines.map(line => JSON.parse(line) as object)).toEqual([
       { time: expect.stringMatching(/^\d{4}-\d\d-\d\dT[\d:.]+Z$/), level: 'info', name: 'member n1', message: 'It runs.' },
       {
@@ -44,9 +44,9 @@ describe('the log', () => {
 
   it('writes plain lines on a terminal, unless a format is set', () => {
     const pretty = 'It runs.\nserver-exited  It was killed.\n';
-    expect(logged({}, true, say)).toBe(pretty);
-    expect(logged({ format: 'pretty' }, false, say)).toBe(pretty);
-    expect(logged({ format: 'json' }, true, say)).toMatch(/^\{"time"/);
+    expect(logged({}, true, writeLines)).toBe(pretty);
+    expect(logged({ format: 'pretty' }, false, writeLines)).toBe(pretty);
+    expect(logged({ format: 'json' }, true, writeLines)).toMatch(/^\{"time"/);
   });
 
   it.each([
@@ -64,8 +64,8 @@ describe('the log', () => {
   });
 
   it('logs events at error level if they risk data or need an operator', () => {
-    const loud = (Object.keys(EVENT_KINDS) as EventKind[]).filter(kind => levelOf(kind) === 'error');
-    expect(loud).toEqual(['protection-lost', 'data-lost', 'alarm', 'backup-unproven', 'archive-failing', 'archive-gap']);
+    const errorKinds = (Object.keys(EVENT_KINDS) as EventKind[]).filter(kind => getEventLogLevel(kind) === 'error');
+    expect(errorKinds).toEqual(['protection-lost', 'data-lost', 'alarm', 'backup-unproven', 'archive-failing', 'archive-gap']);
   });
 });
 
@@ -79,5 +79,5 @@ describe('no secret is logged', () => {
     ["password='a b' x", 'password=*** x'],
     ['SCRAM-SHA-256$4096:salt$key:key', 'SCRAM-SHA-256$***'],
     ['The token is missing or wrong.', 'The token is missing or wrong.'],
-  ])('%j', (text, clean) => expect(redacted(text)).toBe(clean));
+  ])('%j', (text, clean) => expect(redactSecrets(text)).toBe(clean));
 });

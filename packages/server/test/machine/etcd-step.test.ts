@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { etcdStep, initialCluster, type OwnNode } from '../../src/machine/etcd-step.ts';
+import { planEtcdJoin, formatInitialCluster, type LocalEtcdNode } from '../../src/machine/etcd-step.ts';
 import type { EtcdMember } from '../../src/store/etcd/nodes.ts';
 
 const peer = (n: number): string => `https://10.0.0.${n}:2380`;
@@ -10,41 +10,41 @@ const node = (n: number, change: Partial<EtcdMember> = {}): EtcdMember => ({
   clientURLs: [`https://10.0.0.${n}:2379`],
   ...change,
 });
-const own = (change: Partial<OwnNode> = {}): OwnNode => ({ name: 'e2', peerUrl: peer(2), hasData: false, ...change });
+const own = (change: Partial<LocalEtcdNode> = {}): LocalEtcdNode => ({ name: 'e2', peerUrl: peer(2), hasData: false, ...change });
 const ALL = [node(1), node(2), node(3)];
 
 describe('planning how a machine joins etcd', () => {
   test('nothing is needed for a joint bootstrap or for a node that has data', () => {
-    expect(etcdStep(own(), null, false)).toEqual({ kind: 'stay' });
-    expect(etcdStep(own({ hasData: true }), ALL, false)).toEqual({ kind: 'stay' });
+    expect(planEtcdJoin(own(), null, false)).toEqual({ kind: 'stay' });
+    expect(planEtcdJoin(own({ hasData: true }), ALL, false)).toEqual({ kind: 'stay' });
   });
 
   test('the last node of a new cluster is already registered', () => {
-    expect(etcdStep(own(), [node(1), node(2, { clientURLs: [] }), node(3)], false)).toEqual({ kind: 'enter', remove: null, add: false });
+    expect(planEtcdJoin(own(), [node(1), node(2, { clientURLs: [] }), node(3)], false)).toEqual({ kind: 'enter', remove: null, add: false });
   });
 
   test('a node that was added but never started is not added again', () => {
     const { name: _name, clientURLs: _urls, ...added } = node(2);
-    expect(etcdStep(own(), [node(1), node(3), added], false)).toEqual({ kind: 'enter', remove: null, add: false });
+    expect(planEtcdJoin(own(), [node(1), node(3), added], false)).toEqual({ kind: 'enter', remove: null, add: false });
   });
 
   test('a reinstalled machine replaces its previous node', () => {
-    expect(etcdStep(own(), ALL, false)).toEqual({ kind: 'enter', remove: node(2), add: true });
+    expect(planEtcdJoin(own(), ALL, false)).toEqual({ kind: 'enter', remove: node(2), add: true });
   });
 
   test('a machine takes over a node name only if replacing is allowed', () => {
     const moved = own({ peerUrl: peer(4) });
-    expect(etcdStep(moved, ALL, false)).toEqual({ kind: 'taken', by: node(2) });
-    expect(etcdStep(moved, ALL, true)).toEqual({ kind: 'enter', remove: node(2), add: true });
+    expect(planEtcdJoin(moved, ALL, false)).toEqual({ kind: 'taken', by: node(2) });
+    expect(planEtcdJoin(moved, ALL, true)).toEqual({ kind: 'enter', remove: node(2), add: true });
   });
 
   test('an additional machine is added', () => {
-    expect(etcdStep(own({ name: 'e4', peerUrl: peer(4) }), ALL, false)).toEqual({ kind: 'enter', remove: null, add: true });
+    expect(planEtcdJoin(own({ name: 'e4', peerUrl: peer(4) }), ALL, false)).toEqual({ kind: 'enter', remove: null, add: true });
   });
 });
 
 test('initial-cluster lists all current nodes, and the joining node under its own name', () => {
   const { name: _name, ...unnamed } = node(4);
   const members = [node(3), unnamed, node(1)];
-  expect(initialCluster(own({ peerUrl: peer(4) }), members)).toBe(`e1=${peer(1)},e2=${peer(4)},e3=${peer(3)}`);
+  expect(formatInitialCluster(own({ peerUrl: peer(4) }), members)).toBe(`e1=${peer(1)},e2=${peer(4)},e3=${peer(3)}`);
 });

@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { describe, expect, test } from 'vitest';
 import { parse } from 'yaml';
-import { fullName, type MetricName, METRICS, specOf } from '../../src/api/metrics-catalogue.ts';
+import { prefixedMetricName, type MetricName, METRICS, getMetricSpec } from '../../src/api/metrics-catalogue.ts';
 
 const read = (file: string): string => readFileSync(new URL(`../../../../docs/monitoring/${file}`, import.meta.url), 'utf8');
 
@@ -10,8 +10,8 @@ const SCRAPED = ['job', 'instance'];
 /** The series of each metric, with the labels that queries may use. */
 const SERIES = new Map(
   (Object.keys(METRICS) as MetricName[]).flatMap(name => {
-    const { type, labels } = specOf(name);
-    const full = fullName(name);
+    const { type, labels } = getMetricSpec(name);
+    const full = prefixedMetricName(name);
     return type === 'histogram'
       ? [[`${full}_bucket`, [...labels, 'le']] as const, [`${full}_sum`, labels] as const, [`${full}_count`, labels] as const]
       : [[full, labels] as const];
@@ -37,9 +37,9 @@ const alerts = (parse(read('alerts.yaml')) as Rules).groups.flatMap(({ rules }) 
 
 describe('the monitoring files use only exported metrics and labels', () => {
   test.each([...dashboard, ...alerts])('%s: %s', (_name, expr) => {
-    const asked = [...expr.matchAll(/\b(understudy_\w+)(?:\{([^}]*)\})?/g)];
-    if (asked.length === 0) expect(expr).toContain('up{job="understudy"}');
-    for (const [, name, selector] of asked) {
+    const referenced = [...expr.matchAll(/\b(understudy_\w+)(?:\{([^}]*)\})?/g)];
+    if (referenced.length === 0) expect(expr).toContain('up{job="understudy"}');
+    for (const [, name, selector] of referenced) {
       expect([...SERIES.keys()]).toContain(name);
       const labels = [...(selector ?? '').matchAll(/(\w+)(?:=|!=|=~|!~)"/g)].map(([, label]) => label!);
       for (const label of labels) expect([...SERIES.get(name!)!, ...SCRAPED]).toContain(label);
@@ -56,7 +56,7 @@ describe('the monitoring files use only exported metrics and labels', () => {
     const shown = dashboard.map(([, expr]) => expr).join('\n');
     const missing = (Object.keys(METRICS) as MetricName[])
       .filter(name => name.startsWith('router_') || name.startsWith('member_'))
-      .filter(name => !shown.includes(fullName(name)));
+      .filter(name => !shown.includes(prefixedMetricName(name)));
     // These are meant for alerts and joins rather than graphs.
     expect(missing).toEqual([
       'member_up',

@@ -6,7 +6,7 @@ import { parse, parseAllDocuments } from 'yaml';
 import { createProgram } from '../../src/cli/program.ts';
 import type { CommandContext } from '../../src/cli/context.ts';
 import { loadServiceSettings } from '../../src/service/index.ts';
-import { filesOf } from '../../src/service/machine-files.ts';
+import { generateConfigFiles } from '../../src/service/machine-files.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 const PACKAGING = fileURLToPath(new URL('../../../../packaging/', import.meta.url));
@@ -36,7 +36,7 @@ describe('packaging files', () => {
   test("the proxy's socket unit has the port that init writes, and the service requires it", () => {
     const socket = read('systemd/understudy-proxy.socket');
     const layout = { cluster: 'main', etcd: [], members: [], proxies: ['10.0.0.1'], dataDirectory: '/d', provider: 'embedded' } as const;
-    const { port } = parse(filesOf(layout, '10.0.0.1').get('proxy.yaml')!) as { port: number };
+    const { port } = parse(generateConfigFiles(layout, '10.0.0.1').get('proxy.yaml')!) as { port: number };
     expect(socket.match(/^ListenStream=.*$/gm)).toEqual([`ListenStream=${port}`]);
     const service = read('systemd/understudy-proxy.service');
     expect(service).toMatch(/^Requires=understudy-proxy\.socket$/m);

@@ -1,20 +1,20 @@
 import { expect, test } from 'vitest';
-import { serviceOf } from '../../src/agent/survival.ts';
-import { releasedAutoConf } from '../../src/postgres/adoption/auto-conf.ts';
-import { withBlock, withoutBlock } from '../../src/postgres/adoption/marked-block.ts';
+import { parseSystemdService } from '../../src/agent/survival.ts';
+import { renderReleasedAutoConf } from '../../src/postgres/adoption/auto-conf.ts';
+import { withManagedBlock, withoutManagedBlock } from '../../src/postgres/adoption/marked-block.ts';
 import { withoutIncludes } from '../../src/postgres/adoption/release.ts';
-import { ownHbaLines } from '../../src/postgres/settings-files.ts';
-import { DEFAULT_SETTINGS, ISOLATED, renderConfig, renderDefaults } from '../../src/postgres/settings.ts';
+import { managedHbaLines } from '../../src/postgres/settings-files.ts';
+import { DEFAULT_SETTINGS, ISOLATED_REPLICATION, renderConfig, renderDefaults } from '../../src/postgres/settings.ts';
 
 test('a managed block can be added, replaced, and removed without a trace', () => {
   for (const text of ['', 'port = 5432\n', 'port = 5432', '# a\n\n\nb\n']) {
-    const once = withBlock(text, 'end', 'why', ['include = x']);
-    expect(withBlock(once, 'end', 'why', ['include = x'])).toBe(once);
-    expect(withBlock(once, 'end', 'why', ['include = y'])).toContain('include = y');
-    expect(withoutBlock(once)).toBe(text === '' || text.endsWith('\n') ? text : `${text}\n`);
-    const front = withBlock(text, 'front', 'why', ['host all']);
+    const once = withManagedBlock(text, 'end', 'why', ['include = x']);
+    expect(withManagedBlock(once, 'end', 'why', ['include = x'])).toBe(once);
+    expect(withManagedBlock(once, 'end', 'why', ['include = y'])).toContain('include = y');
+    expect(withoutManagedBlock(once)).toBe(text === '' || text.endsWith('\n') ? text : `${text}\n`);
+    const front = withManagedBlock(text, 'front', 'why', ['host all']);
     expect(front.startsWith('# >>> Understudy: why\nhost all\n# <<< Understudy\n')).toBe(true);
-    expect(withoutBlock(front)).toBe(text);
+    expect(withoutManagedBlock(front)).toBe(text);
   }
 });
 
@@ -25,17 +25,17 @@ test('a released server keeps its running settings and gets its original ones ba
     ['max_wal_senders', '32'],
     ['primary_conninfo', "host='new' password='it''s'"],
   ]);
-  expect(releasedAutoConf(now, before, settings)).toBe(
+  expect(renderReleasedAutoConf(now, before, settings)).toBe(
     "# written by ALTER SYSTEM\nwork_mem = '9MB'\nwal_keep_size = '1GB'\nmax_wal_senders = '32'\nprimary_conninfo = 'host=''new'' password=''it''''s'''\n",
   );
-  const again = releasedAutoConf(releasedAutoConf(now, before, settings), before, settings);
-  expect(again).toBe(releasedAutoConf(now, before, settings));
+  const again = renderReleasedAutoConf(renderReleasedAutoConf(now, before, settings), before, settings);
+  expect(again).toBe(renderReleasedAutoConf(now, before, settings));
 });
 
 test('an adopted server keeps its listen addresses, its higher limits and its own defaults', () => {
   const adopted = { listenAddresses: '*', socketDirectories: ['/run/postgresql'], maxWalSenders: 50, maxReplicationSlots: 4 };
   const settings = { ...DEFAULT_SETTINGS, port: 5432, operator: { work_mem: '5MB' }, adopted };
-  const text = renderConfig(15, settings, ISOLATED, '/pass');
+  const text = renderConfig(15, settings, ISOLATED_REPLICATION, '/pass');
   for (const line of ["listen_addresses = '*'", "max_wal_senders = '50'", "max_replication_slots = '32'", "restore_command = ''"])
     expect(text.split('\n')).toContain(line);
   expect(renderDefaults(settings).split('\n').slice(1)).toEqual(["work_mem = '5MB'", '']);
@@ -52,15 +52,15 @@ test('releasing a server that Understudy created inlines the defaults into postg
 test("managed HBA rules match only Understudy's roles", () => {
   const roles = ['understudy_replication', 'understudy', 'understudy_router'];
   for (const streaming of ['password', 'certificate'] as const) {
-    for (const line of ownHbaLines({ streaming, roles })) expect(line.split(/ +/)[2]).toMatch(/^understudy[a-z_,]*$/);
+    for (const line of managedHbaLines({ streaming, roles })) expect(line.split(/ +/)[2]).toMatch(/^understudy[a-z_,]*$/);
   }
 });
 
 test("finds the systemd unit in a process's cgroup file", () => {
-  expect(serviceOf('0::/system.slice/understudy-member.service\n')).toBe('understudy-member.service');
-  expect(serviceOf('0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n')).toBe('postgresql@15-main.service');
-  expect(serviceOf('12:pids:/x.service\n1:name=systemd:/system.slice/a.service/sub\n')).toBe('a.service');
-  expect(serviceOf('0::/user.slice/user-0.slice/session-1.scope\n')).toBeNull();
-  expect(serviceOf('0::/user.slice/user-1000.slice/user@1000.service/app.slice/vte-spawn-1.scope\n')).toBeNull();
-  expect(serviceOf('')).toBeNull();
+  expect(parseSystemdService('0::/system.slice/understudy-member.service\n')).toBe('understudy-member.service');
+  expect(parseSystemdService('0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n')).toBe('postgresql@15-main.service');
+  expect(parseSystemdService('12:pids:/x.service\n1:name=systemd:/system.slice/a.service/sub\n')).toBe('a.service');
+  expect(parseSystemdService('0::/user.slice/user-0.slice/session-1.scope\n')).toBeNull();
+  expect(parseSystemdService('0::/user.slice/user-1000.slice/user@1000.service/app.slice/vte-spawn-1.scope\n')).toBeNull();
+  expect(parseSystemdService('')).toBeNull();
 });

@@ -1,13 +1,13 @@
 import { expect, test } from 'vitest';
-import { pathsIn } from '../../src/postgres/damage.ts';
-import { isWholePage, pageChecksum } from '../../src/postgres/page-checksum.ts';
+import { findRelationPathsInLog } from '../../src/postgres/damage.ts';
+import { isValidPage, pageChecksum } from '../../src/postgres/page-checksum.ts';
 
 test('a page is valid if its checksum matches at its block number, or if it is all zeros', () => {
   const page = Uint32Array.from({ length: 2048 }, (_, i) => i * 7919);
   page[2] = (page[2]! & 0xffff0000) | pageChecksum(page, 5);
-  expect([isWholePage(page, 5), isWholePage(page, 6), isWholePage(new Uint32Array(2048), 5)]).toEqual([true, false, true]);
+  expect([isValidPage(page, 5), isValidPage(page, 6), isValidPage(new Uint32Array(2048), 5)]).toEqual([true, false, true]);
   page[2000]! ^= 1;
-  expect(isWholePage(page, 5)).toBe(false);
+  expect(isValidPage(page, 5)).toBe(false);
 });
 
 test('finds the relation files in the error lines of a log', () => {
@@ -19,7 +19,7 @@ test('finds the relation files in the error lines of a log', () => {
     'x [1] ERROR:  could not read blocks 3..3 in file "pg_tblspc/16390/PG_18_202506291/5/16391_fsm": read only 0 of 8192 bytes',
     'x [1] STATEMENT:  select 1 -- base/5/1',
   ].join('\n');
-  expect(pathsIn(log)).toEqual([
+  expect(findRelationPathsInLog(log)).toEqual([
     'base/5/16384',
     'base/5/16385',
     'base/5/16386',

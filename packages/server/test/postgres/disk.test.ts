@@ -11,7 +11,7 @@ beforeEach(() => {
 afterEach(() => rmSync(directory, { recursive: true, force: true }));
 
 test('reports a disk that accepts a write as healthy', async () => {
-  expect(await new DiskProbe(directory, directory, null).probe(10_000)).toMatchObject({ kind: 'well' });
+  expect(await new DiskProbe(directory, directory, null).probe(10_000)).toMatchObject({ kind: 'healthy' });
 });
 
 test('reports a failure if the directory is missing', async () => {
@@ -31,14 +31,14 @@ test('releasing the reserve frees one block, then the whole file, and never touc
   const disk = new DiskProbe(directory, directory, null);
   const file = join(directory, 'understudy.probe');
   await disk.probe(10_000);
-  disk.yieldReserve();
+  disk.releaseReserve();
   expect(readFileSync(file)).toHaveLength(4096);
-  disk.yieldReserve();
+  disk.releaseReserve();
   expect(existsSync(file)).toBe(false);
   const other = join(directory, 'other');
   writeFileSync(other, 'x'.repeat(10_000));
   symlinkSync(other, file);
-  disk.yieldReserve();
+  disk.releaseReserve();
   expect(existsSync(file)).toBe(false);
   expect(readFileSync(other)).toHaveLength(10_000);
 });

@@ -2,10 +2,10 @@ import { chmod, chown, mkdir, mkdtemp, readdir, readFile, rm, stat } from 'node:
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
-import { canReach } from '../../src/postgres/account.ts';
+import { canAccess } from '../../src/postgres/account.ts';
 import { writeFileAtomically } from '../../src/postgres/files.ts';
 import { chooseClusterDirectory } from '../../src/postgres/layout.ts';
-import { limitLog, logTail } from '../../src/postgres/log-file.ts';
+import { rotateLog, logTail } from '../../src/postgres/log-file.ts';
 import { grantStreaming, passfilePath, revokeStreaming } from '../../src/postgres/passfile.ts';
 import { dropUnusedTimelines, listHistoryFiles, reserveTimeline } from '../../src/postgres/timeline-files.ts';
 import { has } from '../../../../test/support/requirements.ts';
@@ -20,28 +20,28 @@ beforeEach(async () => {
 afterEach(() => rm(directory, { recursive: true, force: true }));
 
 describe('canAccess', () => {
-  const stranger = { name: 'stranger', uid: 54_321, gid: 54_321 };
+  const otherAccount = { name: 'stranger', uid: 54_321, gid: 54_321 };
 
   test('needs x on every parent', async () => {
     await mkdir(join(directory, 'closed', 'open'), { recursive: true });
     await chmod(join(directory, 'closed', 'open'), 0o777);
     await chmod(join(directory, 'closed'), 0o700);
-    expect(await canReach(stranger, join(directory, 'closed', 'open'), 'enter')).toBe(false);
+    expect(await canAccess(otherAccount, join(directory, 'closed', 'open'), 'enter')).toBe(false);
     await chmod(join(directory, 'closed'), 0o711);
-    expect(await canReach(stranger, join(directory, 'closed', 'open'), 'write')).toBe(true);
-    expect(await canReach(stranger, join(directory, 'closed'), 'read')).toBe(false);
+    expect(await canAccess(otherAccount, join(directory, 'closed', 'open'), 'write')).toBe(true);
+    expect(await canAccess(otherAccount, join(directory, 'closed'), 'read')).toBe(false);
   });
 
   test('checks a missing path by its nearest existing parent', async () => {
-    expect(await canReach(stranger, join(directory, 'a', 'b'), 'enter')).toBe(true);
+    expect(await canAccess(otherAccount, join(directory, 'a', 'b'), 'enter')).toBe(true);
     await chmod(directory, 0o700);
-    expect(await canReach(stranger, join(directory, 'a', 'b'), 'enter')).toBe(false);
+    expect(await canAccess(otherAccount, join(directory, 'a', 'b'), 'enter')).toBe(false);
   });
 
   test.runIf(has('root'))("uses the owner's permission bits for the owner", async () => {
     await chmod(directory, 0o700);
-    await chown(directory, stranger.uid, stranger.gid);
-    expect(await canReach(stranger, directory, 'write')).toBe(true);
+    await chown(directory, otherAccount.uid, otherAccount.gid);
+    expect(await canAccess(otherAccount, directory, 'write')).toBe(true);
   });
 });
 
@@ -78,13 +78,13 @@ test('an atomic write leaves no temporary file behind', async () => {
 });
 
 test('only one password file exists at a time, and none after streaming is revoked', async () => {
-  const passes = join(directory, 'pass');
-  grantStreaming(null, passes, 'n2_t1', 'a:b\\c');
-  expect(await readFile(passfilePath(passes, 'n2_t1'), 'utf8')).toBe('*:*:*:*:a\\:b\\\\c\n');
-  grantStreaming(null, passes, 'n2_t2', 'secret');
-  expect(await readdir(passes)).toEqual(['n2_t2.pgpass']);
-  revokeStreaming(passes);
-  expect(await readdir(passes)).toEqual([]);
+  const passfileDirectory = join(directory, 'pass');
+  grantStreaming(null, passfileDirectory, 'n2_t1', 'a:b\\c');
+  expect(await readFile(passfilePath(passfileDirectory, 'n2_t1'), 'utf8')).toBe('*:*:*:*:a\\:b\\\\c\n');
+  grantStreaming(null, passfileDirectory, 'n2_t2', 'secret');
+  expect(await readdir(passfileDirectory)).toEqual(['n2_t2.pgpass']);
+  revokeStreaming(passfileDirectory);
+  expect(await readdir(passfileDirectory)).toEqual([]);
   revokeStreaming(join(directory, 'never-made'));
 });
 
@@ -112,9 +112,9 @@ describe('timelines', () => {
 test('a log over its limit is copied to .1 and truncated', async () => {
   const log = join(directory, 'log');
   await writeFileAtomically(null, log, 'x'.repeat(100));
-  await limitLog(log, 1000);
+  await rotateLog(log, 1000);
   expect((await stat(log)).size).toBe(100);
-  await limitLog(log, 50);
+  await rotateLog(log, 50);
   expect([(await stat(log)).size, (await stat(`${log}.1`)).size]).toEqual([0, 100]);
   expect(await logTail(`${log}.1`, 98)).toBe('xx');
 });

@@ -1,12 +1,12 @@
 import { createHash } from 'node:crypto';
 import { describe, expect, test } from 'vitest';
 import { findAccount } from '../../src/postgres/account.ts';
-import { findMismatches, parseManifest } from '../../src/postgres/backup-manifest.ts';
+import { findManifestMismatches, parseManifest } from '../../src/postgres/backup-manifest.ts';
 import { BackupStreamReader, baseBackupCommand } from '../../src/postgres/backup-stream.ts';
 import { parseControlFile } from '../../src/postgres/control-file.ts';
-import { selectSegments } from '../../src/postgres/diverged-wal.ts';
+import { selectDivergedSegments } from '../../src/postgres/diverged-wal.ts';
 import { parsePostmasterFile } from '../../src/postgres/postmaster-file.ts';
-import { parsePs, parseStat } from '../../src/postgres/processes.ts';
+import { parsePsOutput, parseProcStat } from '../../src/postgres/processes.ts';
 import { parseVersion } from '../../src/postgres/provider.ts';
 import { parseTimelineHistory } from '../../src/postgres/timeline-files.ts';
 
@@ -44,7 +44,7 @@ describe('pg_control', () => {
       checkpointLsn: 0x3000060n,
       redoLsn: 0x3000028n,
       timeline: 3,
-      needs: null,
+      requiredSettings: null,
     });
   });
 
@@ -52,7 +52,7 @@ describe('pg_control', () => {
     const control = bytes(1905, 6);
     // The fields from wal_level on, as written by initdb 19.0.
     for (const [i, value] of [1, 1, 100, 8, 10, 0, 128].entries()) control.writeInt32LE(value, 180 + 4 * i);
-    expect(parseControlFile(control).needs).toMatchObject({ max_connections: 100, max_wal_senders: 10, max_locks_per_transaction: 128 });
+    expect(parseControlFile(control).requiredSettings).toMatchObject({ max_connections: 100, max_wal_senders: 10, max_locks_per_transaction: 128 });
   });
 
   test.each([
@@ -134,27 +134,27 @@ describe('a backup manifest', () => {
       ['d', digest],
       ['pg_wal/x', digest],
     ]);
-    expect(findMismatches(expected, received)).toEqual([
+    expect(findManifestMismatches(expected, received)).toEqual([
       'a: missing',
       'b: 4 bytes instead of 3',
       'c: its checksum is wrong',
       'd: not in the manifest',
     ]);
-    expect(findMismatches(expected, expected)).toEqual([]);
+    expect(findManifestMismatches(expected, expected)).toEqual([]);
   });
 });
 
 describe('processes', () => {
   test('parses /proc stat with any program name, and skips zombies', () => {
     const tail = `1 ${Array.from({ length: 17 }, (_, i) => i).join(' ')} 4242 0`;
-    expect(parseStat(`77 (a) b (c) S ${tail}`)).toEqual({ pid: 77, parentPid: 1, command: 'a) b (c', startedAt: '4242' });
-    expect(parseStat(`77 (postgres) Z ${tail}`)).toBeNull();
-    expect(parseStat('')).toBeNull();
+    expect(parseProcStat(`77 (a) b (c) S ${tail}`)).toEqual({ pid: 77, parentPid: 1, command: 'a) b (c', startedAt: '4242' });
+    expect(parseProcStat(`77 (postgres) Z ${tail}`)).toBeNull();
+    expect(parseProcStat('')).toBeNull();
   });
 
   test('parses the output of ps', () => {
     const text = '  501     1 S    Mon Nov  2 10:00:00 2026 postgres\n  502   501 Z    Mon Nov 22 10:00:01 2026 (postgres)\n';
-    expect(parsePs(text)).toEqual([{ pid: 501, parentPid: 1, command: 'postgres', startedAt: 'Mon Nov  2 10:00:00 2026' }]);
+    expect(parsePsOutput(text)).toEqual([{ pid: 501, parentPid: 1, command: 'postgres', startedAt: 'Mon Nov  2 10:00:00 2026' }]);
   });
 
   test('parses a partly written postmaster.pid', () => {
@@ -199,10 +199,10 @@ test('diverged WAL is every segment from the fork on, on this and earlier timeli
     '00000002.history',
     'archive_status',
   ];
-  expect(selectSegments(names, 1, 0x3000148n, 16 << 20)).toEqual([
+  expect(selectDivergedSegments(names, 1, 0x3000148n, 16 << 20)).toEqual([
     '000000010000000000000003',
     '000000010000000100000000',
     '00000002.history',
   ]);
-  expect(selectSegments(names, 1, 0xc00148n, 4 << 20)).toEqual(selectSegments(names, 1, 0x3000148n, 16 << 20));
+  expect(selectDivergedSegments(names, 1, 0xc00148n, 4 << 20)).toEqual(selectDivergedSegments(names, 1, 0x3000148n, 16 << 20));
 });

@@ -1,13 +1,13 @@
 import { describe, expect, test } from 'vitest';
-import type { Changes } from '../../src/postgres/rewind/changes.ts';
-import { inBatches, planFiles, walRanges } from '../../src/postgres/rewind/plan.ts';
+import type { RelationChanges } from '../../src/postgres/rewind/changes.ts';
+import { batchRanges, planRewind, walRanges } from '../../src/postgres/rewind/plan.ts';
 
 type Files = Record<string, number | null>;
 
 /** Plans with blocks of 10 bytes and segment files of 10 blocks. */
-function planned(here: Files, source: Files, changes: Partial<Changes> = {}) {
-  const all = { blocks: new Map(), newFrom: new Map(), databases: new Set<number>(), ...changes };
-  const plan = planFiles(new Map(Object.entries(here)), new Map(Object.entries(source)), all, { blockBytes: 10, fileBytes: 100 });
+function planned(local: Files, source: Files, changes: Partial<RelationChanges> = {}) {
+  const all = { blocks: new Map(), invalidFrom: new Map(), databases: new Set<number>(), ...changes };
+  const plan = planRewind(new Map(Object.entries(local)), new Map(Object.entries(source)), all, { blockBytes: 10, fileBytes: 100 });
   return { ...plan, cut: Object.fromEntries(plan.cut), fetch: plan.fetch.map(({ path, offset, length }) => `${path} ${offset}+${length}`) };
 }
 
@@ -29,7 +29,7 @@ describe('the plan of a rewind', () => {
 
   test('keeps nothing past the point where a table was truncated, even if it has grown again', () => {
     const files = { 'base/5/7': 100, 'base/5/7.1': 50 };
-    expect(planned(files, files, { newFrom: new Map([['1663/5/7', 4]]) })).toMatchObject({
+    expect(planned(files, files, { invalidFrom: new Map([['1663/5/7', 4]]) })).toMatchObject({
       cut: { 'base/5/7': 40, 'base/5/7.1': 0 },
       fetch: ['base/5/7 40+60', 'base/5/7.1 0+50'],
     });
@@ -41,9 +41,9 @@ describe('the plan of a rewind', () => {
   });
 
   test('removes temporary and unlogged files', () => {
-    const passing = { 'base/5/t3_8': 10, 'base/pgsql_tmp': null, 'global/pg_internal.init': 10, 'base/5/7': 10, 'base/5/7_fsm': 10 };
-    const files = { ...passing, 'base/5/7_init': 10 };
-    expect(planned(files, files)).toMatchObject({ remove: Object.keys(passing), fetch: ['base/5/7_init 0+10'] });
+    const transient = { 'base/5/t3_8': 10, 'base/pgsql_tmp': null, 'global/pg_internal.init': 10, 'base/5/7': 10, 'base/5/7_fsm': 10 };
+    const files = { ...transient, 'base/5/7_init': 10 };
+    expect(planned(files, files)).toMatchObject({ remove: Object.keys(transient), fetch: ['base/5/7_init 0+10'] });
   });
 
   test('fetches the segment in which a timeline ends from the next timeline', () => {
@@ -56,7 +56,7 @@ describe('the plan of a rewind', () => {
 
   test('splits ranges into batches within the size limit', () => {
     const batches = [
-      ...inBatches(
+      ...batchRanges(
         [
           { path: 'a', offset: 5, length: 24 },
           { path: 'b', offset: 0, length: 6 },

@@ -1,16 +1,16 @@
-import { postgresSettingFault } from '@understudy/core/cluster';
+import { validatePostgresSetting } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { formatConninfo, parseConninfo } from '../../src/postgres/conninfo.ts';
 import {
   DEFAULT_SETTINGS,
-  ISOLATED,
-  ownedSettings,
+  ISOLATED_REPLICATION,
+  managedSettingNames,
   quoteSetting,
   readReplicationSettings,
   renderConfig,
   renderDefaults,
   type ReplicationSettings,
-  walLimits,
+  computeWalLimits,
 } from '../../src/postgres/settings.ts';
 import { withoutSettings } from '../../src/postgres/settings-files.ts';
 
@@ -22,7 +22,7 @@ const following: ReplicationSettings = {
 
 describe('renderConfig', () => {
   test('blocks commits and has no upstream when isolated', () => {
-    const config = renderConfig(18, settings, ISOLATED, '/p');
+    const config = renderConfig(18, settings, ISOLATED_REPLICATION, '/p');
     expect(config).toContain("synchronous_standby_names = 'ANY 1 (understudy_nobody)'\n");
     expect(config).toContain("primary_conninfo = ''\n");
     expect(config).toContain("restart_after_crash = 'off'\n");
@@ -38,13 +38,13 @@ describe('renderConfig', () => {
 
   test('synchronizes slots only where PostgreSQL supports it', () => {
     expect(renderConfig(18, settings, following, '/p')).toContain("sync_replication_slots = 'on'");
-    expect(renderConfig(18, settings, ISOLATED, '/p')).toContain("sync_replication_slots = 'off'");
+    expect(renderConfig(18, settings, ISOLATED_REPLICATION, '/p')).toContain("sync_replication_slots = 'off'");
     const cascading = { ...following, upstream: { ...following.upstream!, applicationName: 'n3_t7_from_n2' } };
     expect(renderConfig(18, settings, cascading, '/p')).toContain("sync_replication_slots = 'off'");
     expect(renderConfig(16, settings, following, '/p')).not.toContain('sync_replication_slots');
     const leading = { synchronousNames: { kind: 'quorum', acks: 1, names: ['n2_t7', 'n3_t7'] }, upstream: null } as const;
     expect(renderConfig(18, settings, leading, '/p')).toContain("synchronized_standby_slots = 'understudy_n2, understudy_n3'");
-    expect(renderConfig(18, settings, ISOLATED, '/p')).toContain("synchronized_standby_slots = ''");
+    expect(renderConfig(18, settings, ISOLATED_REPLICATION, '/p')).toContain("synchronized_standby_slots = ''");
     expect(renderConfig(16, settings, leading, '/p')).not.toContain('synchronized_standby_slots');
   });
 
@@ -77,20 +77,20 @@ describe('conninfo', () => {
 test('only failover settings and recovery targets are removed from postgresql.auto.conf', () => {
   const text =
     "# comment\nwork_mem = '5MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nrecovery_target_time = '2026-12-24'\nmy.setting = 'x'\n";
-  expect(withoutSettings(text, ownedSettings(18))).toBe("# comment\nwork_mem = '5MB'\nmy.setting = 'x'\n");
+  expect(withoutSettings(text, managedSettingNames(18))).toBe("# comment\nwork_mem = '5MB'\nmy.setting = 'x'\n");
 });
 
 test('disables the idle slot timeout on versions that have it', () => {
   const line = "idle_replication_slot_timeout = '0'\n";
-  expect([17, 18].map(major => renderConfig(major, settings, ISOLATED, '/p').includes(line))).toEqual([false, true]);
+  expect([17, 18].map(major => renderConfig(major, settings, ISOLATED_REPLICATION, '/p').includes(line))).toEqual([false, true]);
 });
 
 test('an operator cannot override any setting of understudy.conf, and gets the reason', () => {
-  const tls = renderConfig(18, { ...settings, tlsDirectory: '/tls' }, ISOLATED, '/p');
+  const tls = renderConfig(18, { ...settings, tlsDirectory: '/tls' }, ISOLATED_REPLICATION, '/p');
   const owned = [...tls.matchAll(/^(\w+) = /gm)].map(match => match[1]!);
   expect(owned.length).toBeGreaterThan(30);
-  for (const name of owned) expect(postgresSettingFault(name, 'x'), name).toMatch(/^is set by Understudy itself: /);
-  expect(postgresSettingFault('max_connections', '300')).toBeNull();
+  for (const name of owned) expect(validatePostgresSetting(name, 'x'), name).toMatch(/^is set by Understudy itself: /);
+  expect(validatePostgresSetting('max_connections', '300')).toBeNull();
 });
 
 test("the operator's settings come after the defaults", () => {
@@ -107,6 +107,6 @@ describe('WAL size limits', () => {
     ['a small one: a part of it', 4 * GIB, { maxWalMb: 409, slotWalKeepMb: 1024, walKeepMb: 128 }],
     ['a tiny one: what PostgreSQL needs at least', GIB / 4, { maxWalMb: 96, slotWalKeepMb: 96, walKeepMb: 32 }],
   ])('%s', (_name, bytes, limits) => {
-    expect(walLimits(bytes)).toEqual(limits);
+    expect(computeWalLimits(bytes)).toEqual(limits);
   });
 });

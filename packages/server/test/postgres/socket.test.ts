@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { isSocketFile, socketDirectory, socketPath, socketSetting } from '../../src/postgres/socket.ts';
+import { isSocketFile, socketDirectory, socketPath, formatSocketDirectories } from '../../src/postgres/socket.ts';
 
 test('the socket is in the member directory', () => {
   expect(socketPath('/data/members/n1', 5433)).toBe('/data/members/n1/.s.PGSQL.5433');
@@ -14,9 +14,9 @@ test('there is no socket if its path would be too long', () => {
 });
 
 test('unix_socket_directories has one entry per directory, whatever characters it contains', () => {
-  expect(socketSetting(['/a, b/"c"'])).toBe('"/a, b/""c"""');
-  expect(socketSetting(['/a', '/var/run/postgresql'])).toBe('"/a", "/var/run/postgresql"');
-  expect(socketSetting([])).toBe('');
+  expect(formatSocketDirectories(['/a, b/"c"'])).toBe('"/a, b/""c"""');
+  expect(formatSocketDirectories(['/a', '/var/run/postgresql'])).toBe('"/a", "/var/run/postgresql"');
+  expect(formatSocketDirectories([])).toBe('');
 });
 
 test('recognizes only socket files and their lock files', () => {

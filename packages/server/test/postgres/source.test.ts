@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import { PostgresError } from '../../src/postgres/errors.ts';
 import { DEFAULT_SETTINGS, primaryConninfo, renderConfig } from '../../src/postgres/settings.ts';
-import { isLastRecord, sourceFault, UnfitSource } from '../../src/postgres/source.ts';
+import { isLastRecord, toSourceFault, IncompatibleSourceError } from '../../src/postgres/source.ts';
 
 const SOURCE = { hosts: [{ host: 'a.test', port: 5432 }], user: 'streamer', tls: null };
 const upstream = { host: 'a.test', port: 5432, applicationName: 'n1_t7_standby', slotName: 'standby_main', source: SOURCE };
@@ -37,11 +37,11 @@ test('a standby leader does not synchronize logical slots from the source', () =
 
 test('classifies errors from a source server', () => {
   const at = { host: 'a.test', port: 5432 };
-  expect(sourceFault(at, new UnfitSource('other-version', 'it is PostgreSQL 15'))).toEqual({
+  expect(toSourceFault(at, new IncompatibleSourceError('other-version', 'it is PostgreSQL 15'))).toEqual({
     ...at,
     code: 'other-version',
     why: 'it is PostgreSQL 15',
   });
-  expect(sourceFault(at, new PostgresError('authentication-failed', 'no')).code).toBe('login');
-  expect(sourceFault(at, new PostgresError('connection-refused', 'no')).code).toBe('unreachable');
+  expect(toSourceFault(at, new PostgresError('authentication-failed', 'no')).code).toBe('login');
+  expect(toSourceFault(at, new PostgresError('connection-refused', 'no')).code).toBe('unreachable');
 });

@@ -1,19 +1,19 @@
 import { expect, it } from 'vitest';
-import { disposable, giveBack, SpentMemory } from '../../src/postgres/spent-memory.ts';
+import { markDisposable, freeBuffer, BufferReleaser } from '../../src/postgres/spent-memory.ts';
 
 const BYTES = 1024 * 1024;
 
 it('frees only disposable buffers that the reader has moved past', () => {
-  const parts = [disposable(Buffer.alloc(BYTES)), Buffer.alloc(BYTES), disposable(Buffer.alloc(BYTES))];
-  const spent = new SpentMemory();
-  for (const part of parts) for (const half of [part.subarray(0, 100), part.subarray(100)]) spent.reach(half);
+  const parts = [markDisposable(Buffer.alloc(BYTES)), Buffer.alloc(BYTES), markDisposable(Buffer.alloc(BYTES))];
+  const spent = new BufferReleaser();
+  for (const part of parts) for (const half of [part.subarray(0, 100), part.subarray(100)]) spent.advanceTo(half);
   expect(parts.map(({ length }) => length)).toEqual([BYTES, BYTES, BYTES]);
-  spent.giveBack();
+  spent.releaseConsumed();
   expect(parts.map(({ length }) => length)).toEqual([0, BYTES, BYTES]);
 });
 
 it('does not free the pool that small buffers share', () => {
   const small = Buffer.from('kept');
-  giveBack(small.buffer);
+  freeBuffer(small.buffer);
   expect(small.toString()).toBe('kept');
 });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { parseSynchronousNames, renderSynchronousNames, sendersAgree } from '../../src/postgres/synchronous-names.ts';
+import { parseSynchronousNames, renderSynchronousNames, haveWalSendersReloaded } from '../../src/postgres/synchronous-names.ts';
 
 describe('renderSynchronousNames', () => {
   test('renders each kind', () => {
@@ -27,14 +27,14 @@ describe('haveWalSendersReloaded', () => {
 
   test('requires every streaming walsender to have loaded the names', () => {
     const names = 'ANY 1 (n2_t7)';
-    expect(sendersAgree(names, [sender('n2_t7', 1), sender('n3_t6', 0)])).toBe(true);
-    expect(sendersAgree(names, [sender('n2_t7', 0)])).toBe(false);
-    expect(sendersAgree(names, [sender('n3_t6', 1)])).toBe(false);
-    expect(sendersAgree(names, [sender('understudy_clone', 1, 'backup')])).toBe(true);
-    expect(sendersAgree('', [sender('n2_t7', 1)])).toBe(false);
+    expect(haveWalSendersReloaded(names, [sender('n2_t7', 1), sender('n3_t6', 0)])).toBe(true);
+    expect(haveWalSendersReloaded(names, [sender('n2_t7', 0)])).toBe(false);
+    expect(haveWalSendersReloaded(names, [sender('n3_t6', 1)])).toBe(false);
+    expect(haveWalSendersReloaded(names, [sender('understudy_clone', 1, 'backup')])).toBe(true);
+    expect(haveWalSendersReloaded('', [sender('n2_t7', 1)])).toBe(false);
   });
 
   test('is false for a value that Understudy did not write', () => {
-    expect(sendersAgree('*', [])).toBe(false);
+    expect(haveWalSendersReloaded('*', [])).toBe(false);
   });
 });

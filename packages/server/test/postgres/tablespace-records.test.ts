@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { crc32c } from '../../src/postgres/crc32c.ts';
-import { withTablespacesInside } from '../../src/postgres/tablespace-records.ts';
+import { withInPlaceTablespaces } from '../../src/postgres/tablespace-records.ts';
 
 const PAGE_BYTES = 8192;
 const SEGMENT_BYTES = 4 * PAGE_BYTES;
@@ -26,8 +26,8 @@ function u32(value: number): Buffer {
 
 const createTablespace = (location: string): Buffer => record(5, Buffer.concat([u32(16384), Buffer.from(`${location}\0`)]));
 /** The patched record, in which the first byte of the path is zero. */
-const inside = (location: string): Buffer => createTablespace(`\0${location.slice(1)}`);
-const other = (bytes: number): Buffer => record(10, Buffer.alloc(bytes - 24 - (bytes - 26 < 256 ? 2 : 5), 7));
+const createInPlace = (location: string): Buffer => createTablespace(`\0${location.slice(1)}`);
+const otherRecord = (bytes: number): Buffer => record(10, Buffer.alloc(bytes - 24 - (bytes - 26 < 256 ? 2 : 5), 7));
 
 /** Writes records consecutively onto the pages of this many segments. */
 function layOut(records: readonly Buffer[], segments: number): readonly Buffer[] {
@@ -56,22 +56,22 @@ function layOut(records: readonly Buffer[], segments: number): readonly Buffer[]
 }
 
 /** Patches each segment separately, as happens during recovery. */
-async function given(segments: readonly Buffer[]): Promise<readonly Buffer[]> {
+async function patchEach(segments: readonly Buffer[]): Promise<readonly Buffer[]> {
   const whole = segments.map(each => Buffer.from(each));
-  const bring = async (i: number): Promise<Buffer | null> => (whole[i] ? Buffer.from(whole[i]) : null);
+  const fetchSegment = async (i: number): Promise<Buffer | null> => (whole[i] ? Buffer.from(whole[i]) : null);
   return await Promise.all(
     whole.map((each, i) =>
-      withTablespacesInside(
+      withInPlaceTablespaces(
         Buffer.from(each),
-        () => bring(i - 1),
-        () => bring(i + 1),
+        () => fetchSegment(i - 1),
+        () => fetchSegment(i + 1),
       ),
     ),
   );
 }
 
 /** Returns the first differing byte of each pair of segments that differ. */
-function unlike(some: readonly Buffer[], others: readonly Buffer[]): readonly string[] {
+function findDifferences(some: readonly Buffer[], others: readonly Buffer[]): readonly string[] {
   return some.flatMap((each, i) =>
     each.equals(others[i]!) ? [] : [`segment ${i}, byte ${each.findIndex((byte, at) => byte !== others[i]![at])}`],
   );
@@ -81,28 +81,28 @@ describe('CREATE TABLESPACE in the WAL of a copy', () => {
   /** Returns filler records that leave `free` bytes of the first segment for the record under test. */
   const before = (free: number): readonly Buffer[] => {
     const room = SEGMENT_BYTES - 40 - 3 * 24 - free;
-    return [other(9000), other(room - 9000)];
+    return [otherRecord(9000), otherRecord(room - 9000)];
   };
 
   test.each(['/mnt/fast', `/mnt/${'long/'.repeat(80)}`])('has its location cleared at any position of the record (%s)', async location => {
     for (let free = 8; free <= 600; free += 8) {
-      const [told, kept] = [createTablespace(location), inside(location)].map(each =>
-        layOut([...before(free), each, other(100), other(20_000)], 2),
+      const [original, patched] = [createTablespace(location), createInPlace(location)].map(each =>
+        layOut([...before(free), each, otherRecord(100), otherRecord(20_000)], 2),
       );
-      expect([free, unlike(await given(told!), kept!)]).toEqual([free, []]);
+      expect([free, findDifferences(await patchEach(original!), patched!)]).toEqual([free, []]);
     }
   });
 
   test('leaves other records unchanged, including ones that span a whole segment or were never finished', async () => {
     const drop = record(5, u32(16384), 0x10);
-    const [told, kept] = [createTablespace, inside].map(make => layOut([other(100), other(3 * SEGMENT_BYTES), drop, make('/mnt/fast')], 4));
-    expect(unlike(await given(told!), kept!)).toEqual([]);
+    const [original, patched] = [createTablespace, createInPlace].map(make => layOut([otherRecord(100), otherRecord(3 * SEGMENT_BYTES), drop, make('/mnt/fast')], 4));
+    expect(findDifferences(await patchEach(original!), patched!)).toEqual([]);
     // The server crashed in the middle of a record, so another record starts on the next page.
-    const [torn] = layOut([other(PAGE_BYTES), createTablespace('/mnt/fast')], 1);
+    const [torn] = layOut([otherRecord(PAGE_BYTES), createTablespace('/mnt/fast')], 1);
     torn!.writeUInt16LE(0, PAGE_BYTES + 2);
     createTablespace('/mnt/slow').copy(torn!, PAGE_BYTES + 24);
     const expected = Buffer.from(torn!);
-    Buffer.concat([inside('/mnt/slow'), inside('/mnt/fast')]).copy(expected, PAGE_BYTES + 24);
-    expect(unlike(await given([torn!]), [expected])).toEqual([]);
+    Buffer.concat([createInPlace('/mnt/slow'), createInPlace('/mnt/fast')]).copy(expected, PAGE_BYTES + 24);
+    expect(findDifferences(await patchEach([torn!]), [expected])).toEqual([]);
   });
 });

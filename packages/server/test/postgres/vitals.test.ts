@@ -1,7 +1,7 @@
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { expect, test } from 'vitest';
-import { isStopped, parseRecoveryTitle, parseSchedstat, readVitals, waitedSince } from '../../src/postgres/vitals.ts';
+import { isProcessStopped, parseRecoveryTitle, parseSchedstat, readVitals, cpuWaitSinceMs } from '../../src/postgres/vitals.ts';
 import { has } from '../../../../test/support/requirements.ts';
 
 test.each([
@@ -27,10 +27,10 @@ test.runIf(process.platform === 'linux')('distinguishes a stopped process from a
   expect(readVitals(pid)).toMatchObject({ stopped: false });
   child.kill('SIGSTOP');
   await expect.poll(() => readVitals(pid)?.stopped).toBe(true);
-  expect(isStopped(pid)).toBe(true);
+  expect(isProcessStopped(pid)).toBe(true);
   child.kill('SIGKILL');
   await once(child, 'exit');
-  expect([readVitals(pid), isStopped(pid)]).toEqual([null, false]);
+  expect([readVitals(pid), isProcessStopped(pid)]).toEqual([null, false]);
 });
 
 test.runIf(has('taskset'))('includes the CPU wait time of children', async () => {
@@ -40,7 +40,7 @@ test.runIf(has('taskset'))('includes the CPU wait time of children', async () =>
   const { pid } = child as { pid: number };
   try {
     const before = readVitals(pid)!;
-    await expect.poll(() => waitedSince(before, readVitals(pid)!), { timeout: 20_000 }).toBeGreaterThan(50);
+    await expect.poll(() => cpuWaitSinceMs(before, readVitals(pid)!), { timeout: 20_000 }).toBeGreaterThan(50);
   } finally {
     process.kill(-pid, 'SIGKILL');
   }

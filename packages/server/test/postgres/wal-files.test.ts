@@ -10,7 +10,7 @@ const PAGE_BYTES = 8192;
 const SYSTEM_ID = 42n;
 const CONTINUES = 1;
 const LONG = 2;
-const GIVEN_UP = 8;
+const OVERWRITES_RECORD = 8;
 
 /** Builds the second WAL segment the way PostgreSQL writes it. */
 class Wal {
@@ -33,7 +33,7 @@ class Wal {
     const start = this.lsn;
     for (let done = 0; done < bytes.length; ) {
       if (this.#at % PAGE_BYTES === 0) {
-        if (done >= lostFrom) return this.#page(GIVEN_UP, 0);
+        if (done >= lostFrom) return this.#page(OVERWRITES_RECORD, 0);
         this.#page(CONTINUES, bytes.length - done);
       }
       const part = bytes.subarray(done, done + PAGE_BYTES - (this.#at % PAGE_BYTES));
@@ -71,7 +71,7 @@ beforeEach(() => {
 
 afterEach(() => rmSync(directory, { recursive: true, force: true }));
 
-async function endOf({ bytes }: Wal, systemId: bigint = SYSTEM_ID) {
+async function readEnd({ bytes }: Wal, systemId: bigint = SYSTEM_ID) {
   const control = Buffer.alloc(8192);
   control.writeBigUInt64LE(systemId, 0);
   control.writeUInt32LE(1800, 8);
@@ -86,7 +86,7 @@ async function endOf({ bytes }: Wal, systemId: bigint = SYSTEM_ID) {
 test('the WAL ends after the last complete record, across pages', async () => {
   const wal = new Wal();
   for (const bytes of [10, 30_000, 0, 8100, 5]) wal.record(bytes);
-  expect(await endOf(wal)).toEqual({ timeline: 1, lsn: wal.lsn });
+  expect(await readEnd(wal)).toEqual({ timeline: 1, lsn: wal.lsn });
 });
 
 test('ignores a record that is partly missing or stale', async () => {
@@ -95,7 +95,7 @@ test('ignores a record that is partly missing or stale', async () => {
   const { lsn } = wal;
   wal.record(20_000);
   wal.bytes.fill(0, Number(wal.lsn) - SEGMENT_BYTES - 100);
-  expect(await endOf(wal)).toEqual({ timeline: 1, lsn });
+  expect(await readEnd(wal)).toEqual({ timeline: 1, lsn });
 });
 
 test('includes the records after one that a crashed primary aborted', async () => {
@@ -103,12 +103,12 @@ test('includes the records after one that a crashed primary aborted', async () =
   wal.record(100);
   wal.record(20_000, 8000);
   wal.record(50);
-  expect(await endOf(wal)).toEqual({ timeline: 1, lsn: wal.lsn });
+  expect(await readEnd(wal)).toEqual({ timeline: 1, lsn: wal.lsn });
 });
 
 test('returns null for empty WAL, and for WAL of another cluster', async () => {
   const wal = new Wal();
-  expect(await endOf(wal)).toBeNull();
+  expect(await readEnd(wal)).toBeNull();
   wal.record(100);
-  expect(await endOf(wal, 43n)).toBeNull();
+  expect(await readEnd(wal, 43n)).toBeNull();
 });

@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest';
-import { type ClientFacts, showTable } from '../../src/proxy/telling/admin-tables.ts';
+import { type ClientTableRow, formatAdminTable } from '../../src/proxy/telling/admin-tables.ts';
 
 describe('the tables of several workers', () => {
   it('lists the clients of all workers, each with its worker number', () => {
-    const client = (worker: number): ClientFacts => ({
+    const client = (worker: number): ClientTableRow => ({
       user: 'u',
       database: 'd',
       applicationName: 'a',
@@ -14,14 +14,14 @@ describe('the tables of several workers', () => {
       lastRoute: 'n2: fresh',
       worker,
     });
-    const { rows } = showTable('clients', [[client(1)], [client(2), client(2)]]);
+    const { rows } = formatAdminTable('clients', [[client(1)], [client(2), client(2)]]);
     expect(rows.map(row => row.at(-1))).toEqual(['1', '2', '2']);
     expect(rows[0]).toEqual(['u', 'd', 'a', '10.0.0.1:5', 'on', '1.5', 'idle', 'n2: fresh', '1']);
   });
 
   it('sums the counters', () => {
     const server = (member: string, reads: number) => ({ member, role: 'replica' as const, address: 'h:1', timeline: 1, reads });
-    expect(showTable('servers', [[server('n2', 3), server('n3', 1)], [server('n2', 4)]]).rows).toEqual([
+    expect(formatAdminTable('servers', [[server('n2', 3), server('n3', 1)], [server('n2', 4)]]).rows).toEqual([
       ['n2', 'replica', 'h:1', '1', '7'],
       ['n3', 'replica', 'h:1', '1', '1'],
     ]);
@@ -34,12 +34,12 @@ describe('the tables of several workers', () => {
       idle,
       waiting,
     });
-    expect(showTable('pools', [[pool('a', 2, 1, 0)], [pool('a', 3, 0, 7), pool('b', 1, 1, 0)]]).rows).toEqual([
+    expect(formatAdminTable('pools', [[pool('a', 2, 1, 0)], [pool('a', 3, 0, 7), pool('b', 1, 1, 0)]]).rows).toEqual([
       ['n1', 'primary', 'a', 'd', '5', '1', '7'],
       ['n1', 'primary', 'b', 'd', '1', '1', '0'],
     ]);
     expect(
-      showTable('stats', [
+      formatAdminTable('stats', [
         [['writes', 1]],
         [
           ['writes', 2],

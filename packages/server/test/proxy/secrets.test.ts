@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { createServer, type Server, type Socket } from 'node:net';
 import { afterEach, describe, expect, it } from 'vitest';
 import { DEFAULT_PROXY_OPTIONS } from '../../src/proxy/options.ts';
-import { Secrets } from '../../src/proxy/door/secrets.ts';
+import { VerifierStore } from '../../src/proxy/door/secrets.ts';
 import type { ServerAddress } from '@understudy/router/servers/dial';
 
 const ROUTER = { user: 'understudy_router', password: 'secret', database: 'postgres' };
@@ -48,12 +48,12 @@ describe('VerifierStore', () => {
     servers.push(await SilentServer.start(), await SilentServer.start());
     const [lost, next] = servers as [SilentServer, SilentServer];
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
-    const secrets = new Secrets(options, () => [lost.address, next.address]);
-    const asked = secrets.secretOf('anna', 'anna');
+    const verifiers = new VerifierStore(options, () => [lost.address, next.address]);
+    const lookup = verifiers.lookup('anna', 'anna');
     await lost.connected;
-    secrets.onTerm(1);
+    verifiers.onTerm(1);
     await next.connected;
-    secrets.onTerm(2);
-    await expect(asked).rejects.toThrow('the topology has changed');
+    verifiers.onTerm(2);
+    await expect(lookup).rejects.toThrow('the topology has changed');
   });
 });

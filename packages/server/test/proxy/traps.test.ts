@@ -15,6 +15,6 @@ function tested(): ReadonlySet<number> {
 test('every trap in docs/compatibility.md has a test or a reason for having none', () => {
   const rows = [...page.matchAll(/^\| (\d+) \| .+ \| (tested|not here: .{20,}) \|$/gm)];
   expect(rows.map(([, number]) => Number(number))).toEqual(Array.from({ length: 45 }, (_, i) => i + 1));
-  const said = rows.filter(([, , how]) => how === 'tested').map(([, number]) => Number(number));
-  expect([...tested()].sort((a, b) => a - b)).toEqual(said);
+  const documented = rows.filter(([, , how]) => how === 'tested').map(([, number]) => Number(number));
+  expect([...tested()].sort((a, b) => a - b)).toEqual(documented);
 });

@@ -1,18 +1,18 @@
 import type { ClusterState, MemberReport, Store, StoreListener } from '@understudy/core/cluster';
-import { DEFAULT_FAILOVER } from '@understudy/core/cluster';
+import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
-import { provesTerm } from '../../src/proxy/topology/leadership-proof.ts';
+import { standbyNamesMatchTerm } from '../../src/proxy/topology/leadership-proof.ts';
 import { StoreTopology } from '../../src/proxy/topology/store-topology.ts';
-import { reportOf, threeMembers } from '../store/fixture.ts';
+import { makeReport, threeMembers } from '../store/fixture.ts';
 
 const TTL_MS = 1000;
 
-const leading: ClusterState = {
+const establishedState: ClusterState = {
   ...threeMembers(),
   systemId: '42',
   rule: { term: 7, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 1, established: true, before: [] },
 };
-const primary: MemberReport = reportOf('n1', {
+const primary: MemberReport = makeReport('n1', {
   openTerm: 7,
   server: {
     kind: 'primary',
@@ -27,7 +27,7 @@ const primary: MemberReport = reportOf('n1', {
 });
 
 /** A store whose updates the test delivers by hand. */
-class ToldStore implements Pick<Store, 'watch'> {
+class FakeStore implements Pick<Store, 'watch'> {
   listener: StoreListener | null = null;
   watch(listener: StoreListener): () => void {
     this.listener = listener;
@@ -36,12 +36,12 @@ class ToldStore implements Pick<Store, 'watch'> {
 }
 
 function routerWith(prove: () => Promise<boolean>): StoreTopology {
-  const store = new ToldStore();
-  const topology = new StoreTopology(store as unknown as Store, DEFAULT_FAILOVER, () => performance.now(), {
+  const store = new FakeStore();
+  const topology = new StoreTopology(store as unknown as Store, DEFAULT_FAILOVER_CONFIG, () => performance.now(), {
     membersDirectory: null,
     confirmation: { ttlMs: TTL_MS, prove },
   });
-  store.listener!.state({ revision: 1, state: leading });
+  store.listener!.state({ revision: 1, state: establishedState });
   store.listener!.report(primary);
   return topology;
 }
@@ -99,5 +99,5 @@ test.each([
   ['', false],
   ['*', false],
 ])('a commit under the names %j proves term 7: %s', (names, proves) => {
-  expect(provesTerm(names, 7)).toBe(proves);
+  expect(standbyNamesMatchTerm(names, 7)).toBe(proves);
 });

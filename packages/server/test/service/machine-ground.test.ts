@@ -4,9 +4,9 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { parse } from 'yaml';
 import { restrictMode } from '../../src/postgres/files.ts';
-import { listenAddress } from '../../src/service/listen-address.ts';
-import { filesOf } from '../../src/service/machine-files.ts';
-import { openWay } from '../../src/service/way.ts';
+import { resolveListenAddress } from '../../src/service/listen-address.ts';
+import { generateConfigFiles } from '../../src/service/machine-files.ts';
+import { ensureTraversable } from '../../src/service/way.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 /** An account that is neither root nor the user who runs the tests. */
@@ -28,15 +28,15 @@ describe('access to the data directory', () => {
     const { above, root } = machine('e1');
     chmodSync(root, 0o700);
     chmodSync(above, 0o700);
-    expect(await openWay(POSTGRES, root)).toEqual([above, root]);
+    expect(await ensureTraversable(POSTGRES, root)).toEqual([above, root]);
     expect([above, root].map(modeOf)).toEqual([0o711, 0o711]);
-    expect(await openWay(POSTGRES, root)).toEqual([]);
+    expect(await ensureTraversable(POSTGRES, root)).toEqual([]);
   });
 
   test('a directory with foreign files is not changed, and the error names it', async () => {
     const { above, root } = machine('letters');
     chmodSync(above, 0o700);
-    const refusal = openWay(POSTGRES, root);
+    const refusal = ensureTraversable(POSTGRES, root);
     await expect(refusal).rejects.toThrow(UnderstudyError);
     await expect(refusal).rejects.toMatchObject({ code: 'data-unreachable', details: { path: above } });
     expect(modeOf(above)).toBe(0o700);
@@ -45,7 +45,7 @@ describe('access to the data directory', () => {
   test('nothing is changed when PostgreSQL runs as the current user', async () => {
     const { above, root } = machine('e1');
     chmodSync(above, 0o700);
-    expect(await openWay(null, root)).toEqual([]);
+    expect(await ensureTraversable(null, root)).toEqual([]);
     expect(modeOf(above)).toBe(0o700);
   });
 });
@@ -84,13 +84,13 @@ describe('machines with DNS names', () => {
     // A pod whose name does not resolve yet.
     ['member-0.members', [], '0.0.0.0'],
   ])('%s, which resolves to %j, listens on %s', async (host, addresses, expected) => {
-    expect(await listenAddress(host, async () => addresses)).toBe(expected);
+    expect(await resolveListenAddress(host, async () => addresses)).toBe(expected);
   });
 
   test('etcd listens on addresses and advertises names', () => {
     const etcd = ['db1.example', '10.0.0.2', '2001:db8::3'];
     const layout = { cluster: 'main', etcd, members: [], proxies: [], dataDirectory: '/d', provider: 'embedded' } as const;
-    const files = etcd.map(address => parse(filesOf(layout, address).get('etcd.yaml')!) as Record<string, string>);
+    const files = etcd.map(address => parse(generateConfigFiles(layout, address).get('etcd.yaml')!) as Record<string, string>);
     expect(files.map(file => file['listen-peer-urls'])).toEqual([
       'https://0.0.0.0:2380',
       'https://10.0.0.2:2380',

@@ -1,8 +1,8 @@
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
-import { takePassedSocket } from '../../src/service/index.ts';
-import { listeningOn, passedCount } from '../../src/service/passed-socket.ts';
+import { takeActivatedSocket } from '../../src/service/index.ts';
+import { withSocketAddress, countActivatedSockets } from '../../src/service/passed-socket.ts';
 
 function settingsOf(given: Record<string, unknown>): Settings {
   const result = parseSettings(given);
@@ -20,7 +20,7 @@ describe('sockets that systemd passes', () => {
     ['no number', { LISTEN_PID: '7', LISTEN_FDS: 'all' }, 0],
     ['less than none', { LISTEN_PID: '7', LISTEN_FDS: '-1' }, 0],
   ])('are counted: %s', (_what, env: Record<string, string>, count) => {
-    expect(passedCount(env, 7)).toBe(count);
+    expect(countActivatedSockets(env, 7)).toBe(count);
   });
 
   test('have their variables removed from the environment, even if meant for another process', () => {
@@ -31,13 +31,13 @@ describe('sockets that systemd passes', () => {
       LISTEN_PIDFDID: '9',
       PATH: '/bin',
     };
-    expect(takePassedSocket(env, 7)).toBeNull();
+    expect(takeActivatedSocket(env, 7)).toBeNull();
     expect(env).toEqual({ PATH: '/bin' });
   });
 
   test('are refused if there are several, because only one would be served', () => {
     const env = { LISTEN_PID: '7', LISTEN_FDS: '2' };
-    expect(() => takePassedSocket(env, 7)).toThrow(UnderstudyError);
+    expect(() => takeActivatedSocket(env, 7)).toThrow(UnderstudyError);
     expect(env).toEqual({});
   });
 });
@@ -47,12 +47,12 @@ describe('settings with an activated socket', () => {
 
   test("use the socket's port and keep the machine's address", () => {
     const settings = settingsOf({ host: '10.0.0.1', port: 5432 });
-    expect(listeningOn(settings, passed('::'))).toEqual({ ...settings, port: 6432 });
-    expect(listeningOn(settings, null)).toBe(settings);
+    expect(withSocketAddress(settings, passed('::'))).toEqual({ ...settings, port: 6432 });
+    expect(withSocketAddress(settings, null)).toBe(settings);
   });
 
   test("use the socket's address if it accepts remote clients, so that TLS is offered", () => {
-    expect(listeningOn(settingsOf({}), passed('0.0.0.0')).host).toBe('0.0.0.0');
-    expect(listeningOn(settingsOf({}), passed('127.0.0.1')).host).toBe('127.0.0.1');
+    expect(withSocketAddress(settingsOf({}), passed('0.0.0.0')).host).toBe('0.0.0.0');
+    expect(withSocketAddress(settingsOf({}), passed('127.0.0.1')).host).toBe('127.0.0.1');
   });
 });

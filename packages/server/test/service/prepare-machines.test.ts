@@ -4,10 +4,10 @@ import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
-import { type Layout, loadServiceSettings, prepareMachines } from '../../src/service/index.ts';
+import { type ClusterLayout, loadServiceSettings, prepareMachines } from '../../src/service/index.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-const LAYOUT: Layout = {
+const LAYOUT: ClusterLayout = {
   cluster: 'main',
   etcd: ['10.0.0.1', '10.0.0.2', '10.0.0.3'],
   members: ['10.0.0.1', '10.0.0.2', 'db3.example'],

@@ -1,21 +1,21 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
-import { judgeChecks, type ServerCheck } from '../../src/service/server-check.ts';
+import { evaluateServerChecks, type ServerCheck } from '../../src/service/server-check.ts';
 import { parseUsers } from '../../src/service/users-file.ts';
 
-const answer = (server: string, part: Partial<Extract<ServerCheck, { kind: 'answers' }>> = {}): ServerCheck => ({
+const answer = (server: string, part: Partial<Extract<ServerCheck, { kind: 'connected' }>> = {}): ServerCheck => ({
   server,
-  kind: 'answers',
+  kind: 'connected',
   version: '16.4',
   systemIdentifier: '7',
   secrets: 'function',
   ...part,
 });
-const silent: ServerCheck = { server: 'c:5432', kind: 'silent', why: 'connect ECONNREFUSED' };
+const unreachable: ServerCheck = { server: 'c:5432', kind: 'unreachable', why: 'connect ECONNREFUSED' };
 
 function refusalOf(checks: readonly ServerCheck[]): string {
   try {
-    judgeChecks(checks, 'r', null);
+    evaluateServerChecks(checks, 'r', null);
   } catch (error) {
     if (error instanceof UnderstudyError) return `${error.code}: ${error.message}`;
   }
@@ -24,25 +24,25 @@ function refusalOf(checks: readonly ServerCheck[]): string {
 
 describe('the startup check of external servers', () => {
   it('one responding server is enough, and unresponsive ones are named', () => {
-    const ready = { kind: 'ready', secrets: { kind: 'function' }, silent: ['c:5432: connect ECONNREFUSED'] };
-    expect(judgeChecks([silent, answer('a:5432')], 'r', null)).toEqual(ready);
-    expect(judgeChecks([silent], 'r', null)).toEqual({ kind: 'wait', why: 'c:5432: connect ECONNREFUSED' });
+    const ready = { kind: 'ready', secrets: { kind: 'function' }, unreachable: ['c:5432: connect ECONNREFUSED'] };
+    expect(evaluateServerChecks([unreachable, answer('a:5432')], 'r', null)).toEqual(ready);
+    expect(evaluateServerChecks([unreachable], 'r', null)).toEqual({ kind: 'wait', why: 'c:5432: connect ECONNREFUSED' });
   });
 
   it('a replica that has not replayed the function yet does not delay the start', () => {
-    expect(judgeChecks([answer('a:5432', { secrets: null }), answer('b:5432')], 'r', null)).toMatchObject({
+    expect(evaluateServerChecks([answer('a:5432', { secrets: null }), answer('b:5432')], 'r', null)).toMatchObject({
       secrets: { kind: 'function' },
     });
   });
 
   it('a server that refuses to report its system identifier is accepted', () => {
-    expect(judgeChecks([answer('a:5432', { systemIdentifier: null }), answer('b:5432')], 'r', null).kind).toBe('ready');
+    expect(evaluateServerChecks([answer('a:5432', { systemIdentifier: null }), answer('b:5432')], 'r', null).kind).toBe('ready');
   });
 
   it.each<[string, ServerCheck[]]>([
     [
       'router-refused: The servers rejected the login of the role r: b:5432: no.',
-      [answer('a:5432'), { server: 'b:5432', kind: 'refuses', why: 'no' }],
+      [answer('a:5432'), { server: 'b:5432', kind: 'rejected', why: 'no' }],
     ],
     [
       'different-clusters: The servers belong to different clusters: a:5432 7, b:5432 8.',

@@ -2,8 +2,8 @@ import { existsSync, mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type MemberSpec, UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
-import { exampleFile, loadServiceSettings, runMember, type ServiceSettings } from '../../src/service/index.ts';
-import { joined, specOf } from '../../src/service/membership.ts';
+import { exampleConfigFile, loadServiceSettings, runMember, type ServiceSettings } from '../../src/service/index.ts';
+import { withMember, buildMemberSpec } from '../../src/service/membership.ts';
 import { createSecrets } from '../../src/supervisor/secrets.ts';
 import { testDirectory, threeMembers } from '../store/fixture.ts';
 
@@ -84,28 +84,28 @@ describe("a service's configuration file", () => {
   test.each(['member', 'proxy'] as const)('has an example that is valid as generated: %s', kind => {
     const directory = testDirectory();
     for (const name of ['ca.crt', 'machine.crt', 'machine.key']) writeFileSync(join(directory, name), 'PEM');
-    const text = exampleFile(kind);
+    const text = exampleConfigFile(kind);
     writeFileSync(join(directory, 'a.yaml'), text);
     // Uncommenting every setting must give the same result.
     writeFileSync(
       join(directory, 'b.yaml'),
       text.replaceAll(/^# (?=[ ]*[a-zA-Z]+:( |$))/gm, '').replaceAll(/^ {2}(user|passwordFile):.*$/gm, ''),
     );
-    const { file: _a, ...asItStands } = loadServiceSettings(directory, 'a.yaml', {});
-    const { file: _b, ...switchedOn } = loadServiceSettings(directory, 'b.yaml', {});
-    expect(switchedOn).toEqual(asItStands);
+    const { file: _a, ...asGenerated } = loadServiceSettings(directory, 'a.yaml', {});
+    const { file: _b, ...uncommented } = loadServiceSettings(directory, 'b.yaml', {});
+    expect(uncommented).toEqual(asGenerated);
   });
 });
 
 test('a cascading replica names another member', () => {
-  expect(specOf(load(`${MINIMAL}follows: n2\n`).settings)).toMatchObject({ follows: 'n2' });
-  expect(specOf(load(MINIMAL).settings)).toMatchObject({ follows: null });
+  expect(buildMemberSpec(load(`${MINIMAL}follows: n2\n`).settings)).toMatchObject({ follows: 'n2' });
+  expect(buildMemberSpec(load(MINIMAL).settings)).toMatchObject({ follows: null });
   expect(refusalOf(`${MINIMAL}follows: n1\n`)).toContain('follows names this member itself');
   expect(refusalOf(`${MINIMAL}follows: N 2\n`)).toContain('follows must be the name of a member');
 });
 
 test('a delayed replica serves no reads unless its file sets a weight', () => {
-  const specFrom = (text: string): MemberSpec => specOf(load(`${MINIMAL}${text}`).settings);
+  const specFrom = (text: string): MemberSpec => buildMemberSpec(load(`${MINIMAL}${text}`).settings);
   expect(specFrom('')).toMatchObject({ applyDelayMs: 0, readWeight: 100 });
   expect(specFrom('applyDelayMs: 3600000\n')).toMatchObject({ applyDelayMs: 3_600_000, readWeight: 0 });
   expect(specFrom('applyDelayMs: 3600000\nreadWeight: 50\n')).toMatchObject({ readWeight: 50 });
@@ -113,26 +113,26 @@ test('a delayed replica serves no reads unless its file sets a weight', () => {
 });
 
 describe('a member that starts', () => {
-  const told = (): MemberSpec => specOf(load(`${MINIMAL}host: 10.0.0.9\nmemberPort: 5433\nzone: west\n`).settings);
+  const configuredSpec = (): MemberSpec => buildMemberSpec(load(`${MINIMAL}host: 10.0.0.9\nmemberPort: 5433\nzone: west\n`).settings);
 
   test('updates its address and keeps its lifecycle', () => {
     const before = threeMembers();
     const leaving = { ...before, members: { ...before.members, n1: { ...before.members['n1']!, lifecycle: 'leaving' as const } } };
-    expect(joined(leaving, told()).members['n1']).toMatchObject({ host: '10.0.0.9', zone: 'west', lifecycle: 'leaving' });
-    expect(joined(before, told()).members['n2']).toBe(before.members['n2']);
+    expect(withMember(leaving, configuredSpec()).members['n1']).toMatchObject({ host: '10.0.0.9', zone: 'west', lifecycle: 'leaving' });
+    expect(withMember(before, configuredSpec()).members['n2']).toBe(before.members['n2']);
   });
 
   test('changes nothing if the state is up to date', () => {
-    const once = joined(threeMembers(), told());
-    expect(joined(once, told())).toBe(once);
+    const once = withMember(threeMembers(), configuredSpec());
+    expect(withMember(once, configuredSpec())).toBe(once);
   });
 
   test('is refused if the cluster has the maximum number of members', () => {
-    const spec = told();
+    const spec = configuredSpec();
     let state = threeMembers();
-    for (let i = 4; i <= 16; i++) state = joined(state, { ...spec, id: `n${i}` });
-    expect(() => joined(state, { ...spec, id: 'n17' })).toThrow(UnderstudyError);
-    expect(joined(state, { ...spec, priority: 7 }).members['n1']?.priority).toBe(7);
+    for (let i = 4; i <= 16; i++) state = withMember(state, { ...spec, id: `n${i}` });
+    expect(() => withMember(state, { ...spec, id: 'n17' })).toThrow(UnderstudyError);
+    expect(withMember(state, { ...spec, priority: 7 }).members['n1']?.priority).toBe(7);
   });
 });
 
@@ -143,7 +143,7 @@ test('a member with an invalid certificate does not start and creates no files',
   const tls = 'data: data\nhttpTls: machine\nmachineTls: { ca: ca.crt, cert: machine.crt, key: machine.key }\n';
   writeFileSync(join(directory, 'member.yaml'), `${MINIMAL}${tls}`);
   const load = (): ServiceSettings => loadServiceSettings(directory, 'member.yaml', {});
-  const context = { version: '0', stop: AbortSignal.abort(), log: null as never, say: () => undefined };
+  const context = { version: '0', stop: AbortSignal.abort(), log: null as never, info: () => undefined };
   await expect(runMember(load(), context, load)).rejects.toThrow(/machine\.crt is not valid/);
   expect(existsSync(join(directory, 'data'))).toBe(false);
 });

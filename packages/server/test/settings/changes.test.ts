@@ -1,7 +1,7 @@
 import { parseSettings } from '@understudy/core/schemas';
 import type { Settings } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
-import { describeChange, settingsChange } from '../../src/settings/changes.ts';
+import { describeSettingsDiff, diffSettings } from '../../src/settings/changes.ts';
 
 function settings(values: object): Settings {
   const parsed = parseSettings(values);
@@ -10,20 +10,20 @@ function settings(values: object): Settings {
 }
 
 describe('changed settings', () => {
-  const told = (before: object, after: object): string | null => describeChange(settingsChange(settings(before), settings(after)));
+  const describeDiff = (before: object, after: object): string | null => describeSettingsDiff(diffSettings(settings(before), settings(after)));
 
   it('are not reported if nothing differs', () => {
-    expect(told({ proxy: { poolSize: 50 }, routing: { allowFunctions: [] } }, {})).toBeNull();
+    expect(describeDiff({ proxy: { poolSize: 50 }, routing: { allowFunctions: [] } }, {})).toBeNull();
   });
 
   it("apply immediately if they are the router's", () => {
-    expect(told({}, { proxy: { poolSize: 9 }, consistency: 'session', routing: { denyFunctions: ['f'] }, tls: { mode: 'require' } })).toBe(
+    expect(describeDiff({}, { proxy: { poolSize: 9 }, consistency: 'session', routing: { denyFunctions: ['f'] }, tls: { mode: 'require' } })).toBe(
       'The router takes on consistency, routing.denyFunctions, tls.mode, proxy.poolSize.',
     );
   });
 
   it('need a restart otherwise, as does the number of workers', () => {
-    expect(told({}, { port: 6000, proxy: { workers: 2, lanes: 'off' }, failover: { leaseMs: 9999 } })).toBe(
+    expect(describeDiff({}, { port: 6000, proxy: { workers: 2, lanes: 'off' }, failover: { leaseMs: 9999 } })).toBe(
       'The router takes on proxy.lanes. Only a restart takes on port, proxy.workers, failover.leaseMs.',
     );
   });

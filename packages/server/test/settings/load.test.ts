@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { afterAll, describe, expect, it } from 'vitest';
-import { environmentName } from '../../src/settings/environment.ts';
+import { toEnvironmentVariable } from '../../src/settings/environment.ts';
 import { loadSettings, type SettingsInput } from '../../src/settings/load.ts';
 
 const directories: string[] = [];
@@ -81,7 +81,7 @@ describe('loadSettings', () => {
   });
 
   it('names variables after keys', () => {
-    expect(environmentName('port')).toBe('UNDERSTUDY_PORT');
-    expect(environmentName('failover.hangTimeoutMs')).toBe('UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS');
+    expect(toEnvironmentVariable('port')).toBe('UNDERSTUDY_PORT');
+    expect(toEnvironmentVariable('failover.hangTimeoutMs')).toBe('UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS');
   });
 });

@@ -2,10 +2,10 @@
 
 import type { ClusterState, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
-import { reportOf, until } from './fixture.ts';
+import { makeReport, until } from './fixture.ts';
 
 /** A store listener that records everything that it receives. */
-export class Witness {
+export class RecordingListener {
   readonly states: VersionedState[] = [];
   readonly reports: MemberReport[] = [];
 
@@ -25,7 +25,7 @@ export class Witness {
 const paused = (state: ClusterState, atMs: number): ClusterState => ({ ...state, paused: { atMs } });
 
 /** Registers the contract tests. `makeStore` must return a new store with three members and no rule. */
-export function storeContract(makeStore: () => Promise<Store> | Store): void {
+export function testStoreContract(makeStore: () => Promise<Store> | Store): void {
   test('a change is read back, with a higher revision', async () => {
     const store = await makeStore();
     const { revision, state } = await store.read();
@@ -80,45 +80,45 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
 
   test('a watcher receives the current state and all later ones in order', async () => {
     const store = await makeStore();
-    const witness = new Witness();
-    store.watch(witness);
+    const listener = new RecordingListener();
+    store.watch(listener);
     const { revision: first, state } = await store.read();
     let last = first;
     for (let i = 0; i < 5; i++) last = (await store.change(last, paused(state, i))).now.revision;
-    await until(() => witness.states.at(-1)?.revision === last, 'the last state');
-    expect(witness.revisions).toEqual(witness.revisions.toSorted((a, b) => a - b));
-    expect(witness.states[0]?.revision).toBe(first);
-    expect(witness.states.at(-1)?.state.paused).toEqual({ atMs: 4 });
+    await until(() => listener.states.at(-1)?.revision === last, 'the last state');
+    expect(listener.revisions).toEqual(listener.revisions.toSorted((a, b) => a - b));
+    expect(listener.states[0]?.revision).toBe(first);
+    expect(listener.states.at(-1)?.state.paused).toEqual({ atMs: 4 });
   });
 
   test('a watcher receives reports with their LSNs, and a late watcher receives the latest', async () => {
     const store = await makeStore();
-    const early = new Witness();
+    const early = new RecordingListener();
     store.watch(early);
-    await store.report(reportOf('n1'));
-    await store.report(reportOf('n1', { sequence: 2 }));
+    await store.report(makeReport('n1'));
+    await store.report(makeReport('n1', { sequence: 2 }));
     await until(() => early.reports.at(-1)?.sequence === 2, 'the second report');
-    expect(early.reports.at(-1)).toEqual(reportOf('n1', { sequence: 2 }));
-    const late = new Witness();
+    expect(early.reports.at(-1)).toEqual(makeReport('n1', { sequence: 2 }));
+    const late = new RecordingListener();
     store.watch(late);
     await until(() => late.reports.length > 0, 'a report for who came late');
-    expect(late.reports).toEqual([reportOf('n1', { sequence: 2 })]);
+    expect(late.reports).toEqual([makeReport('n1', { sequence: 2 })]);
     expect(late.states).toHaveLength(1);
   });
 
   test('unsubscribing stops one listener and not the others', async () => {
     const store = await makeStore();
-    const [gone, stays] = [new Witness(), new Witness()];
-    const stop = store.watch(gone);
-    store.watch(stays);
+    const [unsubscribed, subscribed] = [new RecordingListener(), new RecordingListener()];
+    const stop = store.watch(unsubscribed);
+    store.watch(subscribed);
     const { revision, state } = await store.read();
     stop();
-    const heard = gone.states.length;
+    const receivedCount = unsubscribed.states.length;
     const { now } = await store.change(revision, paused(state, 1));
-    await store.report(reportOf('n1'));
-    await until(() => stays.reports.length === 1 && stays.states.at(-1)?.revision === now.revision, 'news for who stays');
-    expect(gone.states).toHaveLength(heard);
-    expect(gone.reports).toHaveLength(0);
+    await store.report(makeReport('n1'));
+    await until(() => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === now.revision, 'news for who stays');
+    expect(unsubscribed.states).toHaveLength(receivedCount);
+    expect(unsubscribed.reports).toHaveLength(0);
   });
 
   test('a listener that throws affects neither other listeners nor the change', async () => {
@@ -130,27 +130,27 @@ export function storeContract(makeStore: () => Promise<Store> | Store): void {
       thrown += 1;
       throw new Error('a listener of this test fails');
     };
-    const witness = new Witness();
+    const listener = new RecordingListener();
     store.watch({ state: fail, report: fail });
-    store.watch(witness);
+    store.watch(listener);
     const { revision, state } = await store.read();
     armed = true;
     const { kind, now } = await store.change(revision, paused(state, 1));
     expect(kind).toBe('done');
-    await store.report(reportOf('n1'));
-    await until(() => witness.reports.length === 1 && witness.states.at(-1)?.revision === now.revision, 'news for the other');
+    await store.report(makeReport('n1'));
+    await until(() => listener.reports.length === 1 && listener.states.at(-1)?.revision === now.revision, 'news for the other');
     expect(thrown).toBeGreaterThanOrEqual(2);
   });
 
   test('a closed store rejects changes and notifies no listener', async () => {
     const store = await makeStore();
-    const witness = new Witness();
-    store.watch(witness);
+    const listener = new RecordingListener();
+    store.watch(listener);
     const { revision, state } = await store.read();
-    const heard = witness.states.length;
+    const receivedCount = listener.states.length;
     await store.close();
     await expect(store.change(revision, paused(state, 1))).rejects.toThrow('closed');
-    await expect(store.report(reportOf('n1'))).rejects.toThrow('closed');
-    expect(witness.states).toHaveLength(heard);
+    await expect(store.report(makeReport('n1'))).rejects.toThrow('closed');
+    expect(listener.states).toHaveLength(receivedCount);
   });
 }

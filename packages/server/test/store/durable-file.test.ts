@@ -3,13 +3,13 @@ import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, test } from 'vitest';
-import { writeDurably } from '../../src/store/durable-file.ts';
+import { writeFileDurably } from '../../src/store/durable-file.ts';
 import { testDirectory } from './fixture.ts';
 
 test('replaces the content and the mode, and leaves no temporary file', () => {
   const path = join(testDirectory(), 'file');
   writeFileSync(path, 'old', { mode: 0o644 });
-  writeDurably(path, 'new');
+  writeFileDurably(path, 'new');
   expect(readFileSync(path, 'utf8')).toBe('new');
   expect(statSync(path).mode & 0o777).toBe(0o600);
   expect(readdirSync(join(path, '..'))).toEqual(['file']);
@@ -41,7 +41,7 @@ test('a reader only ever sees a complete file', () => {
   const path = join(testDirectory(), 'file');
   const size = 300_000;
   for (const letter of ['a', 'b', 'c']) {
-    writeDurably(path, letter.repeat(size));
+    writeFileDurably(path, letter.repeat(size));
     expect(execFileSync('wc', ['-c', path], { encoding: 'utf8' })).toContain(String(size));
   }
 });

@@ -4,8 +4,8 @@ import { join } from 'node:path';
 import { encodeState, UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { storeContract, Witness } from './contract.ts';
-import { reportOf, testDirectory, threeMembers } from './fixture.ts';
+import { testStoreContract, RecordingListener } from './contract.ts';
+import { makeReport, testDirectory, threeMembers } from './fixture.ts';
 
 const newStore = (): { readonly store: EmbeddedStore; readonly path: string } => {
   const path = join(testDirectory(), 'state.json');
@@ -15,7 +15,7 @@ const newStore = (): { readonly store: EmbeddedStore; readonly path: string } =>
 const pausedAt = (atMs: number) => ({ ...threeMembers(), paused: { atMs } });
 
 describe('the embedded store', () => {
-  storeContract(() => newStore().store);
+  testStoreContract(() => newStore().store);
 
   test('accepts only one of two changes of the same revision in one tick', async () => {
     const { store, path } = newStore();
@@ -27,7 +27,7 @@ describe('the embedded store', () => {
 
   test('never delivers an older state after a newer one when a listener changes the state', async () => {
     const { store } = newStore();
-    const [before, after] = [new Witness(), new Witness()];
+    const [before, after] = [new RecordingListener(), new RecordingListener()];
     store.watch(before);
     store.watch({
       state: now => {
@@ -43,12 +43,12 @@ describe('the embedded store', () => {
 
   test('does not deliver the report of a removed member', async () => {
     const { store } = newStore();
-    await store.report(reportOf('n3'));
+    await store.report(makeReport('n3'));
     const { n3: _gone, ...members } = threeMembers().members;
     await store.change(1, { ...threeMembers(), members });
-    const witness = new Witness();
-    store.watch(witness);
-    expect(witness.reports).toEqual([]);
+    const listener = new RecordingListener();
+    store.watch(listener);
+    expect(listener.reports).toEqual([]);
   });
 });
 
@@ -82,12 +82,12 @@ describe('the state file', () => {
     const path = join(directory, 'state.json');
     const store = EmbeddedStore.create(path, threeMembers());
     await store.change(1, pausedAt(1));
-    const witness = new Witness();
-    store.watch(witness);
+    const listener = new RecordingListener();
+    store.watch(listener);
     rmSync(directory, { recursive: true });
     await expect(store.change(2, pausedAt(2))).rejects.toThrow('ENOENT');
     expect(await store.read()).toEqual({ revision: 2, state: pausedAt(1) });
-    expect(witness.revisions).toEqual([2]);
+    expect(listener.revisions).toEqual([2]);
     mkdirSync(directory);
     expect((await store.change(2, pausedAt(3))).kind).toBe('done');
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 3, state: pausedAt(3) });

@@ -6,8 +6,8 @@ import { join } from 'node:path';
 import { MessageChannel, type MessagePort } from 'node:worker_threads';
 import type { ClusterState, MemberReport } from '@understudy/core/cluster';
 import { onTestFinished } from 'vitest';
-import type { Link } from '../../src/store/link.ts';
-import { initialState, newMember } from '../../src/supervisor/members.ts';
+import type { IpcLink } from '../../src/store/link.ts';
+import { createInitialState, createMemberSpec } from '../../src/supervisor/members.ts';
 
 /** Creates a temporary directory that is removed when the test ends. */
 export function testDirectory(): string {
@@ -17,11 +17,11 @@ export function testDirectory(): string {
 }
 
 export function threeMembers(): ClusterState {
-  const members = ['n1', 'n2', 'n3'].map((id, i) => newMember(id, '127.0.0.1', 5433 + i));
-  return initialState('main', members, { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 });
+  const members = ['n1', 'n2', 'n3'].map((id, i) => createMemberSpec(id, '127.0.0.1', 5433 + i));
+  return createInitialState('main', members, { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 });
 }
 
-export function reportOf(id: string, change: Partial<MemberReport> = {}): MemberReport {
+export function makeReport(id: string, change: Partial<MemberReport> = {}): MemberReport {
   return {
     id,
     sequence: 1,
@@ -38,14 +38,14 @@ export function reportOf(id: string, change: Partial<MemberReport> = {}): Member
 }
 
 /** Returns both ends of a MessageChannel, which clones messages in the same way as the IPC channel between processes. */
-export function linkedEnds(): readonly [Link, Link] & { close(): void } {
+export function createLinkPair(): readonly [IpcLink, IpcLink] & { close(): void } {
   const { port1, port2 } = new MessageChannel();
   const close = (): void => port1.close();
   onTestFinished(close);
-  return Object.assign([endOf(port1), endOf(port2)] as const, { close });
+  return Object.assign([toLink(port1), toLink(port2)] as const, { close });
 }
 
-function endOf(port: MessagePort): Link {
+function toLink(port: MessagePort): IpcLink {
   return {
     send: (message, onSent) => {
       port.postMessage(message);
@@ -57,10 +57,10 @@ function endOf(port: MessagePort): Link {
 }
 
 /** Polls until the condition holds. Throws after the timeout. */
-export async function until(condition: () => boolean, what: string, deadlineMs = 60_000): Promise<void> {
-  const end = performance.now() + deadlineMs;
+export async function until(condition: () => boolean, what: string, timeoutMs = 60_000): Promise<void> {
+  const end = performance.now() + timeoutMs;
   while (!condition()) {
-    if (performance.now() > end) throw new Error(`not within ${deadlineMs} ms: ${what}`);
+    if (performance.now() > end) throw new Error(`not within ${timeoutMs} ms: ${what}`);
     await new Promise(resolve => setTimeout(resolve, 2));
   }
 }

@@ -3,51 +3,51 @@ import { join } from 'node:path';
 import { writeFileSync } from 'node:fs';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { channel, type Link, type StoreRequest } from '../../src/store/link.ts';
-import { childLink } from '../../src/store/process-link.ts';
+import { openChannel, type IpcLink, type StoreRequest } from '../../src/store/link.ts';
+import { linkToChild } from '../../src/store/process-link.ts';
 import { RemoteStore } from '../../src/store/remote.ts';
 import { serveStore } from '../../src/store/serve.ts';
-import { storeContract, Witness } from './contract.ts';
-import { linkedEnds, reportOf, testDirectory, threeMembers, until } from './fixture.ts';
+import { testStoreContract, RecordingListener } from './contract.ts';
+import { createLinkPair, makeReport, testDirectory, threeMembers, until } from './fixture.ts';
 
 const embedded = (): EmbeddedStore => EmbeddedStore.create(join(testDirectory(), 'state.json'), threeMembers());
 
 describe('the remote store', () => {
-  storeContract(() => {
-    const [here, there] = linkedEnds();
-    serveStore(embedded(), there);
-    return new RemoteStore(here);
+  testStoreContract(() => {
+    const [clientEnd, serverEnd] = createLinkPair();
+    serveStore(embedded(), serverEnd);
+    return new RemoteStore(clientEnd);
   });
 
   test("two clients see each other's updates", async () => {
     const store = embedded();
     const remotes = [1, 2].map(() => {
-      const [here, there] = linkedEnds();
-      serveStore(store, there);
-      return new RemoteStore(here);
+      const [clientEnd, serverEnd] = createLinkPair();
+      serveStore(store, serverEnd);
+      return new RemoteStore(clientEnd);
     });
-    const witness = new Witness();
-    remotes[1]!.watch(witness);
-    await remotes[0]!.report(reportOf('n1'));
+    const recorder = new RecordingListener();
+    remotes[1]!.watch(recorder);
+    await remotes[0]!.report(makeReport('n1'));
     await remotes[0]!.change(1, { ...threeMembers(), paused: { atMs: 1 } });
-    await until(() => witness.reports.length === 1 && witness.states.at(-1)?.revision === 2, 'news from the other');
+    await until(() => recorder.reports.length === 1 && recorder.states.at(-1)?.revision === 2, 'news from the other');
     expect((await remotes[1]!.change(1, threeMembers())).kind).toBe('conflict');
   });
 
   test('passes on errors from the served store', async () => {
     const store = embedded();
-    const [here, there] = linkedEnds();
-    serveStore(store, there);
-    const remote = new RemoteStore(here);
+    const [clientEnd, serverEnd] = createLinkPair();
+    serveStore(store, serverEnd);
+    const remote = new RemoteStore(clientEnd);
     await store.close();
     await expect(remote.change(1, threeMembers())).rejects.toThrow('the store is closed');
     expect((await remote.read()).revision).toBe(1);
   });
 
   test('rejects pending and later requests when the link closes', async () => {
-    const ends = linkedEnds();
+    const ends = createLinkPair();
     const remote = new RemoteStore(ends[0]);
-    const unanswered = [remote.read(), remote.change(1, threeMembers()), remote.report(reportOf('n1'))];
+    const unanswered = [remote.read(), remote.change(1, threeMembers()), remote.report(makeReport('n1'))];
     const settled = Promise.allSettled(unanswered);
     ends.close();
     expect((await settled).map(({ status }) => status)).toEqual(['rejected', 'rejected', 'rejected']);
@@ -56,9 +56,9 @@ describe('the remote store', () => {
 
   test('limits the number of pending requests', async () => {
     const sent: unknown[] = [];
-    const silent: Link = { send: message => sent.push(message), onMessage: () => undefined, onClose: () => undefined };
+    const silent: IpcLink = { send: message => sent.push(message), onMessage: () => undefined, onClose: () => undefined };
     const remote = new RemoteStore(silent);
-    const all = Array.from({ length: 300 }, () => remote.report(reportOf('n1')));
+    const all = Array.from({ length: 300 }, () => remote.report(makeReport('n1')));
     const refused = Promise.allSettled(all.slice(256));
     expect((await refused).every(({ status }) => status === 'rejected')).toBe(true);
     expect(sent).toHaveLength(256);
@@ -73,7 +73,7 @@ describe('serveStore', () => {
     const store = embedded();
     const sent: unknown[] = [];
     let close = (): void => undefined;
-    const there: Link = {
+    const serverEnd: IpcLink = {
       send: (message, onSent) => {
         sent.push(message);
         if (onSent) setImmediate(onSent);
@@ -83,10 +83,10 @@ describe('serveStore', () => {
         close = listener;
       },
     };
-    serveStore(store, there);
+    serveStore(store, serverEnd);
     expect(sent).toHaveLength(1);
     close();
-    await store.report(reportOf('n1'));
+    await store.report(makeReport('n1'));
     await new Promise(resolve => setImmediate(resolve));
     expect(sent).toHaveLength(1);
   });
@@ -98,13 +98,13 @@ describe('serveStore', () => {
     onTestFinished(() => void child.kill('SIGKILL'));
     await new Promise(resolve => child.once('message', resolve));
     child.kill('SIGSTOP');
-    const wire = childLink(child);
+    const wire = linkToChild(child);
     let unsent = 0;
-    let most = 0;
-    const counted: Link = {
+    let maxUnsent = 0;
+    const counted: IpcLink = {
       ...wire,
       send: (message, onSent) => {
-        most = Math.max(most, ++unsent);
+        maxUnsent = Math.max(maxUnsent, ++unsent);
         wire.send(message, () => {
           unsent -= 1;
           onSent?.();
@@ -112,20 +112,20 @@ describe('serveStore', () => {
       },
     };
     const store = embedded();
-    serveStore(store, channel(counted, 'store'));
+    serveStore(store, openChannel(counted, 'store'));
     const alarms = ['x'.repeat(10_000)];
     for (let sequence = 1; sequence <= 2000; sequence++) {
-      await store.report(reportOf(`n${1 + (sequence % 3)}`, { sequence, alarms }));
+      await store.report(makeReport(`n${1 + (sequence % 3)}`, { sequence, alarms }));
       if (sequence % 50 === 0) await new Promise(resolve => setImmediate(resolve));
     }
-    expect(most).toBeLessThanOrEqual(4);
+    expect(maxUnsent).toBeLessThanOrEqual(4);
     expect(unsent).toBeGreaterThan(0);
   });
 
   test('sends the latest updates when the other end reads again', async () => {
     const sent: { kind: string; report?: { sequence: number } }[] = [];
     const pending: (() => void)[] = [];
-    const slow: Link = {
+    const slow: IpcLink = {
       send: (message, onSent) => {
         sent.push(message as (typeof sent)[number]);
         if (onSent) pending.push(onSent);
@@ -135,13 +135,13 @@ describe('serveStore', () => {
     };
     const store = embedded();
     serveStore(store, slow);
-    for (let sequence = 1; sequence <= 10; sequence++) await store.report(reportOf('n1', { sequence }));
+    for (let sequence = 1; sequence <= 10; sequence++) await store.report(makeReport('n1', { sequence }));
     for (let atMs = 1; atMs <= 10; atMs++) await store.change(atMs, { ...threeMembers(), paused: { atMs } });
     expect(sent).toHaveLength(1);
     pending.shift()?.();
     expect(sent.slice(1)).toMatchObject([
       { kind: 'state', now: { revision: 11 } },
-      { kind: 'heard', report: { sequence: 10 } },
+      { kind: 'report', report: { sequence: 10 } },
     ]);
     while (pending.length > 0) pending.shift()?.();
     expect(sent).toHaveLength(3);
@@ -149,12 +149,12 @@ describe('serveStore', () => {
 });
 
 test('channels on one link are isolated from each other', async () => {
-  const [here, there] = linkedEnds();
-  const heard: unknown[] = [];
-  channel(there, 'store').onMessage(message => heard.push(message));
-  channel(here, 'control').send({ kind: 'stop' });
-  here.send('no envelope at all');
-  channel(here, 'store').send({ kind: 'read', id: 1 } satisfies StoreRequest);
-  await until(() => heard.length > 0, 'a message');
-  expect(heard).toEqual([{ kind: 'read', id: 1 }]);
+  const [clientEnd, serverEnd] = createLinkPair();
+  const received: unknown[] = [];
+  openChannel(serverEnd, 'store').onMessage(message => received.push(message));
+  openChannel(clientEnd, 'control').send({ kind: 'stop' });
+  clientEnd.send('no envelope at all');
+  openChannel(clientEnd, 'store').send({ kind: 'read', id: 1 } satisfies StoreRequest);
+  await until(() => received.length > 0, 'a message');
+  expect(received).toEqual([{ kind: 'read', id: 1 }]);
 });

@@ -1,9 +1,9 @@
 // A child process for the tests of SupervisedProcess. It writes output, crashes or exits as instructed over IPC.
 
-process.on('message', (said: { kind: string; bytes?: number }) => {
-  switch (said.kind) {
+process.on('message', (message: { kind: string; bytes?: number }) => {
+  switch (message.kind) {
     case 'talk':
-      process.stdout.write('x'.repeat(said.bytes ?? 0));
+      process.stdout.write('x'.repeat(message.bytes ?? 0));
       process.send?.('talked');
       return;
     case 'crash':

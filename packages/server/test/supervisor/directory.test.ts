@@ -4,16 +4,16 @@ import { describe, expect, test } from 'vitest';
 import {
   hasMemberData,
   inspectDirectory,
-  makeFolder,
-  type Marker,
-  requireSpace,
-  requireVersion,
+  ensureDirectory,
+  type DirectoryMarker,
+  requireDiskSpace,
+  requireMajorVersion,
   writeMarker,
 } from '../../src/supervisor/directory.ts';
 import { clusterPaths } from '../../src/supervisor/paths.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-const MARKER: Marker = { schema: 1, cluster: 'main', createdAtMs: 1, provider: 'embedded', major: 18, port: 5432, httpPort: 8008 };
+const MARKER: DirectoryMarker = { schema: 1, cluster: 'main', createdAtMs: 1, provider: 'embedded', major: 18, port: 5432, httpPort: 8008 };
 
 const paths = () => clusterPaths(join(testDirectory(), 'data'));
 
@@ -21,22 +21,22 @@ describe('inspecting a directory', () => {
   test('new: missing, empty, or with only the log and run directories', () => {
     const p = paths();
     expect(inspectDirectory(p)).toEqual({ kind: 'new' });
-    makeFolder(p.root);
+    ensureDirectory(p.root);
     expect(inspectDirectory(p)).toEqual({ kind: 'new' });
-    for (const folder of [p.log, p.run]) makeFolder(folder);
+    for (const folder of [p.log, p.run]) ensureDirectory(folder);
     expect(inspectDirectory(p)).toEqual({ kind: 'new' });
   });
 
   test('ours: it has the marker', () => {
     const p = paths();
-    makeFolder(p.root);
+    ensureDirectory(p.root);
     writeMarker(p, MARKER);
     expect(inspectDirectory(p)).toEqual({ kind: 'ours', marker: MARKER });
   });
 
   test.each(['file', '.hidden', 'members'])('not ours: it holds %s and no marker', name => {
     const p = paths();
-    makeFolder(p.root);
+    ensureDirectory(p.root);
     writeFileSync(join(p.root, name), 'precious');
     expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
     expect(readdirSync(p.root)).toEqual([name]);
@@ -44,7 +44,7 @@ describe('inspecting a directory', () => {
 
   test('a PostgreSQL data directory is recognized', () => {
     const p = paths();
-    makeFolder(p.root);
+    ensureDirectory(p.root);
     writeFileSync(join(p.root, 'PG_VERSION'), '15');
     expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'plain-data-directory' }));
   });
@@ -64,7 +64,7 @@ describe('inspecting a directory', () => {
     ['of a newer program', JSON.stringify({ ...MARKER, schema: 2 }), 'state-newer'],
   ])('a marker that is %s is refused and left alone', (_what, content, code) => {
     const p = paths();
-    makeFolder(p.root);
+    ensureDirectory(p.root);
     writeFileSync(p.marker, content);
     expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code }));
     expect(readFileSync(p.marker, 'utf8')).toBe(content);
@@ -82,26 +82,26 @@ test('a member has data only if its data directory has PG_VERSION', () => {
 
 test('data of another major version is refused, with both versions', () => {
   const p = paths();
-  requireVersion(p, 18, '18.0');
+  requireMajorVersion(p, 18, '18.0');
   mkdirSync(join(p.members, 'n1', 'data'), { recursive: true });
   writeFileSync(join(p.members, 'n1', 'data', 'PG_VERSION'), '15\n');
-  requireVersion(p, 15, '15.1');
-  expect(() => requireVersion(p, 18, '18.0')).toThrow(
+  requireMajorVersion(p, 15, '15.1');
+  expect(() => requireMajorVersion(p, 18, '18.0')).toThrow(
     expect.objectContaining({ code: 'wrong-pg-version', details: expect.objectContaining({ found: '15', offered: '18.0' }) }),
   );
 });
 
 test('disk space is checked on the nearest existing parent', () => {
   const root = join(testDirectory(), 'not', 'yet', 'there');
-  requireSpace(root, 0);
-  expect(() => requireSpace(root, 1e9)).toThrow(expect.objectContaining({ code: 'disk-full' }));
+  requireDiskSpace(root, 0);
+  expect(() => requireDiskSpace(root, 1e9)).toThrow(expect.objectContaining({ code: 'disk-full' }));
 });
 
 test('an existing directory is left as it is, even behind a symbolic link', () => {
   const root = testDirectory();
   mkdirSync(join(root, 'real'), { mode: 0o700 });
   symlinkSync(join(root, 'real'), join(root, 'link'));
-  makeFolder(join(root, 'link'));
-  makeFolder(join(root, 'link', 'a', 'b'));
+  ensureDirectory(join(root, 'link'));
+  ensureDirectory(join(root, 'link', 'a', 'b'));
   expect(readdirSync(join(root, 'real', 'a'))).toEqual(['b']);
 });

@@ -24,13 +24,13 @@ describe('events', () => {
   test('are numbered, published, and written to a file that only the owner can read', () => {
     const file = path();
     const log = new EventLog(file);
-    const heard: ClusterEvent[] = [];
-    const stop = log.subscribe(event => heard.push(event));
+    const received: ClusterEvent[] = [];
+    const stop = log.subscribe(event => received.push(event));
     log.append(draft('one'));
     log.append(draft('two'));
     stop();
     log.append(draft('three'));
-    expect(heard.map(({ id, message }) => [id, message])).toEqual([
+    expect(received.map(({ id, message }) => [id, message])).toEqual([
       [1, 'one'],
       [2, 'two'],
     ]);
@@ -57,13 +57,13 @@ describe('events', () => {
 
   test('reach the other listeners when one throws', () => {
     const log = new EventLog(path());
-    const heard: number[] = [];
+    const received: number[] = [];
     log.subscribe(() => {
       throw new Error('a listener of this test fails');
     });
-    log.subscribe(({ id }) => heard.push(id));
+    log.subscribe(({ id }) => received.push(id));
     expect(log.append(draft('one')).id).toBe(1);
-    expect(heard).toEqual([1]);
+    expect(received).toEqual([1]);
   });
 
   test("are derived from an operator's state change", () => {

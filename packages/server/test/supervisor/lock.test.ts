@@ -4,7 +4,7 @@ import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
-import { isAlive, lockDirectory, lockHolder } from '../../src/supervisor/lock.ts';
+import { isProcessAlive, lockDirectory, findLockHolder } from '../../src/supervisor/lock.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 /** Returns an unused PID: that of a child that has exited and was reaped. */
@@ -16,13 +16,13 @@ async function deadPid(): Promise<number> {
 
 test('a lock is taken once, names its process and is free again after release', () => {
   const path = join(testDirectory(), 'lock');
-  expect(lockHolder(path)).toBeNull();
+  expect(findLockHolder(path)).toBeNull();
   const lock = lockDirectory(path);
-  expect(lockHolder(path)).toBe(process.pid);
+  expect(findLockHolder(path)).toBe(process.pid);
   expect(statSync(path).mode & 0o777).toBe(0o600);
   expect(() => lockDirectory(path)).toThrow(expect.objectContaining({ code: 'already-running', details: { pid: process.pid } }));
   lock.release();
-  expect(lockHolder(path)).toBeNull();
+  expect(findLockHolder(path)).toBeNull();
   lockDirectory(path).release();
   expect(readdirSync(join(path, '..'))).toEqual([]);
 });
@@ -37,9 +37,9 @@ test.each<[string, () => Promise<string> | string]>([
 ])('a lock of %s is taken over', async (_what, content) => {
   const path = join(testDirectory(), 'lock');
   writeFileSync(path, await content());
-  expect(lockHolder(path)).toBeNull();
+  expect(findLockHolder(path)).toBeNull();
   lockDirectory(path);
-  expect(lockHolder(path)).toBe(process.pid);
+  expect(findLockHolder(path)).toBe(process.pid);
 });
 
 test('a lock of a live process without a recorded start time is respected', () => {
@@ -66,9 +66,9 @@ test('a zombie process counts as dead', async () => {
   const [text] = (await once(parent.stdout, 'data')) as [Buffer];
   const zombie = Number(text.toString());
   const end = performance.now() + 10_000;
-  while (isAlive(zombie) && performance.now() < end) await new Promise(resolve => setTimeout(resolve, 2));
-  expect(isAlive(zombie)).toBe(false);
-  expect(isAlive(parent.pid!)).toBe(true);
+  while (isProcessAlive(zombie) && performance.now() < end) await new Promise(resolve => setTimeout(resolve, 2));
+  expect(isProcessAlive(zombie)).toBe(false);
+  expect(isProcessAlive(parent.pid!)).toBe(true);
 });
 
 test('exactly one of several processes takes over a stale lock', async () => {

@@ -1,6 +1,6 @@
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
-import type { ClusterState, Rule } from '@understudy/core/cluster';
+import type { ClusterState, ReplicationRule } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { EventLog } from '../../src/supervisor/event-log.ts';
@@ -8,7 +8,7 @@ import { Operator } from '../../src/supervisor/operator.ts';
 import { testDirectory, threeMembers, until } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 
-const RULE: Rule = { term: 1, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 1, established: true, before: [] };
+const RULE: ReplicationRule = { term: 1, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 1, established: true, before: [] };
 const SWITCHOVER = { kind: 'switchover', to: 'n2' } as const;
 
 function settingsOf(input: Record<string, unknown>) {
@@ -40,7 +40,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
         term: store.current.state.rule?.term ?? 0,
         primary: store.current.state.rule?.primary ?? null,
       }),
-    heard: () => new Map(),
+    reports: () => new Map(),
     topology: () => ({ term: 0, primary: { kind: 'absent', reason: 'not asked' }, replicas: [], history: [] }),
     stop: () => undefined,
     watchStatements: () => () => undefined,
@@ -48,46 +48,46 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
   return { operator: made, store, events };
 }
 
-type Made = ReturnType<typeof operator>;
+type Fixture = ReturnType<typeof operator>;
 
 /** Acts like an agent: removes the intent from the state, then emits the events. */
 async function settle(
-  { store, events }: Made,
+  { store, events }: Fixture,
   next: (state: ClusterState) => ClusterState,
   reason: string,
-  tellAfterMs: number,
+  eventDelayMs: number,
 ): Promise<void> {
   await until(() => store.current.state.intent !== null, 'the wish');
   const { revision, state } = store.current;
   const after = { ...next(state), intent: null };
   await store.change(revision, after);
-  await new Promise(resolve => setTimeout(resolve, tellAfterMs));
+  await new Promise(resolve => setTimeout(resolve, eventDelayMs));
   events.appendChange(state, after, reason);
 }
 
 describe('a change of the primary', () => {
   test('returns the new primary', async () => {
     const made = operator();
-    const wish = made.operator.perform(SWITCHOVER, 10_000);
+    const pending = made.operator.perform(SWITCHOVER, 10_000);
     await settle(made, state => ({ ...state, rule: { ...RULE, term: 2, primary: 'n2', cohort: ['n3'] } }), 'Elected.', 0);
-    expect(await wish).toEqual({ message: 'n2 is the primary of term 2.', member: 'n2', term: 2 });
+    expect(await pending).toEqual({ message: 'n2 is the primary of term 2.', member: 'n2', term: 2 });
   });
 
   test('fails if it is refused, even when the event arrives after the state change', async () => {
     const made = operator();
-    const wish = made.operator.perform(SWITCHOVER, 10_000);
-    const refused = expect(wish).rejects.toMatchObject({ code: 'intent-refused', message: 'n2 is too far behind.' });
+    const pending = made.operator.perform(SWITCHOVER, 10_000);
+    const refused = expect(pending).rejects.toMatchObject({ code: 'intent-refused', message: 'n2 is too far behind.' });
     await settle(made, state => state, 'n2 is too far behind.', 100);
     await refused;
   });
 
   test('succeeds even if the agent died before it sent the event', async () => {
     const made = operator();
-    const wish = made.operator.perform(SWITCHOVER, 10_000);
+    const pending = made.operator.perform(SWITCHOVER, 10_000);
     await until(() => made.store.current.state.intent !== null, 'the wish');
     const { revision, state } = made.store.current;
     await made.store.change(revision, { ...state, intent: null, rule: { ...RULE, term: 2, primary: 'n2', cohort: ['n3'] } });
-    expect(await wish).toMatchObject({ member: 'n2' });
+    expect(await pending).toMatchObject({ member: 'n2' });
   });
 
   test('is withdrawn on timeout if no agent has started it', async () => {
@@ -99,8 +99,8 @@ describe('a change of the primary', () => {
 
   test('is not withdrawn on timeout once its election has begun', async () => {
     const made = operator();
-    const wish = made.operator.perform(SWITCHOVER, 300);
-    const late = expect(wish).rejects.toMatchObject({ code: 'timed-out' });
+    const pending = made.operator.perform(SWITCHOVER, 300);
+    const late = expect(pending).rejects.toMatchObject({ code: 'timed-out' });
     await until(() => made.store.current.state.intent !== null, 'the wish');
     const { revision, state } = made.store.current;
     const proposal = { term: 2, by: 'n1', trigger: 'switchover', atMs: 0, noticedMs: 0 } as const;

@@ -1,7 +1,7 @@
 import type { MemberReport } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
-import { ProgressTeller } from '../../src/supervisor/progress-teller.ts';
-import { reportOf } from '../store/fixture.ts';
+import { ProgressReporter } from '../../src/supervisor/progress-teller.ts';
+import { makeReport } from '../store/fixture.ts';
 
 const absent = { kind: 'absent' } as const;
 const stopped = { kind: 'stopped', cleanShutdown: false, timeline: 1, checkpointLsn: 0n, crashed: true } as const;
@@ -9,19 +9,19 @@ const starting = { kind: 'starting', sinceMs: 5 } as const;
 const failing = { kind: 'failing', forMs: 1, was: 'primary', fault: 'fsync' } as const;
 const cloning = (bytesDone: number, bytesTotal: number | null) => ({ kind: 'cloning', bytesDone, bytesTotal }) as const;
 
-function told(...reports: readonly Partial<MemberReport>[]): readonly string[] {
+function progressLines(...reports: readonly Partial<MemberReport>[]): readonly string[] {
   const lines: string[] = [];
-  const teller = new ProgressTeller(event => {
+  const reporter = new ProgressReporter(event => {
     const bytes = event.bytesDone === undefined ? '' : ` ${event.bytesDone}/${event.bytesTotal ?? '?'}`;
     lines.push(`${event.state} ${event.step}${bytes}: ${event.message}`);
   });
-  for (const report of reports) teller.report(reportOf('n2', report));
+  for (const report of reports) reporter.report(makeReport('n2', report));
   return lines;
 }
 
 test('the first member runs initdb and starts', () => {
   expect(
-    told(
+    progressLines(
       { server: absent, operation: { kind: 'initdb' } },
       { server: absent, operation: { kind: 'initdb' } },
       { server: { ...stopped, crashed: false } },
@@ -40,7 +40,7 @@ test('the first member runs initdb and starts', () => {
 
 test('a clone reports its progress and is followed by the start', () => {
   expect(
-    told(
+    progressLines(
       { server: absent, operation: cloning(0, null) },
       { server: absent, operation: cloning(10, 20) },
       { server: stopped },
@@ -56,21 +56,21 @@ test('a clone reports its progress and is followed by the start', () => {
 });
 
 test('a failed clone is reported as failed', () => {
-  expect(told({ server: absent, operation: cloning(5, 20) }, { server: absent }).at(-1)).toBe(
+  expect(progressLines({ server: absent, operation: cloning(5, 20) }, { server: absent }).at(-1)).toBe(
     'failed clone: n2: copying the primary failed',
   );
 });
 
 test('a failed initdb or start is reported as failed', () => {
-  expect(told({ server: absent, operation: { kind: 'initdb' } }, { server: absent }).at(-1)).toMatch(/^failed initdb/);
-  expect(told({ server: stopped, operation: { kind: 'starting' } }, { server: stopped }).at(-1)).toMatch(/^failed start/);
+  expect(progressLines({ server: absent, operation: { kind: 'initdb' } }, { server: absent }).at(-1)).toMatch(/^failed initdb/);
+  expect(progressLines({ server: stopped, operation: { kind: 'starting' } }, { server: stopped }).at(-1)).toMatch(/^failed start/);
 });
 
 test('members are tracked separately', () => {
   const lines: string[] = [];
-  const teller = new ProgressTeller(({ member, state, step }) => lines.push(`${member} ${state} ${step}`));
-  teller.report(reportOf('n1', { operation: { kind: 'initdb' } }));
-  teller.report(reportOf('n2', { server: absent, operation: { kind: 'initdb' } }));
-  teller.report(reportOf('n1'));
+  const reporter = new ProgressReporter(({ member, state, step }) => lines.push(`${member} ${state} ${step}`));
+  reporter.report(makeReport('n1', { operation: { kind: 'initdb' } }));
+  reporter.report(makeReport('n2', { server: absent, operation: { kind: 'initdb' } }));
+  reporter.report(makeReport('n1'));
   expect(lines).toEqual(['n1 begin initdb', 'n2 begin initdb', 'n1 done initdb']);
 });

@@ -1,7 +1,7 @@
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { createSecrets, readGenerations, readSecrets, rotateSecrets, secretsInForce } from '../../src/supervisor/secrets.ts';
+import { createSecrets, readSecretGenerations, readSecrets, rotateSecrets, selectActiveSecrets } from '../../src/supervisor/secrets.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 test('secrets are read back, readable by their owner only, whatever the umask is', () => {
@@ -56,7 +56,7 @@ test("a file rotated twice still has the generation in use, and keeps the superu
   const first = createSecrets(path);
   rotateSecrets(path);
   rotateSecrets(path);
-  const all = [0, 1, 2].map(secretsGeneration => secretsInForce(readGenerations(path), { secretsGeneration }));
+  const all = [0, 1, 2].map(secretsGeneration => selectActiveSecrets(readSecretGenerations(path), { secretsGeneration }));
   expect([all[0], all[2]]).toEqual([first, readSecrets(path)]);
   expect(new Set(all.flatMap(({ replication, router, token }) => [replication, router, token])).size).toBe(9);
   expect(all[2]!.superuser).toBe(first.superuser);

@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest';
-import type { ClusterState, MemberReport, PrimaryServer, ReplicaServer, Rule, ServerReport } from '@understudy/core/cluster';
-import { LagClock, topologyOf } from '@understudy/core/routing';
-import { statusDocument } from '../../src/supervisor/status.ts';
-import { reportOf, threeMembers } from '../store/fixture.ts';
+import type { ClusterState, MemberReport, PrimaryServer, ReplicaServer, ReplicationRule, ServerReport } from '@understudy/core/cluster';
+import { LagTracker, buildTopology } from '@understudy/core/routing';
+import { buildStatusDocument } from '../../src/supervisor/status.ts';
+import { makeReport, threeMembers } from '../store/fixture.ts';
 
-const RULE: Rule = { term: 1, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 1, established: true, before: [] };
+const RULE: ReplicationRule = { term: 1, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 1, established: true, before: [] };
 
 const primary = (change: Partial<PrimaryServer> = {}): PrimaryServer => ({
   kind: 'primary',
@@ -31,13 +31,13 @@ const replica = (id: string, change: Partial<ReplicaServer> = {}): ReplicaServer
   ...change,
 });
 
-interface World {
+interface Scenario {
   readonly state?: Partial<ClusterState>;
   readonly servers?: Readonly<Record<string, ServerReport>>;
   readonly reports?: Readonly<Record<string, Partial<MemberReport>>>;
   readonly ages?: Readonly<Record<string, number>>;
   readonly agentsEnded?: readonly string[];
-  readonly lag?: LagClock;
+  readonly lag?: LagTracker;
   /** The time since n2, which builds the status, last had contact with the store. */
   readonly silentMs?: number;
   readonly isRouterDown?: boolean;
@@ -50,23 +50,23 @@ function statusOf({
   reports = {},
   ages = {},
   agentsEnded = [],
-  lag = new LagClock(),
+  lag = new LagTracker(),
   silentMs = 0,
   isRouterDown = false,
-}: World = {}) {
+}: Scenario = {}) {
   const state: ClusterState = { ...threeMembers(), systemId: '42', rule: RULE, ...change };
   const all: Record<string, ServerReport> = { n1: primary(), n2: replica('n2'), n3: replica('n3'), ...servers };
-  const heard = new Map(
+  const latest = new Map(
     Object.entries(all).map(([id, server]) => [
       id,
-      reportOf(id, { server, openTerm: id === 'n1' ? 1 : null, postmasterPid: 9, ...reports[id] }),
+      makeReport(id, { server, openTerm: id === 'n1' ? 1 : null, postmasterPid: 9, ...reports[id] }),
     ]),
   );
   const drain = state.intent ? { intentId: state.intent.id, untilMs: 0 } : null;
-  return statusDocument({
+  return buildStatusDocument({
     state,
-    topology: topologyOf(state, heard, drain),
-    reports: new Map([...heard].map(([id, report]) => [id, { report, ageMs: ages[id] ?? 10, agentEnded: agentsEnded.includes(id) }])),
+    topology: buildTopology(state, latest, drain),
+    reports: new Map([...latest].map(([id, report]) => [id, { report, ageMs: ages[id] ?? 10, agentEnded: agentsEnded.includes(id) }])),
     agentPids: new Map([['n1', 77]]),
     router: { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
     isRouterDown,
@@ -77,11 +77,11 @@ function statusOf({
     supervisorPid: 1,
     dataDirectory: '/data',
     archive: null,
-    hearing: { member: 'n2', silentMs },
+    storeContact: { member: 'n2', sinceContactMs: silentMs },
   });
 }
 
-const memberOf = (world: World, id: string) => statusOf(world).members.find(m => m.id === id);
+const memberOf = (scenario: Scenario, id: string) => statusOf(scenario).members.find(m => m.id === id);
 
 describe('a healthy cluster', () => {
   test('has a one-sentence summary', () => {
@@ -147,7 +147,7 @@ describe('a healthy cluster', () => {
 });
 
 describe('a degraded cluster', () => {
-  const cases: readonly [string, World, string][] = [
+  const cases: readonly [string, Scenario, string][] = [
     [
       'a replica copies',
       {
@@ -179,8 +179,8 @@ describe('a degraded cluster', () => {
     ],
   ];
 
-  test.each(cases)('%s', (_what, world, words) => {
-    const status = statusOf(world);
+  test.each(cases)('%s', (_what, scenario, words) => {
+    const status = statusOf(scenario);
     expect([status.verdict, status.primary]).toEqual(['degraded', 'n1']);
     expect(status.summary).toContain(words);
   });
@@ -195,7 +195,7 @@ describe('a degraded cluster', () => {
 describe('no primary', () => {
   const proposal = { term: 2, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
 
-  test.each<[string, World, string]>([
+  test.each<[string, Scenario, string]>([
     ['before the cluster is made', { state: { rule: null } }, 'No primary: the cluster is being created.'],
     ['in an election', { state: { proposal } }, 'No primary: an election for term 2 is under way.'],
     [
@@ -203,8 +203,8 @@ describe('no primary', () => {
       { servers: { n1: { kind: 'starting', sinceMs: 1 } } },
       'No primary: n1, elected for term 1, is not open yet (starting).',
     ],
-  ])('%s', (_what, world, summary) => {
-    expect(statusOf(world)).toMatchObject({ verdict: 'no-primary', primary: null, summary });
+  ])('%s', (_what, scenario, summary) => {
+    expect(statusOf(scenario)).toMatchObject({ verdict: 'no-primary', primary: null, summary });
   });
 
   test('while the elected primary is still waiting for its replicas', () => {
@@ -248,7 +248,7 @@ describe('a member', () => {
   });
 
   test('has a lag in bytes and in time, which is never negative', () => {
-    const lag = new LagClock();
+    const lag = new LagTracker();
     lag.sample(0x3000000n, 1000);
     lag.sample(0x3000060n, 9000);
     const behind = replica('n2', { replayLsn: 0x3000000n });
@@ -267,7 +267,7 @@ describe('a member', () => {
 });
 
 test("a streaming replica has per-stage lag from the primary's view, and paused replay is shown", () => {
-  const lag = new LagClock();
+  const lag = new LagTracker();
   lag.sample(0x3000000n, 1000);
   lag.sample(0x3000060n, 9000);
   const sender = {
@@ -321,10 +321,10 @@ test("with acknowledgements from other zones, a replica in the primary's zone is
 
 test('a member without contact to etcd reports that, and makes no claim about durability', () => {
   const ages = { n1: 12_345, n2: 12_345, n3: 12_345 };
-  const deaf = statusOf({ silentMs: 12_345, ages });
-  expect(deaf.verdict).toBe('degraded');
-  expect(deaf.summary).toMatch(/^n2 has heard nothing from etcd for 12 s\. Before that, n1 was the primary of term 1\./);
-  expect(deaf.summary).not.toMatch(/every commit/);
-  expect(deaf.alarms).toEqual([{ member: 'n2', code: 'store-unheard', message: expect.stringContaining('etcd') }]);
+  const disconnected = statusOf({ silentMs: 12_345, ages });
+  expect(disconnected.verdict).toBe('degraded');
+  expect(disconnected.summary).toMatch(/^n2 has heard nothing from etcd for 12 s\. Before that, n1 was the primary of term 1\./);
+  expect(disconnected.summary).not.toMatch(/every commit/);
+  expect(disconnected.alarms).toEqual([{ member: 'n2', code: 'store-unheard', message: expect.stringContaining('etcd') }]);
   expect(statusOf({ silentMs: 1999 })).toMatchObject({ verdict: 'healthy', alarms: [] });
 });

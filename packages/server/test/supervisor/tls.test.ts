@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import type { Settings } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
-import { tlsMaterial } from '../../src/supervisor/tls.ts';
+import { loadRouterTls } from '../../src/supervisor/tls.ts';
 
 describe("the router's certificate", () => {
   let directory: string;
@@ -19,7 +19,7 @@ describe("the router's certificate", () => {
     if (!result.ok) throw new Error(JSON.stringify(result.issues));
     return result.settings;
   };
-  const material = (value: unknown) => tlsMaterial(settings(value), join(directory, 'tls'), Date.now());
+  const material = (value: unknown) => loadRouterTls(settings(value), join(directory, 'tls'), Date.now());
   const file = (name: string): string => join(directory, 'tls', name);
 
   test('auto: is off on loopback, and on when remote clients can connect', async () => {

@@ -4,7 +4,7 @@ import { mkdirSync } from 'node:fs';
 import { createRequire } from 'node:module';
 
 /** A running S3-compatible server with one bucket. */
-export interface BucketServer {
+export interface S3TestServer {
   readonly bucket: string;
   /** Returns the URL of a prefix in the bucket. */
   address(prefix: string): string;
@@ -15,7 +15,7 @@ export interface BucketServer {
 type S3rver = new (options: object) => { run(): Promise<{ readonly port: number }>; close(): Promise<void> };
 
 /** Starts the server and puts its credentials into the environment, where S3 clients look for them. */
-export async function startBucketServer(directory: string): Promise<BucketServer> {
+export async function startS3TestServer(directory: string): Promise<S3TestServer> {
   process.env['AWS_ACCESS_KEY_ID'] = 'S3RVER';
   process.env['AWS_SECRET_ACCESS_KEY'] = 'S3RVER';
   mkdirSync(directory, { recursive: true });

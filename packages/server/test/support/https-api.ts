@@ -4,19 +4,19 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type ApiServer, createApi, serveApi } from '../../src/api/index.ts';
-import { type CertifiedKey, createAuthority, issueMachineCertificate } from '../../src/certificates/authority.ts';
+import { type CertificateWithKey, createAuthority, issueMachineCertificate } from '../../src/certificates/authority.ts';
 import type { TlsFiles } from '../../src/service/settings.ts';
-import { RecordedCluster } from '../api/facade.ts';
+import { FakeClusterFacade } from '../api/facade.ts';
 
 /** Serves the API of a fake cluster over HTTPS on a local port. The certificate files are laid out as `understudy init` writes them. */
-export class HttpsApi {
-  readonly cluster: RecordedCluster = new RecordedCluster();
+export class HttpsApiFixture {
+  readonly cluster: FakeClusterFacade = new FakeClusterFacade();
   readonly server: ApiServer;
-  readonly authority: CertifiedKey;
+  readonly authority: CertificateWithKey;
   readonly files: TlsFiles;
   readonly #directory: string;
 
-  private constructor(server: ApiServer, cluster: RecordedCluster, authority: CertifiedKey, directory: string) {
+  private constructor(server: ApiServer, cluster: FakeClusterFacade, authority: CertificateWithKey, directory: string) {
     this.server = server;
     this.cluster = cluster;
     this.authority = authority;
@@ -24,7 +24,7 @@ export class HttpsApi {
     this.files = filesIn(directory);
   }
 
-  static async start(): Promise<HttpsApi> {
+  static async start(): Promise<HttpsApiFixture> {
     const authority = await createAuthority('main', Date.now());
     const machine = await issueMachineCertificate(authority, '127.0.0.1', Date.now());
     const directory = mkdtempSync(join(tmpdir(), 'understudy-https-'));
@@ -32,9 +32,9 @@ export class HttpsApi {
     writeFileSync(ca, authority.cert);
     writeFileSync(cert, machine.cert);
     writeFileSync(key, machine.key);
-    const cluster = new RecordedCluster();
+    const cluster = new FakeClusterFacade();
     const app = createApi(cluster, { host: '127.0.0.1', dashboardDirectory: null, version: '0' });
-    return new HttpsApi(await serveApi(app, { host: '127.0.0.1', port: 0 }, machine), cluster, authority, directory);
+    return new HttpsApiFixture(await serveApi(app, { host: '127.0.0.1', port: 0 }, machine), cluster, authority, directory);
   }
 
   get url(): string {

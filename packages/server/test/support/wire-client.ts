@@ -17,7 +17,7 @@ import {
 } from '@understudy/wire';
 
 /** A message from the server: its type letter and its raw bytes, including the header. */
-export interface Received {
+export interface ReceivedMessage {
   readonly type: string;
   readonly frame: Buffer;
 }
@@ -29,7 +29,7 @@ export class WireClient implements FrameHandler {
   key: BackendKey | null = null;
   closed = false;
   readonly #scanner = new FrameScanner(this, { streamed: new Set(), streamedFromBytes: 0, maxAssembledBytes: 1 << 28 });
-  #received: Received[] = [];
+  #received: ReceivedMessage[] = [];
   #wake: () => void = () => undefined;
 
   private constructor(socket: Socket) {
@@ -53,11 +53,11 @@ export class WireClient implements FrameHandler {
     port: number,
     user: string,
     password: string,
-    more: Readonly<Record<string, string>> = {},
+    extraParameters: Readonly<Record<string, string>> = {},
     minor = 0,
   ): Promise<WireClient> {
     const client = await WireClient.raw(port);
-    client.send(startupMessage(new Map(Object.entries({ user, database: 'postgres', ...more })), minor));
+    client.send(startupMessage(new Map(Object.entries({ user, database: 'postgres', ...extraParameters })), minor));
     await client.authenticate(password);
     return client;
   }
@@ -95,16 +95,16 @@ export class WireClient implements FrameHandler {
   }
 
   /** Returns the next message. Rejects if the connection closes first, or after 20 seconds. */
-  async next(): Promise<Received> {
+  async next(): Promise<ReceivedMessage> {
     const deadline = performance.now() + 20_000;
     for (;;) {
       const first = this.#received.shift();
       if (first !== undefined) return first;
       if (this.closed) throw new Error('the connection was closed');
-      const left = deadline - performance.now();
-      if (left <= 0) throw new Error('no message came');
+      const remainingMs = deadline - performance.now();
+      if (remainingMs <= 0) throw new Error('no message came');
       await new Promise<void>(resolve => {
-        const timer = setTimeout(resolve, left);
+        const timer = setTimeout(resolve, remainingMs);
         this.#wake = () => {
           clearTimeout(timer);
           resolve();
@@ -114,8 +114,8 @@ export class WireClient implements FrameHandler {
   }
 
   /** Returns all messages up to and including the `count`th ReadyForQuery. */
-  async untilReady(count = 1): Promise<Received[]> {
-    const all: Received[] = [];
+  async untilReady(count = 1): Promise<ReceivedMessage[]> {
+    const all: ReceivedMessage[] = [];
     for (let ready = 0; ready < count; ) {
       const message = await this.next();
       all.push(message);
@@ -125,8 +125,8 @@ export class WireClient implements FrameHandler {
   }
 
   /** Returns all messages up to and including the next one of this type. */
-  async until(type: string): Promise<Received[]> {
-    const all: Received[] = [];
+  async until(type: string): Promise<ReceivedMessage[]> {
+    const all: ReceivedMessage[] = [];
     for (;;) {
       const message = await this.next();
       all.push(message);
@@ -156,7 +156,7 @@ export class WireClient implements FrameHandler {
 }
 
 /** Formats a message so that responses from two servers can be compared. Details that naturally differ between the servers of one cluster are left out. */
-export function shape({ type, frame }: Received): string {
+export function formatWireMessage({ type, frame }: ReceivedMessage): string {
   switch (type.charCodeAt(0)) {
     case Backend.errorResponse:
     case Backend.noticeResponse: {

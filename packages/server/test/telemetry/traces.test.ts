@@ -1,9 +1,9 @@
 import { createServer, type IncomingHttpHeaders, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { afterEach, describe, expect, it } from 'vitest';
-import { traceSettings } from '../../src/telemetry/settings.ts';
-import { startTraces } from '../../src/telemetry/traces.ts';
-import { RecordedCluster } from '../api/facade.ts';
+import { readTraceSettings } from '../../src/telemetry/settings.ts';
+import { startTracing } from '../../src/telemetry/traces.ts';
+import { FakeClusterFacade } from '../api/facade.ts';
 
 interface OtlpSpan {
   readonly traceId: string;
@@ -66,20 +66,20 @@ async function tracing(member: string | null = null) {
   receivers.push(receiver);
   const endpoint = await receiver.listen();
   const env = { OTEL_EXPORTER_OTLP_ENDPOINT: `${endpoint}/`, OTEL_EXPORTER_OTLP_HEADERS: 'x-key=a%20b', OTEL_SERVICE_NAME: 'blog' };
-  const cluster = new RecordedCluster();
+  const cluster = new FakeClusterFacade();
   const warnings: string[] = [];
-  const stop = startTraces(cluster, { settings: traceSettings(env)!, version: '1.2.3', member, warn: message => warnings.push(message) });
+  const stop = startTracing(cluster, { settings: readTraceSettings(env)!, version: '1.2.3', member, warn: message => warnings.push(message) });
   return { receiver, cluster, warnings, stop };
 }
 
-const failover = (cluster: RecordedCluster) => ({ ...cluster.history.at(-1)!, term: 3, detectMs: 12 });
+const failover = (cluster: FakeClusterFacade) => ({ ...cluster.history.at(-1)!, term: 3, detectMs: 12 });
 
 describe('traces', () => {
   it('of a failover have contiguous spans for its phases', async () => {
     const { receiver, cluster, stop } = await tracing();
     cluster.history.push(failover(cluster));
-    cluster.happen('primary-established');
-    cluster.happen('cohort-changed');
+    cluster.emit('primary-established');
+    cluster.emit('cohort-changed');
     await stop();
     const [root, ...phases] = receiver.spans;
     expect(root).toMatchObject({ name: 'failover', kind: 1, startTimeUnixNano: '1988000000', endTimeUnixNano: '2180000000' });
@@ -122,7 +122,7 @@ describe('traces', () => {
   it('are exported only by the new primary in a multi-machine cluster', async () => {
     const { receiver, cluster, stop } = await tracing('n3');
     cluster.history.push(failover(cluster));
-    cluster.happen('primary-established');
+    cluster.emit('primary-established');
     await stop();
     expect(receiver.spans).toEqual([]);
   });
@@ -131,7 +131,7 @@ describe('traces', () => {
     const { receiver, cluster, warnings, stop } = await tracing();
     receiver.status = 503;
     cluster.history.push(failover(cluster));
-    cluster.happen('primary-established');
+    cluster.emit('primary-established');
     await stop();
     expect(warnings).toEqual(['Traces cannot be sent: it answers 503']);
   });
@@ -152,5 +152,5 @@ describe('the OpenTelemetry environment variables', () => {
     [{ OTEL_EXPORTER_OTLP_ENDPOINT: 'http://c:4318', OTEL_SDK_DISABLED: 'true' }, null],
     [{ OTEL_EXPORTER_OTLP_ENDPOINT: 'http://c:4318', OTEL_TRACES_EXPORTER: 'none' }, null],
     [{ OTEL_EXPORTER_OTLP_ENDPOINT: 'nonsense' }, null],
-  ])('%j', (env, endpoint) => expect(traceSettings(env)?.endpoint ?? null).toBe(endpoint));
+  ])('%j', (env, endpoint) => expect(readTraceSettings(env)?.endpoint ?? null).toBe(endpoint));
 });

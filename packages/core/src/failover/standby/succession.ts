@@ -2,22 +2,22 @@
 
 import {
   type ClusterState,
-  comparePositions,
-  HISTORY_LIMIT,
+  compareWalPositions,
+  MAX_TERM_HISTORY,
   type MemberId,
   type MemberReport,
   maxLsn,
-  type Rule,
+  type ReplicationRule,
   type TermRecord,
-  type Trigger,
+  type ElectionTrigger,
   type WalPosition,
 } from '../../cluster/index.ts';
 import type { Decision } from '../action.ts';
-import { askedTerm, changeStore, isForeign, isFull, isLive, mayLead, reportOf } from '../facts.ts';
-import type { View } from '../view.ts';
+import { getHighestTerm, updateClusterState, hasForeignSystemId, isDiskFull, isMemberLive, canBecomePrimary, getMemberReport } from '../facts.ts';
+import type { AgentView } from '../view.ts';
 
 /** Returns the WAL position that a replica reports having received, or null if the server is not a replica. */
-export function positionOf(report: MemberReport | null): WalPosition | null {
+export function getReplicaPosition(report: MemberReport | null): WalPosition | null {
   const server = report?.server;
   if (server?.kind !== 'replica') return null;
   if (server.walEnd !== null && !server.receiver?.streaming) return server.walEnd;
@@ -26,29 +26,29 @@ export function positionOf(report: MemberReport | null): WalPosition | null {
 }
 
 /** Returns the member that should replace the standby leader, or null if there is none. It is the live replica with the most advanced WAL, so that the others can follow it. */
-export function successorOf(view: View, rule: Rule, nowMs: number): MemberId | null {
-  const able = Object.values(view.state.members).flatMap(spec => {
-    const report = reportOf(view, spec.id);
-    if (spec.id === rule.primary || !mayLead(spec) || !isLive(view, spec.id, nowMs) || isFull(report)) return [];
-    const end = report === null || isForeign(view.state, report) || report.operation !== null ? null : positionOf(report);
+export function chooseNextStandbyLeader(view: AgentView, rule: ReplicationRule, nowMs: number): MemberId | null {
+  const candidates = Object.values(view.state.members).flatMap(spec => {
+    const report = getMemberReport(view, spec.id);
+    if (spec.id === rule.primary || !canBecomePrimary(spec) || !isMemberLive(view, spec.id, nowMs) || isDiskFull(report)) return [];
+    const end = report === null || hasForeignSystemId(view.state, report) || report.operation !== null ? null : getReplicaPosition(report);
     return end === null ? [] : [{ spec, end }];
   });
-  const best = able.toSorted(
-    (a, b) => comparePositions(b.end, a.end) || b.spec.priority - a.spec.priority || (a.spec.id < b.spec.id ? -1 : 1),
+  const best = candidates.toSorted(
+    (a, b) => compareWalPositions(b.end, a.end) || b.spec.priority - a.spec.priority || (a.spec.id < b.spec.id ? -1 : 1),
   )[0];
   return best?.spec.id ?? null;
 }
 
 /** Returns the decision to make `to` the standby leader. No promises are needed: two members that stream from the source at once are simply two of its replicas. Compare-and-swap alone decides which one the others follow. */
-export function changeLeader(view: View, to: MemberId, reason: string): Decision {
-  const next = underLeader(view.state, to, 'standby-leader-lost', reason, view.wallMs);
-  return changeStore(next, reason, { term: next.rule?.term ?? null, leader: to });
+export function changeStandbyLeader(view: AgentView, to: MemberId, reason: string): Decision {
+  const next = withStandbyLeader(view.state, to, 'standby-leader-lost', reason, view.wallMs);
+  return updateClusterState(next, reason, { term: next.rule?.term ?? null, leader: to });
 }
 
 /** Returns the state in which `primary` is the standby leader of a new term. */
-export function underLeader(state: ClusterState, primary: MemberId, trigger: Trigger, reason: string, wallMs: number): ClusterState {
+export function withStandbyLeader(state: ClusterState, primary: MemberId, trigger: ElectionTrigger, reason: string, wallMs: number): ClusterState {
   const timeline = Math.max(1, state.rule?.timeline ?? 1);
-  const rule: Rule = { term: askedTerm(state) + 1, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
+  const rule: ReplicationRule = { term: getHighestTerm(state) + 1, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
   const record: TermRecord = {
     term: rule.term,
     primary,
@@ -62,5 +62,5 @@ export function underLeader(state: ClusterState, primary: MemberId, trigger: Tri
     establishedAtMs: null,
     lostBytes: 0,
   };
-  return { ...state, rule, history: [...state.history, record].slice(-HISTORY_LIMIT) };
+  return { ...state, rule, history: [...state.history, record].slice(-MAX_TERM_HISTORY) };
 }

@@ -2,18 +2,18 @@
 //
 // The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a relation, `w` for writing to it, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come from matching the words in the source against the catalog's names. The transitive closure of the graph then answers the classifier's lookups.
 
-import { relationOwner } from '../builtins.ts';
-import { type DatabaseFacts, PLAIN_RELATION, type RelationFacts } from '../functions.ts';
+import { getRelationScope } from '../builtins.ts';
+import { type DatabaseFacts, PLAIN_RELATION_FACTS, type RelationFacts } from '../functions.ts';
 import type { FunctionCall } from '../statement.ts';
-import { type Closure, closure, HARMLESS, type Outcome, type Thing } from './closure.ts';
-import { HARMLESS_EXTENSIONS, LEAVING_UNSEEN_THINGS, RUNNING_TEXTS } from './extensions.ts';
-import { keepsMoment } from './moments.ts';
-import { type Catalog, type FunctionRow, type LabelRow, type RelationKind, SEQUENCE_STATE, STATEMENT_TIME, TIME } from './questions.ts';
-import { type Leftover, worse } from '../leftover.ts';
-import { builtinHarm, builtinLeaves, readSource, type SourceFacts } from './source-code.ts';
+import { type DependencyClosure, computeDependencyClosure, NO_EFFECTS, type TransitiveEffects, type DirectEffects } from './closure.ts';
+import { REPLICA_SAFE_EXTENSION_FUNCTIONS, HIDDEN_STATE_EXTENSION_FUNCTIONS, DYNAMIC_SQL_EXTENSION_FUNCTIONS } from './extensions.ts';
+import { hasMislabeledImmutableFunction } from './moments.ts';
+import { type CatalogRows, type FunctionRow, type RelationNameRow, type RelationKind, SEQUENCE_STATE_MARKER, STATEMENT_TIME_MARKER, CURRENT_TIME_MARKER } from './questions.ts';
+import { type SessionSideEffect, worseSideEffect } from '../leftover.ts';
+import { getBuiltinPrimaryReason, getBuiltinSideEffect, analyzeFunctionSource, type FunctionSourceFacts } from './source-code.ts';
 
 /** Why a relation of each kind cannot be read on a replica. */
-const HARM_OF_KIND: Readonly<Record<RelationKind, string | null>> = {
+const PRIMARY_REASON_BY_KIND: Readonly<Record<RelationKind, string | null>> = {
   '': null,
   sequence: 'a sequence, of which replicas are told ahead',
   foreign: 'a foreign table',
@@ -22,163 +22,163 @@ const HARM_OF_KIND: Readonly<Record<RelationKind, string | null>> = {
 };
 
 /** Combines the effects of two objects, such as two of the same name, keeping the worse of each. */
-const worst = (a: Outcome, b: Outcome): Outcome => ({
-  harm: a.harm ?? b.harm,
-  leaves: worse(a.leaves, b.leaves),
-  asksTime: a.asksTime === true || b.asksTime === true,
+const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEffects => ({
+  primaryReason: a.primaryReason ?? b.primaryReason,
+  sideEffects: worseSideEffect(a.sideEffects, b.sideEffects),
+  dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
 });
 
 /** An immutable snapshot of one database's catalog, reduced to the facts that routing and pooling need. */
-export class DatabaseEvidence implements DatabaseFacts {
-  readonly everywhere: Outcome;
-  readonly worstLeftover: Leftover;
+export class CatalogSnapshot implements DatabaseFacts {
+  readonly implicitCasts: TransitiveEffects;
+  readonly worstSideEffect: SessionSideEffect;
   /** The names of the custom settings that the database's code sets. */
   readonly settings: ReadonlySet<string>;
   /** The settings that the database's code resets to their login values. `all` stands for any setting. */
   readonly resets: ReadonlySet<string>;
   /** True if a function, policy or view reads a setting. */
-  readonly asksForSettings: boolean;
+  readonly readsSettings: boolean;
   /** True if a function, policy, view or default calls currval() or lastval(). */
-  readonly asksSequences: boolean;
+  readonly readsSequenceState: boolean;
   /** True if a function or definition calls statement_timestamp(), which equals the transaction's start time only for a simple query. */
-  readonly asksStatementTime: boolean;
+  readonly readsStatementTime: boolean;
   /** True if cached plans can contain values from the time of planning, because a function is wrongly declared immutable or code contains a time literal such as `'today'`. On a dedicated connection such a value comes from the same session; on a shared connection it could come from another client. */
-  readonly keepsPast: boolean;
+  readonly hasSessionDependentPlans: boolean;
   /** True if code with session side effects may also leave cached plans that other clients must not use, for example plans made under a role that the code assumes for its transaction. */
-  readonly leavesPlans: boolean;
+  readonly leavesPrivatePlans: boolean;
   /** True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a name once per connection, with the first caller's search path. */
-  readonly namesRows: boolean;
+  readonly hasAmbiguousDeclarations: boolean;
   /** The session side effects that any DDL may have through event triggers. */
-  readonly leftByDefining: Leftover;
+  readonly ddlSideEffects: SessionSideEffect;
   /** True if the database has foreign tables. A commit may then commit on other servers before it does locally. */
   readonly hasForeignTables: boolean;
-  readonly #names: Names;
-  readonly #closure: Closure;
+  readonly #names: NameIndex;
+  readonly #closure: DependencyClosure;
   /** The relations that depend on something that needs the primary, whatever their own kind. An example is an unlogged table whose policy calls a function that writes. */
-  readonly #leadingOn: ReadonlySet<string>;
+  readonly #hasPrimaryOnlyDependency: ReadonlySet<string>;
 
-  constructor(catalog: Catalog) {
-    const names = new Names(catalog);
-    const things = new Map<string, Thing>(names.relations());
-    const edges: [string, string][] = catalog.edges.map(([from, to]) => [names.idOf(from), names.idOf(to)]);
+  constructor(catalog: CatalogRows) {
+    const names = new NameIndex(catalog);
+    const nodes = new Map<string, DirectEffects>(names.relations());
+    const edges: [string, string][] = catalog.edges.map(([from, to]) => [names.toNodeId(from), names.toNodeId(to)]);
     const sources = [...catalog.sources.values()];
-    const askers = catalog.builtins.filter(([, name]) => name === 'current_setting');
-    this.asksForSettings = askers.length > 0 || sources.some(({ calls }) => calls.has('current_setting'));
-    this.asksSequences =
-      catalog.builtins.some(([, name]) => OF_SEQUENCES.has(name)) ||
+    const settingReaders = catalog.builtins.filter(([, name]) => name === 'current_setting');
+    this.readsSettings = settingReaders.length > 0 || sources.some(({ calls }) => calls.has('current_setting'));
+    this.readsSequenceState =
+      catalog.builtins.some(([, name]) => SEQUENCE_STATE_READERS.has(name)) ||
       sources.some(({ calls }) => calls.has('currval') || calls.has('lastval'));
-    this.asksStatementTime =
-      catalog.builtins.some(([, name]) => name === STATEMENT_TIME) || sources.some(({ calls }) => calls.has('statement_timestamp'));
-    this.keepsPast = sources.some(({ keepsTime, readsOtherwise }) => keepsTime || readsOtherwise) || keepsMoment(catalog, names);
-    this.leavesPlans = sources.some(({ leavesPlans }) => leavesPlans);
-    this.namesRows = sources.some(({ declared }) => [...declared].some(name => names.isAmbiguous(name)));
+    this.readsStatementTime =
+      catalog.builtins.some(([, name]) => name === STATEMENT_TIME_MARKER) || sources.some(({ calls }) => calls.has('statement_timestamp'));
+    this.hasSessionDependentPlans = sources.some(({ hasTimeLiteral, changesParseContext }) => hasTimeLiteral || changesParseContext) || hasMislabeledImmutableFunction(catalog, names);
+    this.leavesPrivatePlans = sources.some(({ leavesPrivatePlans }) => leavesPrivatePlans);
+    this.hasAmbiguousDeclarations = sources.some(({ declaredNames }) => [...declaredNames].some(name => names.isAmbiguous(name)));
     for (const [from, name] of catalog.builtins) {
-      if (name === 'current_setting' || name === SEQUENCE_STATE || name === STATEMENT_TIME) continue;
-      things.set(`b${name}`, name === TIME ? TELLS_TIME : { harm: builtinHarm(name) ?? name, leaves: builtinLeaves(name) });
-      edges.push([names.idOf(from), `b${name}`]);
+      if (name === 'current_setting' || name === SEQUENCE_STATE_MARKER || name === STATEMENT_TIME_MARKER) continue;
+      nodes.set(`b${name}`, name === CURRENT_TIME_MARKER ? TIME_DEPENDENT : { primaryReason: getBuiltinPrimaryReason(name) ?? name, sideEffects: getBuiltinSideEffect(name) });
+      edges.push([names.toNodeId(from), `b${name}`]);
     }
     // Most relations have no effects or dependencies and can be left out of the graph.
-    const leading = new Set([...things.keys(), ...edges.map(([from]) => from)]);
+    const relevantIds = new Set([...nodes.keys(), ...edges.map(([from]) => from)]);
     // Dynamic SQL may use any relation.
-    for (const id of leading) if (id.startsWith('r') || id.startsWith('w')) edges.push([ANYTHING, id]);
+    for (const id of relevantIds) if (id.startsWith('r') || id.startsWith('w')) edges.push([ANY_RELATION, id]);
     const settings = new Set<string>();
     for (const row of catalog.functions) {
       const id = `f${row[0]}`;
       edges.push([ANY_FUNCTION, id]);
       const source = catalog.sources.get(row[0]) ?? null;
-      things.set(id, thingOf(row, source));
+      nodes.set(id, getFunctionEffects(row, source));
       if (source === null) continue;
-      for (const to of names.reachedBy(source)) if (to.startsWith('f') || ANY.has(to) || leading.has(to)) edges.push([id, to]);
+      for (const to of names.findReferencedIds(source)) if (to.startsWith('f') || WILDCARD_IDS.has(to) || relevantIds.has(to)) edges.push([id, to]);
       for (const name of source.settings) settings.add(name);
     }
     this.settings = settings;
     this.resets = new Set(sources.flatMap(({ resets }) => [...resets]));
     this.hasForeignTables = catalog.relations.some(([, kind]) => kind === 'foreign');
     this.#names = names;
-    this.#closure = closure(things, edges, id => names.labelOf(id));
-    this.#leadingOn = new Set(
-      edges.flatMap(([from, to]) => (from.startsWith('r') && this.#closure.outcomeOf(to).harm !== null ? [from] : [])),
+    this.#closure = computeDependencyClosure(nodes, edges, id => names.getLabel(id));
+    this.#hasPrimaryOnlyDependency = new Set(
+      edges.flatMap(([from, to]) => (from.startsWith('r') && this.#closure.getEffects(to).primaryReason !== null ? [from] : [])),
     );
-    this.everywhere = this.#closure.outcomeOf('*');
-    this.worstLeftover = this.#closure.worstLeftover;
-    this.leftByDefining = this.#closure.outcomeOf('d').leaves;
+    this.implicitCasts = this.#closure.getEffects('*');
+    this.worstSideEffect = this.#closure.worstSideEffect;
+    this.ddlSideEffects = this.#closure.getEffects('d').sideEffects;
   }
 
-  function({ schema, name }: FunctionCall): Outcome | null {
+  function({ schema, name }: FunctionCall): TransitiveEffects | null {
     const found = this.#names.functions.get(schema === null ? name : `${schema}.${name}`);
-    return found === undefined ? null : this.#worstOf(found);
+    return found === undefined ? null : this.#mergeEffectsOf(found);
   }
 
   relation(schema: string | null, name: string): RelationFacts | null {
     const schemas = this.#names.schemas.get(name);
     if (schemas === undefined || (schema !== null && !schemas.includes(schema))) return null;
-    let facts = PLAIN_RELATION;
-    let leadsOn = false;
-    for (const each of schema === null ? schemas : [schema]) {
-      const read = this.#closure.outcomeOf(`r${each}.${name}`);
-      const written = this.#closure.outcomeOf(`w${each}.${name}`);
-      if (read === HARMLESS && written === HARMLESS) continue;
-      const { harm, leaves, asksTime = false } = worst(facts, read);
-      leadsOn ||= this.#leadingOn.has(`r${each}.${name}`);
-      const ofPrimary = !leadsOn && (facts.ofPrimary || this.#names.kindOf(each, name) !== '');
-      facts = { harm, leaves, asksTime, ofPrimary, leavesWhenWritten: worse(facts.leavesWhenWritten, worse(leaves, written.leaves)) };
+    let facts = PLAIN_RELATION_FACTS;
+    let dependsOnPrimaryOnly = false;
+    for (const candidate of schema === null ? schemas : [schema]) {
+      const read = this.#closure.getEffects(`r${candidate}.${name}`);
+      const written = this.#closure.getEffects(`w${candidate}.${name}`);
+      if (read === NO_EFFECTS && written === NO_EFFECTS) continue;
+      const { primaryReason, sideEffects, dependsOnTime = false } = mergeEffects(facts, read);
+      dependsOnPrimaryOnly ||= this.#hasPrimaryOnlyDependency.has(`r${candidate}.${name}`);
+      const isPrimaryOnly = !dependsOnPrimaryOnly && (facts.isPrimaryOnly || this.#names.getKind(candidate, name) !== '');
+      facts = { primaryReason, sideEffects, dependsOnTime, isPrimaryOnly, writeSideEffects: worseSideEffect(facts.writeSideEffects, worseSideEffect(sideEffects, written.sideEffects)) };
     }
     return facts;
   }
 
-  operator(name: string): Outcome {
-    return this.#worstOf(this.#names.operators.get(name) ?? []);
+  operator(name: string): TransitiveEffects {
+    return this.#mergeEffectsOf(this.#names.operators.get(name) ?? []);
   }
 
   /** A relation's name is also the name of its row type. */
-  type(name: string): Outcome {
-    return worst(this.#worstOf(this.#names.types.get(name) ?? []), this.relation(null, name) ?? HARMLESS);
+  type(name: string): TransitiveEffects {
+    return mergeEffects(this.#mergeEffectsOf(this.#names.types.get(name) ?? []), this.relation(null, name) ?? NO_EFFECTS);
   }
 
-  field(name: string): Outcome {
-    return this.#worstOf(this.#names.fields.get(name) ?? []);
+  field(name: string): TransitiveEffects {
+    return this.#mergeEffectsOf(this.#names.fields.get(name) ?? []);
   }
 
-  source(text: string): Outcome {
-    const source = readSource(text, 'plpgsql');
-    return worst(source, this.#worstOf([...this.#names.reachedBy(source)]));
+  source(text: string): TransitiveEffects {
+    const source = analyzeFunctionSource(text, 'plpgsql');
+    return mergeEffects(source, this.#mergeEffectsOf([...this.#names.findReferencedIds(source)]));
   }
 
-  #worstOf(ids: readonly string[]): Outcome {
-    let outcome = HARMLESS;
-    for (const id of ids) outcome = worst(outcome, this.#closure.outcomeOf(id));
-    return outcome;
+  #mergeEffectsOf(ids: readonly string[]): TransitiveEffects {
+    let merged = NO_EFFECTS;
+    for (const id of ids) merged = mergeEffects(merged, this.#closure.getEffects(id));
+    return merged;
   }
 }
 
-const TELLS_TIME: Thing = { ...HARMLESS, asksTime: true };
-const OF_SEQUENCES: ReadonlySet<string> = new Set(['currval', 'lastval', SEQUENCE_STATE]);
+const TIME_DEPENDENT: DirectEffects = { ...NO_EFFECTS, dependsOnTime: true };
+const SEQUENCE_STATE_READERS: ReadonlySet<string> = new Set(['currval', 'lastval', SEQUENCE_STATE_MARKER]);
 
-const ANYTHING = 'anything';
+const ANY_RELATION = 'anything';
 const ANY_FUNCTION = 'any function';
-const ANY: ReadonlySet<string> = new Set([ANYTHING, ANY_FUNCTION]);
+const WILDCARD_IDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION]);
 
-function thingOf([, , name, kind]: FunctionRow, source: SourceFacts | null): Thing {
+function getFunctionEffects([, , name, kind]: FunctionRow, source: FunctionSourceFacts | null): DirectEffects {
   switch (kind) {
     case 'trusted':
-      return RUNNING_TEXTS.has(name) ? { harm: 'runs a text', leaves: 'state' } : HARMLESS;
+      return DYNAMIC_SQL_EXTENSION_FUNCTIONS.has(name) ? { primaryReason: 'runs a text', sideEffects: 'state' } : NO_EFFECTS;
     case 'source':
-      return source ?? { harm: 'too long to be read', leaves: 'unknown' };
+      return source ?? { primaryReason: 'too long to be read', sideEffects: 'unknown' };
     case 'volatile':
-      return HARMLESS_EXTENSIONS.has(name) ? HARMLESS : { harm: 'volatile', leaves: LEAVING_UNSEEN_THINGS.has(name) ? 'unknown' : 'state' };
+      return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name) ? NO_EFFECTS : { primaryReason: 'volatile', sideEffects: HIDDEN_STATE_EXTENSION_FUNCTIONS.has(name) ? 'unknown' : 'state' };
     case 'trigger':
-      return { harm: 'volatile', leaves: 'nothing' };
+      return { primaryReason: 'volatile', sideEffects: 'nothing' };
     case 'opaque':
-      return { harm: 'in a language that is not read', leaves: 'state' };
+      return { primaryReason: 'in a language that is not read', sideEffects: 'state' };
     case 'keeping':
-      return { harm: 'keeps variables for the session', leaves: 'unknown' };
+      return { primaryReason: 'keeps variables for the session', sideEffects: 'unknown' };
     default:
       return kind satisfies never;
   }
 }
 
 /** Resolves names to graph node IDs and back. Relations are identified by name, all other objects by OID. */
-class Names {
+class NameIndex {
   /** For each relation name, the schemas that contain such a relation. */
   readonly schemas: Map<string, readonly string[]> = new Map();
   /** Function node IDs, keyed by both `name` and `schema.name`. */
@@ -190,29 +190,29 @@ class Names {
   readonly #kinds: Map<string, RelationKind> = new Map();
   readonly #functionLabels: Map<string, string> = new Map();
   readonly #labels: Map<string, string> = new Map();
-  readonly #labelled: readonly LabelRow[];
+  readonly #labelRows: readonly RelationNameRow[];
 
-  constructor(catalog: Catalog) {
-    this.#labelled = catalog.labels;
+  constructor(catalog: CatalogRows) {
+    this.#labelRows = catalog.labels;
     for (const [schema, kind, names] of catalog.relations) {
-      const only = [schema];
+      const singleSchema = [schema];
       for (const name of names.split('\u0001')) {
         // Most names occur in one schema only, so those relations share a single array.
         const known = this.schemas.get(name);
-        this.schemas.set(name, known === undefined ? only : [...known, schema]);
+        this.schemas.set(name, known === undefined ? singleSchema : [...known, schema]);
         if (kind !== '') this.#kinds.set(`${schema}.${name}`, kind);
       }
     }
     for (const [id, schema, name] of catalog.labels) this.#labels.set(String(id), `${schema}.${name}`);
-    for (const [id, schema, name, , , onRow] of catalog.functions) {
-      add(this.functions, name, `f${id}`);
-      add(this.functions, `${schema}.${name}`, `f${id}`);
+    for (const [id, schema, name, , , isCallableAsField] of catalog.functions) {
+      addToIndex(this.functions, name, `f${id}`);
+      addToIndex(this.functions, `${schema}.${name}`, `f${id}`);
       this.#functionLabels.set(`f${id}`, `${schema}.${name}()`);
-      if (onRow) add(this.fields, name, `f${id}`);
+      if (isCallableAsField) addToIndex(this.fields, name, `f${id}`);
     }
-    for (const [, name, functionId] of catalog.operators) add(this.operators, name, `f${functionId}`);
+    for (const [, name, functionId] of catalog.operators) addToIndex(this.operators, name, `f${functionId}`);
     // PostgreSQL names the array type by prefixing an underscore.
-    for (const [id, , name] of catalog.types) for (const each of [name, `_${name}`]) add(this.types, each, `t${id}`);
+    for (const [id, , name] of catalog.types) for (const candidate of [name, `_${name}`]) addToIndex(this.types, candidate, `t${id}`);
   }
 
   /** Returns true if several relations or types have this name, so that its meaning depends on the search path. */
@@ -220,56 +220,56 @@ class Names {
     return (this.schemas.get(name)?.length ?? 0) > 1 || (this.types.get(name)?.length ?? 0) > 1;
   }
 
-  kindOf(schema: string, name: string): RelationKind {
+  getKind(schema: string, name: string): RelationKind {
     return this.#kinds.get(`${schema}.${name}`) ?? '';
   }
 
   /** Converts an edge endpoint to a node ID by replacing a relation's OID with its qualified name. */
-  idOf(end: string): string {
-    const letter = end.charAt(0);
-    return letter === 'r' || letter === 'w' ? letter + (this.#labels.get(end.slice(1)) ?? end.slice(1)) : end;
+  toNodeId(endpoint: string): string {
+    const letter = endpoint.charAt(0);
+    return letter === 'r' || letter === 'w' ? letter + (this.#labels.get(endpoint.slice(1)) ?? endpoint.slice(1)) : endpoint;
   }
 
-  labelOf(id: string): string {
+  getLabel(id: string): string {
     const letter = id.charAt(0);
     return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionLabels.get(id) ?? '');
   }
 
   /** Yields the relations that need the primary in themselves, with their effects. */
-  *relations(): IterableIterator<readonly [id: string, thing: Thing]> {
-    for (const [, schema, name] of this.#labelled) {
-      const owner = schema === 'pg_catalog' ? relationOwner(schema, name) : null;
-      if (owner !== null) yield [`r${schema}.${name}`, { harm: `tells of the ${owner}`, leaves: 'nothing' }];
+  *relations(): IterableIterator<readonly [id: string, thing: DirectEffects]> {
+    for (const [, schema, name] of this.#labelRows) {
+      const scope = schema === 'pg_catalog' ? getRelationScope(schema, name) : null;
+      if (scope !== null) yield [`r${schema}.${name}`, { primaryReason: `tells of the ${scope}`, sideEffects: 'nothing' }];
       // A built-in rule turns an UPDATE of pg_settings into a SET, even through a view.
-      if (owner !== null && name === 'pg_settings') yield [`w${schema}.${name}`, { harm: 'UPDATE', leaves: 'state' }];
+      if (scope !== null && name === 'pg_settings') yield [`w${schema}.${name}`, { primaryReason: 'UPDATE', sideEffects: 'state' }];
     }
     for (const [full, kind] of this.#kinds) {
-      yield [`r${full}`, { harm: HARM_OF_KIND[kind], leaves: 'nothing' }];
+      yield [`r${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
       // A write to a foreign table may be committed remotely regardless of the local transaction's outcome, so it must not be replayed.
-      if (kind === 'foreign') yield [`w${full}`, { harm: HARM_OF_KIND[kind], leaves: 'state' }];
+      if (kind === 'foreign') yield [`w${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'state' }];
     }
   }
 
   /** Yields every node that the words in a function's source may refer to. A function that changes anything is assumed to write to every relation it names. */
-  *reachedBy(source: SourceFacts): IterableIterator<string> {
+  *findReferencedIds(source: FunctionSourceFacts): IterableIterator<string> {
     for (const word of source.words) {
       for (const schema of this.schemas.get(word) ?? []) {
         yield `r${schema}.${word}`;
         // Updates of pg_settings are detected by the source analysis itself.
-        if (source.harm !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
+        if (source.primaryReason !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
       }
       yield* this.types.get(word) ?? [];
     }
     for (const name of source.calls) yield* this.functions.get(name) ?? [];
     for (const name of source.fields) yield* this.fields.get(name) ?? [];
     for (const name of source.operators) yield* this.operators.get(name) ?? [];
-    if (source.defines) yield 'd';
-    if (source.usesAnything) yield ANYTHING;
-    if (source.callsAnything) yield ANY_FUNCTION;
+    if (source.mayRunDdl) yield 'd';
+    if (source.mayUseAnyRelation) yield ANY_RELATION;
+    if (source.mayCallAnyFunction) yield ANY_FUNCTION;
   }
 }
 
-function add(to: Map<string, string[]>, name: string, id: string): void {
+function addToIndex(to: Map<string, string[]>, name: string, id: string): void {
   const known = to.get(name);
   if (known === undefined) to.set(name, [id]);
   else known.push(id);

@@ -1,7 +1,7 @@
 // Functions of popular extensions whose declared volatility does not describe how they affect routing.
 
 /** Volatile functions that neither write nor keep state (uuid-ossp and pgcrypto). */
-export const HARMLESS_EXTENSIONS: ReadonlySet<string> = new Set([
+export const REPLICA_SAFE_EXTENSION_FUNCTIONS: ReadonlySet<string> = new Set([
   'uuid_generate_v1',
   'uuid_generate_v1mc',
   'uuid_generate_v4',
@@ -14,7 +14,7 @@ export const HARMLESS_EXTENSIONS: ReadonlySet<string> = new Set([
 ]);
 
 /** Functions that are declared stable but run SQL passed as text (tablefunc and xml2). */
-export const RUNNING_TEXTS: ReadonlySet<string> = new Set([
+export const DYNAMIC_SQL_EXTENSION_FUNCTIONS: ReadonlySet<string> = new Set([
   'crosstab',
   'crosstab2',
   'crosstab3',
@@ -27,7 +27,7 @@ export const RUNNING_TEXTS: ReadonlySet<string> = new Set([
 ]);
 
 /** Functions that create session state that no system view shows (dblink). */
-export const LEAVING_UNSEEN_THINGS: ReadonlySet<string> = new Set(['dblink_connect', 'dblink_connect_u']);
+export const HIDDEN_STATE_EXTENSION_FUNCTIONS: ReadonlySet<string> = new Set(['dblink_connect', 'dblink_connect_u']);
 
 /** Functions that are declared stable but whose result does not vary from one client to the next (unaccent). */
-export const ARGUMENTS_ONLY: ReadonlySet<string> = new Set(['unaccent']);
+export const EFFECTIVELY_IMMUTABLE_FUNCTIONS: ReadonlySet<string> = new Set(['unaccent']);

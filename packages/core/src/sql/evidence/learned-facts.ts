@@ -2,49 +2,49 @@
 
 import type { DatabaseFacts, RelationFacts } from '../functions.ts';
 import type { FunctionCall } from '../statement.ts';
-import { HARMLESS, type Outcome } from './closure.ts';
-import type { DatabaseEvidence } from './database-evidence.ts';
-import type { Leftover } from '../leftover.ts';
+import { NO_EFFECTS, type TransitiveEffects } from './closure.ts';
+import type { CatalogSnapshot } from './database-evidence.ts';
+import type { SessionSideEffect } from '../leftover.ts';
 
-const NOT_READ: Outcome = { harm: 'the catalogue has not been read yet', leaves: 'state' };
+const CATALOG_NOT_LOADED: TransitiveEffects = { primaryReason: 'the catalogue has not been read yet', sideEffects: 'state' };
 
 /** Answers lookups from the latest catalog snapshot. Until the first snapshot is loaded, all functions and relations are unknown. */
-export class LearnedFacts implements DatabaseFacts {
-  evidence: DatabaseEvidence | null = null;
+export class CurrentDatabaseFacts implements DatabaseFacts {
+  snapshot: CatalogSnapshot | null = null;
 
-  function(call: FunctionCall): Outcome | null {
-    return this.evidence?.function(call) ?? null;
+  function(call: FunctionCall): TransitiveEffects | null {
+    return this.snapshot?.function(call) ?? null;
   }
 
   relation(schema: string | null, name: string): RelationFacts | null {
-    return this.evidence?.relation(schema, name) ?? null;
+    return this.snapshot?.relation(schema, name) ?? null;
   }
 
-  operator(name: string): Outcome {
-    return this.evidence?.operator(name) ?? HARMLESS;
+  operator(name: string): TransitiveEffects {
+    return this.snapshot?.operator(name) ?? NO_EFFECTS;
   }
 
-  type(name: string): Outcome {
-    return this.evidence === null ? NOT_READ : this.evidence.type(name);
+  type(name: string): TransitiveEffects {
+    return this.snapshot === null ? CATALOG_NOT_LOADED : this.snapshot.type(name);
   }
 
-  field(name: string): Outcome {
-    return this.evidence?.field(name) ?? HARMLESS;
+  field(name: string): TransitiveEffects {
+    return this.snapshot?.field(name) ?? NO_EFFECTS;
   }
 
-  source(source: string): Outcome {
-    return this.evidence?.source(source) ?? NOT_READ;
+  source(source: string): TransitiveEffects {
+    return this.snapshot?.source(source) ?? CATALOG_NOT_LOADED;
   }
 
-  get everywhere(): Outcome {
-    return this.evidence?.everywhere ?? HARMLESS;
+  get implicitCasts(): TransitiveEffects {
+    return this.snapshot?.implicitCasts ?? NO_EFFECTS;
   }
 
-  get worstLeftover(): Leftover {
-    return this.evidence?.worstLeftover ?? 'state';
+  get worstSideEffect(): SessionSideEffect {
+    return this.snapshot?.worstSideEffect ?? 'state';
   }
 
-  get leftByDefining(): Leftover {
-    return this.evidence?.leftByDefining ?? 'state';
+  get ddlSideEffects(): SessionSideEffect {
+    return this.snapshot?.ddlSideEffects ?? 'state';
   }
 }

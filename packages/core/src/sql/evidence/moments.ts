@@ -1,11 +1,11 @@
 // Detects functions that are declared IMMUTABLE but are not. PostgreSQL folds their results into cached plans, so such plans must not be shared between clients.
 
-import { ARGUMENTS_ONLY } from './extensions.ts';
-import type { Catalog, FunctionRow } from './questions.ts';
-import type { SourceFacts } from './source-code.ts';
+import { EFFECTIVELY_IMMUTABLE_FUNCTIONS } from './extensions.ts';
+import type { CatalogRows, FunctionRow } from './questions.ts';
+import type { FunctionSourceFacts } from './source-code.ts';
 
 /** The part of the snapshot's name index that this check needs. */
-interface Meanings {
+interface NameLookup {
   /** Function node IDs (`f` and an OID) by name. */
   readonly functions: ReadonlyMap<string, readonly string[]>;
   readonly operators: ReadonlyMap<string, readonly string[]>;
@@ -14,34 +14,34 @@ interface Meanings {
 }
 
 /** Returns true if any function declared immutable can return different results for the same arguments, because it reads the time, a setting, a privilege or a table, or calls a function that does. */
-export function keepsMoment(catalog: Catalog, names: Meanings): boolean {
+export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: NameLookup): boolean {
   const rows = new Map(catalog.functions.map(row => [`f${row[0]}`, row]));
-  const judged = new Map<string, boolean>();
-  const mayChange = (id: string): boolean => {
-    const known = judged.get(id);
+  const results = new Map<string, boolean>();
+  const isMutable = (id: string): boolean => {
+    const known = results.get(id);
     if (known !== undefined) return known;
     // This provisional result ends recursion, so a recursive function is classified by the rest of its body.
-    judged.set(id, false);
+    results.set(id, false);
     const row = rows.get(id);
-    const found = row !== undefined && (row[3] === 'source' ? changes(catalog.sources.get(row[0]), names, mayChange) : !isTrusted(row));
-    judged.set(id, found);
+    const found = row !== undefined && (row[3] === 'source' ? isSourceMutable(catalog.sources.get(row[0]), names, isMutable) : !isAssumedImmutable(row));
+    results.set(id, found);
     return found;
   };
-  return catalog.functions.some(row => row[7] && row[3] === 'source' && mayChange(`f${row[0]}`));
+  return catalog.functions.some(row => row[7] && row[3] === 'source' && isMutable(`f${row[0]}`));
 }
 
 /** For a function whose source is not analyzed (from an extension, or in another language), the declared volatility is trusted. */
-const isTrusted = ([, , name, , , , , isImmutable]: FunctionRow): boolean => isImmutable || ARGUMENTS_ONLY.has(name);
+const isAssumedImmutable = ([, , name, , , , , isImmutable]: FunctionRow): boolean => isImmutable || EFFECTIVELY_IMMUTABLE_FUNCTIONS.has(name);
 
-function changes(
-  source: SourceFacts | undefined,
-  { functions, operators, schemas }: Meanings,
-  mayChange: (id: string) => boolean,
+function isSourceMutable(
+  source: FunctionSourceFacts | undefined,
+  { functions, operators, schemas }: NameLookup,
+  isMutable: (id: string) => boolean,
 ): boolean {
-  if (source === undefined || source.isOfMoment || source.usesAnything) return true;
+  if (source === undefined || source.dependsOnContext || source.mayUseAnyRelation) return true;
   const reads = source.words.has('from') || source.words.has('table');
   if (reads && [...source.words].some(word => schemas.has(word))) return true;
   const called = [...source.calls].flatMap(name => functions.get(name) ?? []);
   const used = [...source.operators].flatMap(name => operators.get(name) ?? []);
-  return [...called, ...used].some(mayChange);
+  return [...called, ...used].some(isMutable);
 }

@@ -2,20 +2,20 @@
 //
 // User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). Dependencies are recorded on system views (OIDs from 12000), but not on built-in functions.
 
-import { SEEN_BY_PARSER } from '../parser-settings.ts';
-import { OF_SERVER } from '../server-settings.ts';
-import type { SourceFacts } from './source-code.ts';
+import { PARSER_SETTINGS } from '../parser-settings.ts';
+import { SERVER_SPECIFIC_SETTINGS } from '../server-settings.ts';
+import type { FunctionSourceFacts } from './source-code.ts';
 
 
 /** Runs before the catalog queries, so that their plans do not depend on statistics that may not exist yet. */
-export const PREPARE_TO_ASK = 'SET enable_nestloop = off';
+export const CATALOG_SETUP_STATEMENT = 'SET enable_nestloop = off';
 
 /**
  * Returns a value that changes whenever user-defined code or the dependencies leading to it change. It scans the user-defined catalog rows.
  *
  * For relations, only the columns that the other queries use are hashed, because every TRUNCATE changes the pg_class row. Temporary tables are excluded: they change constantly, and their names are never treated as known. The value also covers the settings that affect parsing, because prepared statements keep the values that their constants were parsed to.
  */
-export const ASK_FINGERPRINT: string = `SELECT concat_ws(' ',
+export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
   (SELECT sum(xmin::text::int8) FROM pg_rewrite WHERE oid >= 16384),
   (SELECT sum(xmin::text::int8) FROM pg_policy),
@@ -35,7 +35,7 @@ export const ASK_FINGERPRINT: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_event_trigger),
   (SELECT sum(xmin::text::int8) FROM pg_namespace WHERE oid >= 16384),
   (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop),
-  ${[...SEEN_BY_PARSER].map(name => `current_setting('${name}')`).join(', ')})`;
+  ${[...PARSER_SETTINGS].map(name => `current_setting('${name}')`).join(', ')})`;
 
 /** The kind of a relation whose contents differ between servers, or an empty string for any other relation. */
 export type RelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
@@ -43,7 +43,7 @@ export type RelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 /** The relation names of one schema and kind, separated by U+0001. */
 export type RelationRow = readonly [schema: string, kind: RelationKind, names: string];
 
-export const ASK_RELATIONS = `SELECT json_agg(json_build_array(schema, kind, names)) FROM (
+export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, names)) FROM (
   SELECT n.nspname AS schema, k.kind, string_agg(c.relname, chr(1)) AS names
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     CROSS JOIN LATERAL (SELECT CASE WHEN c.relkind = 'S' THEN 'sequence' WHEN c.relkind = 'f' THEN 'foreign' WHEN c.relpersistence = 'u' THEN 'unlogged'
@@ -64,7 +64,7 @@ export const ASK_RELATIONS = `SELECT json_agg(json_build_array(schema, kind, nam
 export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaque' | 'keeping';
 
 /** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
-const KEPT_VARIABLES = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
+const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
 
 /** One function. `version` changes whenever the function does. `onRow` is true if it can be called with field notation (`row.name`). */
 export type FunctionRow = readonly [
@@ -79,7 +79,7 @@ export type FunctionRow = readonly [
 ];
 
 /** Lists the user-defined functions and the volatile built-in ones, since a new release may add built-ins that the built-in table lacks. */
-export const ASK_FUNCTIONS: string = `SELECT json_agg(json_build_array(p.oid::int8, n.nspname, p.proname,
+export const FUNCTIONS_QUERY: string = `SELECT json_agg(json_build_array(p.oid::int8, n.nspname, p.proname,
     CASE WHEN p.oid < 16384 THEN 'volatile'
       WHEN p.prokind = 'a' THEN 'trusted'
       WHEN e.objid IS NOT NULL AND p.provolatile = 'i' THEN 'trusted'
@@ -87,7 +87,7 @@ export const ASK_FUNCTIONS: string = `SELECT json_agg(json_build_array(p.oid::in
       WHEN e.objid IS NOT NULL AND p.provolatile = 's' THEN 'trusted'
       WHEN e.objid IS NOT NULL THEN CASE p.prorettype WHEN 'trigger'::regtype THEN 'trigger' ELSE 'volatile' END
       WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
-      WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${KEPT_VARIABLES}' THEN 'keeping'
+      WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${SESSION_VARIABLE_PATTERN}' THEN 'keeping'
       ELSE 'opaque' END,
     p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0), l.lanname, p.provolatile = 'i'))
   FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
@@ -96,31 +96,31 @@ export const ASK_FUNCTIONS: string = `SELECT json_agg(json_build_array(p.oid::in
   WHERE p.oid >= 16384 OR (p.provolatile = 'v' AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype)`;
 
 /** A function's source. `settings` holds its SET clauses as `name=value`. */
-export type SourceRow = readonly [id: number, source: string, settings: readonly string[] | null];
+export type FunctionSourceRow = readonly [id: number, source: string, settings: readonly string[] | null];
 
 /** Builds the query for the sources of the given functions. Sources longer than 50,000 characters are omitted. */
-export const askSources = (ids: readonly number[]): string => `SELECT json_agg(json_build_array(oid::int8, source, proconfig)) FROM (
+export const buildFunctionSourcesQuery = (ids: readonly number[]): string => `SELECT json_agg(json_build_array(oid::int8, source, proconfig)) FROM (
   SELECT oid, proconfig, CASE WHEN prosqlbody IS NULL THEN prosrc ELSE pg_get_function_sqlbody(oid) END AS source FROM pg_proc WHERE oid = ANY('{${ids.join()}}')) p
   WHERE length(source) <= 50000`;
 
 /** A user-defined operator and the function that implements it. */
 export type OperatorRow = readonly [schema: string, name: string, functionId: number];
 
-export const ASK_OPERATORS = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
+export const OPERATORS_QUERY = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
   FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE o.oid >= 16384`;
 
 /** A type that can run user-defined code when a value is cast to it or compared, such as a domain or a type with user-defined casts or operators. Enums are included because each schema may have its own. */
 export type TypeRow = readonly [id: number, schema: string, name: string];
 
-export const ASK_TYPES = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
+export const TYPES_QUERY = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
   WHERE (t.oid >= 16384 AND (t.typtype IN ('d', 'r', 'm', 'e') OR (t.typtype = 'b' AND t.typelem = 0)
       OR t.typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c' AND oid >= 16384)))
     OR t.oid IN (SELECT unnest(ARRAY[castsource, casttarget]) FROM pg_cast WHERE oid >= 16384)`;
 
 /** A dependency edge. An endpoint is a letter and an OID: `r` for reading a relation, `w` for writing to it, `f` for a function and `t` for a type. `*` alone stands for any statement and `d` for any DDL. */
-export type EdgeRow = readonly [from: string, to: string];
+export type DependencyRow = readonly [from: string, to: string];
 
-const DEPENDENCIES = `WITH deps AS MATERIALIZED (
+const DEPENDENCIES_CTE = `WITH deps AS MATERIALIZED (
     SELECT classid, objid, CASE refclassid WHEN 'pg_type'::regclass THEN 't' || refobjid WHEN 'pg_proc'::regclass THEN 'f' || refobjid
         ELSE 'f' || (SELECT oprcode::oid FROM pg_operator WHERE oid = refobjid) END AS target
       FROM pg_depend
@@ -130,8 +130,8 @@ const DEPENDENCIES = `WITH deps AS MATERIALIZED (
       WHERE classid IN ('pg_rewrite'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass) AND refclassid = 'pg_class'::regclass AND objid >= 16384 AND deptype = 'n')`;
 
 /** The queries that together return all {@link DependencyRow}s. */
-export const ASK_EDGES: readonly string[] = [
-  `${DEPENDENCIES} SELECT json_agg(json_build_array(node, target)) FROM (
+export const DEPENDENCY_QUERIES: readonly string[] = [
+  `${DEPENDENCIES_CTE} SELECT json_agg(json_build_array(node, target)) FROM (
     SELECT DISTINCT CASE WHEN r.ev_type = '1' AND c.relkind <> 'm' THEN 'r' ELSE 'w' END || r.ev_class AS node, target
       FROM deps JOIN pg_rewrite r ON r.oid = objid JOIN pg_class c ON c.oid = r.ev_class WHERE classid = 'pg_rewrite'::regclass
     UNION ALL SELECT 'w' || r.ev_class, 'w' || substr(target, 2) FROM deps JOIN pg_rewrite r ON r.oid = objid JOIN pg_class c ON c.oid = r.ev_class
@@ -166,17 +166,17 @@ export const ASK_EDGES: readonly string[] = [
 ];
 
 /** The pseudo function name reported for a definition that calls currval() or lastval(). */
-export const SEQUENCE_STATE = 'numbers drawn before';
+export const SEQUENCE_STATE_MARKER = 'numbers drawn before';
 /** The pseudo function name reported for a definition that calls statement_timestamp(). */
-export const STATEMENT_TIME = 'the time of the statement';
+export const STATEMENT_TIME_MARKER = 'the time of the statement';
 /** The pseudo function name reported for a definition that depends on the current or transaction time: now(), age(), CURRENT_DATE and similar. */
-export const TIME = 'the time';
+export const CURRENT_TIME_MARKER = 'the time';
 
 /** A call of a built-in function in a view, rule, policy, check constraint, default or trigger. The name is `FOR UPDATE` if the definition locks rows. */
-export type BuiltinRow = readonly [from: string, name: string];
+export type BuiltinCallRow = readonly [from: string, name: string];
 
 /** Finds built-in functions that implement a user-defined operator, cast, aggregate or function. Their arguments are never treated as constants. */
-const UNDER_ANOTHER_NAME = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
+const ALIASED_BUILTINS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
       UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc::int8 FROM pg_cast WHERE oid >= 16384
       UNION ALL SELECT '*', castfunc::int8 FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'
       UNION ALL SELECT 'f' || aggfnoid::oid, unnest(ARRAY[aggtransfn, aggfinalfn, aggmtransfn, aggmfinalfn]::oid[])::int8 FROM pg_aggregate WHERE aggfnoid::oid >= 16384
@@ -188,7 +188,7 @@ const UNDER_ANOTHER_NAME = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::in
  * @param names The functions to look for, in addition to `pg_stat_*` and `pg_ls_*`.
  * @param withSideEffects Those of `names` that have session side effects. Only these matter for writes, which run on the primary anyway.
  */
-export const askBuiltins = (names: readonly string[], leaving: readonly string[]): string => `WITH wanted AS MATERIALIZED (
+export const buildBuiltinCallsQuery = (names: readonly string[], withSideEffects: readonly string[]): string => `WITH wanted AS MATERIALIZED (
     SELECT oid::text AS id, proname FROM pg_proc WHERE oid < 16384 AND (proname = ANY('{${names.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%')
   ), trees AS (
     SELECT CASE WHEN r.ev_type = '1' AND c.relkind <> 'm' THEN 'r' ELSE 'w' END || r.ev_class AS node, concat(ev_action::text, ev_qual::text) AS tree
@@ -201,42 +201,42 @@ export const askBuiltins = (names: readonly string[], leaving: readonly string[]
     UNION ALL SELECT 'w' || conrelid, conbin::text FROM pg_constraint WHERE conrelid <> 0 AND conbin IS NOT NULL
     UNION ALL SELECT 'w' || tgrelid, tgqual::text FROM pg_trigger WHERE tgqual IS NOT NULL
     UNION ALL SELECT 't' || oid, typdefaultbin::text FROM pg_type WHERE typdefaultbin IS NOT NULL
-    UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${UNDER_ANOTHER_NAME}) other_names WHERE builtin BETWEEN 1 AND 16383),
+    UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${ALIASED_BUILTINS_QUERY}) other_names WHERE builtin BETWEEN 1 AND 16383),
   calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id, CASE WHEN left(part, 5) IN ('2077 ', '3294 ') THEN part END AS setting
     FROM (SELECT node, unnest(string_to_array(tree, ':funcid ')) AS part FROM trees) parts)
   SELECT json_agg(DISTINCT jsonb_build_array(node, name)) FROM (
-    SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${leaving.join()}}')
+    SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${withSideEffects.join()}}')
     UNION ALL SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
     UNION ALL SELECT node, 'cmin or cmax' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':varattno -[35] '
     UNION ALL SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
-    UNION ALL SELECT node, '${SEQUENCE_STATE}' FROM calls WHERE id IN ('1575', '2559')
-    UNION ALL SELECT node, '${STATEMENT_TIME}' FROM calls WHERE id = '2648'
-    UNION ALL SELECT node, '${TIME}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
+    UNION ALL SELECT node, '${SEQUENCE_STATE_MARKER}' FROM calls WHERE id IN ('1575', '2559')
+    UNION ALL SELECT node, '${STATEMENT_TIME_MARKER}' FROM calls WHERE id = '2648'
+    UNION ALL SELECT node, '${CURRENT_TIME_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
     UNION ALL SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
-      AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...OF_SERVER].map(asConstant).join('|')})')) AS found`;
+      AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...SERVER_SPECIFIC_SETTINGS].map(toConstBytesPattern).join('|')})')) AS found`;
 
 /** Returns a case-insensitive pattern for a text constant as pg_node_tree prints it: the byte values that follow the four length bytes. */
-const asConstant = (text: string): string =>
+const toConstBytesPattern = (text: string): string =>
   ` ${[...text].map(char => `(${char.charCodeAt(0)}|${char.toUpperCase().charCodeAt(0)})`).join(' ')} \\]`;
 
 /** The qualified name of a relation that other rows refer to by OID. */
-export type LabelRow = readonly [id: number, schema: string, name: string];
+export type RelationNameRow = readonly [id: number, schema: string, name: string];
 
 /** Builds the query for the qualified names of the given relations. */
-export const askLabels = (ids: readonly number[]): string => `SELECT json_agg(json_build_array(c.oid::int8, n.nspname, c.relname))
+export const buildRelationNamesQuery = (ids: readonly number[]): string => `SELECT json_agg(json_build_array(c.oid::int8, n.nspname, c.relname))
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = ANY('{${ids.join()}}')`;
 
 /** The results of all catalog queries. */
-export interface Catalog {
+export interface CatalogRows {
   /** The result of {@link CATALOG_FINGERPRINT_QUERY}, which runs before the other queries. */
   readonly fingerprint: string;
   readonly relations: readonly RelationRow[];
   readonly functions: readonly FunctionRow[];
   readonly operators: readonly OperatorRow[];
   readonly types: readonly TypeRow[];
-  readonly edges: readonly EdgeRow[];
-  readonly builtins: readonly BuiltinRow[];
-  readonly labels: readonly LabelRow[];
+  readonly edges: readonly DependencyRow[];
+  readonly builtins: readonly BuiltinCallRow[];
+  readonly labels: readonly RelationNameRow[];
   /** The analysis of each function's source, by OID. Sources that were too long are missing. */
-  readonly sources: ReadonlyMap<number, SourceFacts>;
+  readonly sources: ReadonlyMap<number, FunctionSourceFacts>;
 }

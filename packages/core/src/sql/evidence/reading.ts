@@ -1,83 +1,83 @@
 // Reads a database's catalog. It is written as a generator of queries, so that the caller performs the I/O.
 
-import { builtinRole, NOT_FOR_REPLICAS } from '../builtins.ts';
+import { getBuiltinCategory, PRIMARY_ONLY_BUILTINS } from '../builtins.ts';
 import {
-  ASK_EDGES,
-  ASK_FINGERPRINT,
-  ASK_FUNCTIONS,
-  ASK_OPERATORS,
-  ASK_RELATIONS,
-  ASK_TYPES,
-  askBuiltins,
-  askLabels,
-  askSources,
-  type BuiltinRow,
-  type Catalog,
-  type EdgeRow,
+  DEPENDENCY_QUERIES,
+  CATALOG_FINGERPRINT_QUERY,
+  FUNCTIONS_QUERY,
+  OPERATORS_QUERY,
+  RELATIONS_QUERY,
+  TYPES_QUERY,
+  buildBuiltinCallsQuery,
+  buildRelationNamesQuery,
+  buildFunctionSourcesQuery,
+  type BuiltinCallRow,
+  type CatalogRows,
+  type DependencyRow,
   type FunctionRow,
-  type LabelRow,
+  type RelationNameRow,
   type OperatorRow,
-  PREPARE_TO_ASK,
+  CATALOG_SETUP_STATEMENT,
   type RelationRow,
-  type SourceRow,
+  type FunctionSourceRow,
   type TypeRow,
 } from './questions.ts';
-import { builtinLeaves, readSource, type SourceFacts } from './source-code.ts';
+import { getBuiltinSideEffect, analyzeFunctionSource, type FunctionSourceFacts } from './source-code.ts';
 
 /** From access/transam.h. */
-const FIRST_OF_USERS = 16384;
+const FIRST_NORMAL_OBJECT_ID = 16384;
 /** Number of function sources analyzed per query, which keeps the event loop from being blocked for long. */
-const SOURCES_AT_ONCE = 50;
+const SOURCE_BATCH_SIZE = 50;
 
-const LEAVING_BUILTINS: readonly string[] = NOT_FOR_REPLICAS.filter(name => builtinLeaves(name) !== 'nothing');
+const BUILTINS_WITH_SIDE_EFFECTS: readonly string[] = PRIMARY_ONLY_BUILTINS.filter(name => getBuiltinSideEffect(name) !== 'nothing');
 
 /** Analyzed function sources, keyed by OID and version. Most functions are unchanged when the catalog is read again. */
-export type SourceCache = Map<string, SourceFacts>;
+export type FunctionSourceCache = Map<string, FunctionSourceFacts>;
 
 /**
  * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with `search_path = pg_catalog` and passes its single result value back in.
  *
  * Unchanged function sources are taken from `cache`, which afterwards holds exactly the current ones.
  */
-export function* readCatalog(cache: SourceCache): Generator<string, Catalog, string | null> {
-  yield PREPARE_TO_ASK;
-  const fingerprint = (yield ASK_FINGERPRINT) ?? '';
-  const relations = rows<RelationRow>(yield ASK_RELATIONS);
-  const functions = rows<FunctionRow>(yield ASK_FUNCTIONS).filter(([id, , name]) => id >= FIRST_OF_USERS || builtinRole(name) === null);
-  const operators = rows<OperatorRow>(yield ASK_OPERATORS);
-  const types = rows<TypeRow>(yield ASK_TYPES);
-  const edges: EdgeRow[] = [];
-  for (const question of ASK_EDGES) for (const edge of rows<EdgeRow>(yield question)) edges.push(edge);
-  const builtins = rows<BuiltinRow>(yield askBuiltins(NOT_FOR_REPLICAS, LEAVING_BUILTINS));
-  const named = new Set(
-    [...edges.flat(), ...builtins.map(([from]) => from)].filter(end => /^[rw]/.test(end)).map(end => Number(end.slice(1))),
+export function* readCatalog(cache: FunctionSourceCache): Generator<string, CatalogRows, string | null> {
+  yield CATALOG_SETUP_STATEMENT;
+  const fingerprint = (yield CATALOG_FINGERPRINT_QUERY) ?? '';
+  const relations = parseRows<RelationRow>(yield RELATIONS_QUERY);
+  const functions = parseRows<FunctionRow>(yield FUNCTIONS_QUERY).filter(([id, , name]) => id >= FIRST_NORMAL_OBJECT_ID || getBuiltinCategory(name) === null);
+  const operators = parseRows<OperatorRow>(yield OPERATORS_QUERY);
+  const types = parseRows<TypeRow>(yield TYPES_QUERY);
+  const edges: DependencyRow[] = [];
+  for (const query of DEPENDENCY_QUERIES) for (const edge of parseRows<DependencyRow>(yield query)) edges.push(edge);
+  const builtins = parseRows<BuiltinCallRow>(yield buildBuiltinCallsQuery(PRIMARY_ONLY_BUILTINS, BUILTINS_WITH_SIDE_EFFECTS));
+  const relationIds = new Set(
+    [...edges.flat(), ...builtins.map(([from]) => from)].filter(endpoint => /^[rw]/.test(endpoint)).map(endpoint => Number(endpoint.slice(1))),
   );
-  const labels = named.size === 0 ? [] : rows<LabelRow>(yield askLabels([...named]));
+  const labels = relationIds.size === 0 ? [] : parseRows<RelationNameRow>(yield buildRelationNamesQuery([...relationIds]));
   const sources = yield* readSources(functions, cache);
   return { fingerprint, relations, functions, operators, types, edges, builtins, labels, sources };
 }
 
 function* readSources(
   functions: readonly FunctionRow[],
-  cache: SourceCache,
-): Generator<string, ReadonlyMap<number, SourceFacts>, string | null> {
+  cache: FunctionSourceCache,
+): Generator<string, ReadonlyMap<number, FunctionSourceFacts>, string | null> {
   const wanted = new Map(functions.filter(([, , , kind]) => kind === 'source').map(row => [row[0], row] as const));
-  const keyOf = (id: number): string => `${id} ${wanted.get(id)?.[4]}`;
-  const sources = new Map<number, SourceFacts>();
-  const unread: number[] = [];
+  const cacheKey = (id: number): string => `${id} ${wanted.get(id)?.[4]}`;
+  const sources = new Map<number, FunctionSourceFacts>();
+  const uncached: number[] = [];
   for (const id of wanted.keys()) {
-    const known = cache.get(keyOf(id));
-    if (known === undefined) unread.push(id);
-    else sources.set(id, known);
+    const cached = cache.get(cacheKey(id));
+    if (cached === undefined) uncached.push(id);
+    else sources.set(id, cached);
   }
-  for (let at = 0; at < unread.length; at += SOURCES_AT_ONCE) {
-    for (const [id, source, settings] of rows<SourceRow>(yield askSources(unread.slice(at, at + SOURCES_AT_ONCE)))) {
-      sources.set(id, readSource(source, wanted.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []));
+  for (let at = 0; at < uncached.length; at += SOURCE_BATCH_SIZE) {
+    for (const [id, source, settings] of parseRows<FunctionSourceRow>(yield buildFunctionSourcesQuery(uncached.slice(at, at + SOURCE_BATCH_SIZE)))) {
+      sources.set(id, analyzeFunctionSource(source, wanted.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []));
     }
   }
   cache.clear();
-  for (const [id, source] of sources) cache.set(keyOf(id), source);
+  for (const [id, source] of sources) cache.set(cacheKey(id), source);
   return sources;
 }
 
-const rows = <Row>(json: string | null): readonly Row[] => JSON.parse(json ?? '[]') as readonly Row[];
+const parseRows = <Row>(json: string | null): readonly Row[] => JSON.parse(json ?? '[]') as readonly Row[];

@@ -1,6 +1,6 @@
 // Finds the aliases of functions in FROM clauses. Such an alias can stand for a value of any type, so `alias.name` may call any function.
 
-import type { Token } from './tokens.ts';
+import type { SqlToken } from './tokens.ts';
 
 /** A FROM item can start after these tokens. */
 const BEFORE_ITEM: ReadonlySet<string> = new Set(['from', 'join', 'lateral', 'using', 'rows', ',']);
@@ -10,20 +10,20 @@ const BEFORE_ALIAS: ReadonlySet<string> = new Set(['with', 'ordinality', 'as']);
 const BEFORE_SUBQUERY: ReadonlySet<string> = new Set(['from', 'join', 'lateral']);
 
 /** Returns the names by which functions in FROM can be referenced: their own names and their aliases. */
-export function valueRangesOf(tokens: readonly Token[]): ReadonlySet<string> {
+export function findFunctionAliases(tokens: readonly SqlToken[]): ReadonlySet<string> {
   const textAt = (at: number): string => tokens[at]?.text ?? '';
-  const ranges = new Set<string>();
-  const opened: number[] = [];
+  const aliases = new Set<string>();
+  const openParentheses: number[] = [];
   for (const [at, { kind, text }] of tokens.entries()) {
-    if (kind === 'mark' && text === '(') opened.push(at);
+    if (kind === 'mark' && text === '(') openParentheses.push(at);
     if (kind !== 'mark' || text !== ')') continue;
-    const name = (opened.pop() ?? 0) - 1;
+    const name = (openParentheses.pop() ?? 0) - 1;
     let before = name - 1;
     while (textAt(before) === '.') before -= 2;
     if (!BEFORE_ITEM.has(textAt(before)) || (BEFORE_SUBQUERY.has(textAt(name)) && textAt(before) !== 'rows')) continue;
     let alias = at + 1;
     while (BEFORE_ALIAS.has(textAt(alias))) alias++;
-    ranges.add(textAt(name)).add(textAt(alias));
+    aliases.add(textAt(name)).add(textAt(alias));
   }
-  return ranges;
+  return aliases;
 }

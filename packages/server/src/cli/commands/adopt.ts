@@ -1,15 +1,15 @@
 // `understudy adopt`: starts managing a running PostgreSQL server, without a restart or a copy.
 
 import { resolve } from 'node:path';
-import type { Finding } from '@understudy/core/adoption';
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import type { AdoptionCheck } from '@understudy/core/adoption';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type AdoptionReport, type AdoptRequest, adopt, adoptLocally } from '../../service/index.ts';
 import { clusterPaths } from '../../supervisor/paths.ts';
 import type { CommandContext } from '../context.ts';
-import { clusterDirectory } from '../data-dir.ts';
-import { type ServiceOptions, serviceSettings } from '../service-options.ts';
+import { resolveClusterDirectory } from '../data-dir.ts';
+import { type ServiceOptions, loadServiceConfig } from '../service-options.ts';
 import { startDetached } from '../up-detached.ts';
-import { type UpOptions, upSettings } from '../up-settings.ts';
+import { type UpOptions, loadUpSettings } from '../up-settings.ts';
 
 /** Flags for a single-machine cluster. With --config, the file provides these settings. */
 const LOCAL_FLAGS = ['replicas', 'port', 'httpPort', 'binDir'] as const;
@@ -27,18 +27,18 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
     dataDirectory: options.pgdata === undefined ? null : resolve(context.cwd, options.pgdata),
     role: options.dbUser ?? null,
     password: context.env['PGPASSWORD'] || null,
-    mode: options.dryRun ? 'look' : 'adopt',
-    say: message => terminal.err(`${message}\n`),
+    mode: options.dryRun ? 'dry-run' : 'adopt',
+    onProgress: message => terminal.err(`${message}\n`),
   };
-  if (!(options.config ?? context.env['UNDERSTUDY_CONFIG'])) return await onOneMachine(context, options, request);
+  if (!(options.config ?? context.env['UNDERSTUDY_CONFIG'])) return await adoptOnOneMachine(context, options, request);
   if (LOCAL_FLAGS.some(name => options[name] !== undefined))
     throw new UnderstudyError('bad-option', {
       option: '--config',
       why: 'cannot be used with the options for one machine',
       command: 'adopt',
     });
-  const report = await adopt(serviceSettings(context, options, 'adopt'), request);
-  const code = conclude(context, options, report);
+  const report = await adopt(loadServiceConfig(context, options, 'adopt'), request);
+  const code = finish(context, options, report);
   if (report.outcome === 'adopted' && !options.json)
     terminal.out(
       `\nThe ${report.role} is now member ${report.member}. Start its service: \`understudy member --config …\`, or systemctl enable --now understudy-member.\n`,
@@ -47,36 +47,36 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
 }
 
 /** Finishes like `up --detach`: with --json, a successful adoption prints only the status. */
-async function onOneMachine(context: CommandContext, options: AdoptOptions, request: AdoptRequest): Promise<ExitCode> {
-  const loaded = upSettings(context, options);
-  const { path } = await clusterDirectory(loaded, context.cwd);
+async function adoptOnOneMachine(context: CommandContext, options: AdoptOptions, request: AdoptRequest): Promise<ExitCode> {
+  const loaded = loadUpSettings(context, options);
+  const { path } = await resolveClusterDirectory(loaded, context.cwd);
   const report = await adoptLocally(loaded, clusterPaths(path), request);
-  if (report.outcome !== 'adopted') return conclude(context, options, report);
-  if (!options.json) tell(context, report);
+  if (report.outcome !== 'adopted') return finish(context, options, report);
+  if (!options.json) printReport(context, report);
   const { port, httpPort } = options;
   const ports = [...(port ? ['--port', port] : []), ...(httpPort ? ['--http-port', httpPort] : [])];
   return await startDetached(path, context, options.json ?? false, ['up', '--data', path, ...ports]);
 }
 
-function conclude(context: CommandContext, options: AdoptOptions, report: AdoptionReport): ExitCode {
+function finish(context: CommandContext, options: AdoptOptions, report: AdoptionReport): ExitCode {
   if (options.json) context.terminal.out(`${JSON.stringify(report)}\n`);
-  else tell(context, report);
-  if (report.outcome !== 'refused') return EXIT.ok;
+  else printReport(context, report);
+  if (report.outcome !== 'refused') return EXIT_CODES.ok;
   const why = report.findings.filter(({ level }) => level === 'stop').map(({ message }) => message.replace(/\.$/, ''));
   if (!options.json) throw new UnderstudyError('adoption-refused', { why: why.join('; ') });
-  return EXIT.refused;
+  return EXIT_CODES.refused;
 }
 
-function tell({ terminal }: CommandContext, { findings, steps, outcome }: AdoptionReport): void {
+function printReport({ terminal }: CommandContext, { findings, steps, outcome }: AdoptionReport): void {
   const { outColors } = terminal;
-  const marks: Record<Finding['level'], string> = {
+  const labels: Record<AdoptionCheck['level'], string> = {
     stop: outColors.red('STOP'),
     warn: outColors.yellow('warn'),
     note: 'note',
     ok: outColors.green('ok  '),
   };
   for (const { level, message, action } of findings) {
-    terminal.out(`${marks[level]}  ${message}\n${action === null ? '' : `      ${outColors.dim(`-> ${action}`)}\n`}`);
+    terminal.out(`${labels[level]}  ${message}\n${action === null ? '' : `      ${outColors.dim(`-> ${action}`)}\n`}`);
   }
   if (outcome === 'possible') {
     terminal.out(`\nWhat would be done:\n${steps.map((step, i) => `${i + 1}. ${step}`).join('\n')}\n`);

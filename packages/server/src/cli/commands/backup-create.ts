@@ -1,25 +1,25 @@
 // `understudy backup create`: takes a verified base backup of a running cluster.
 
 import { resolve, join } from 'node:path';
-import { EXIT, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { takeBackup } from '../../postgres/index.ts';
 import { toBackupError } from '../../supervisor/index.ts';
-import { BACKUPS_DIRECTORY, type BackupsOptions } from '../backups.ts';
+import { DEFAULT_BACKUP_DIRECTORY, type BackupCommandOptions } from '../backups.ts';
 import type { CommandContext } from '../context.ts';
-import { tellPlan } from '../operate.ts';
-import { connect, tlsToServers } from '../target.ts';
+import { printPlan } from '../operate.ts';
+import { connectToApi, resolveServerTls } from '../target.ts';
 
-export interface BackupCreateOptions extends BackupsOptions {
+export interface BackupCreateOptions extends BackupCommandOptions {
   readonly dryRun?: boolean;
 }
 
 /** Backs up the primary, because only the primary is certain to have every acknowledged commit. */
 export async function run(context: CommandContext, options: BackupCreateOptions): Promise<ExitCode> {
-  const client = await connect(context, options, 'backup');
+  const client = await connectToApi(context, options, 'backup');
   const status = await client.status();
   const url = new URL(await client.connectionUrl('agent'));
   const name = `${status.cluster}-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}`;
-  const directory = join(resolve(context.cwd, options.into ?? BACKUPS_DIRECTORY), name);
+  const directory = join(resolve(context.cwd, options.into ?? DEFAULT_BACKUP_DIRECTORY), name);
   if (options.dryRun) {
     const { host } = url;
     const steps = [
@@ -27,17 +27,17 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
       `The copy goes to ${directory}.unfinished. Every file is checked against PostgreSQL's backup manifest.`,
       `If everything is right, the directory is renamed to ${directory}. Nothing is overwritten.`,
     ];
-    return tellPlan(context, options, { allowed: true, member: status.primary, steps, refusal: null });
+    return printPlan(context, options, { allowed: true, member: status.primary, steps, refusal: null });
   }
   if (!options.json) context.terminal.err(`Copying ${status.primary ?? 'the primary'}…\n`);
-  const tls = await tlsToServers(context, options, 'backup');
+  const tls = await resolveServerTls(context, options, 'backup');
   const endpoint = { host: url.hostname.replaceAll(/[[\]]/g, ''), port: Number(url.port), user: url.username, password: url.password, tls };
-  const about = await takeBackup(endpoint, status.cluster, directory).catch((error: NodeJS.ErrnoException) => {
+  const metadata = await takeBackup(endpoint, status.cluster, directory).catch((error: NodeJS.ErrnoException) => {
     if (error.code === 'EACCES' || error.code === 'ENOSPC')
       throw new UnderstudyError('backup-failed', { why: error.message }, { cause: error });
     throw toBackupError(error, directory);
   });
-  const text = `${directory}\n${formatBytes(about.bytes)} in ${about.files} files of PostgreSQL ${about.serverVersion}, every file checked.\n`;
-  context.terminal.out(options.json ? `${JSON.stringify({ directory, ...about })}\n` : text);
-  return EXIT.ok;
+  const text = `${directory}\n${formatBytes(metadata.bytes)} in ${metadata.files} files of PostgreSQL ${metadata.serverVersion}, every file checked.\n`;
+  context.terminal.out(options.json ? `${JSON.stringify({ directory, ...metadata })}\n` : text);
+  return EXIT_CODES.ok;
 }

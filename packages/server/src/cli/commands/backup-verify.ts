@@ -1,7 +1,7 @@
 // `understudy backup verify`: checks every file of a backup against its manifest.
 
 import { resolve } from 'node:path';
-import { EXIT, type ExitCode } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { verifyBackup } from '../../postgres/index.ts';
 import { toBackupError } from '../../supervisor/index.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
@@ -12,11 +12,11 @@ export interface BackupVerifyOptions extends TargetOptions {
 
 export async function run(context: CommandContext, options: BackupVerifyOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.backup);
-  const about = await verifyBackup(directory).catch((error: unknown) => {
+  const metadata = await verifyBackup(directory).catch((error: unknown) => {
     throw toBackupError(error, directory);
   });
   context.terminal.out(
-    options.json ? `${JSON.stringify({ directory, ...about })}\n` : `${directory} is complete: ${about.files} files match the manifest.\n`,
+    options.json ? `${JSON.stringify({ directory, ...metadata })}\n` : `${directory} is complete: ${metadata.files} files match the manifest.\n`,
   );
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }

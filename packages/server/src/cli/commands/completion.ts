@@ -6,7 +6,7 @@ export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
 /** A command with the subcommands and flags that can follow it. */
-export interface Completable {
+export interface CompletionEntry {
   /** The command's words, such as `replica add`; empty for the program itself. */
   readonly path: string;
   readonly description: string;
@@ -15,7 +15,7 @@ export interface Completable {
 }
 
 export function completionScript(shell: Shell, program: Command): string {
-  const commands = completables(program);
+  const commands = listCompletionEntries(program);
   switch (shell) {
     case 'bash':
       return bashScript(commands);
@@ -30,9 +30,9 @@ export function completionScript(shell: Shell, program: Command): string {
 }
 
 /** Returns an entry for the program and, recursively, for each of its subcommands. */
-export function completables(program: Command, path: readonly string[] = []): readonly Completable[] {
+export function listCompletionEntries(program: Command, path: readonly string[] = []): readonly CompletionEntry[] {
   const children = program.commands.filter(command => command.name() !== 'help');
-  const own: Completable = {
+  const entry: CompletionEntry = {
     path: path.join(' '),
     description: program.description(),
     words: children.map(command => command.name()),
@@ -40,10 +40,10 @@ export function completables(program: Command, path: readonly string[] = []): re
       option.hidden || !option.long ? [] : [{ name: option.long, description: option.description }],
     ),
   };
-  return [own, ...children.flatMap(command => completables(command, [...path, command.name()]))];
+  return [entry, ...children.flatMap(command => listCompletionEntries(command, [...path, command.name()]))];
 }
 
-function bashScript(commands: readonly Completable[]): string {
+function bashScript(commands: readonly CompletionEntry[]): string {
   const cases = commands.map(({ path, words, flags }) => {
     const all = [...words, ...flags.map(flag => flag.name), '--help'].join(' ');
     return `    ${path === '' ? '""' : JSON.stringify(path)}) words="${all}" ;;`;
@@ -70,17 +70,17 @@ complete -F _understudy understudy
 `;
 }
 
-function fishScript(commands: readonly Completable[]): string {
+function fishScript(commands: readonly CompletionEntry[]): string {
   const quote = (text: string): string => `'${text.replaceAll(/['\\]/g, character => `\\${character}`)}'`;
   const descriptions = new Map(commands.map(({ path, description }) => [path, description]));
   const lines = commands.flatMap(({ path, words, flags }) => {
     const names = path.split(' ').filter(Boolean);
-    const here = names.length === 0 ? '__fish_use_subcommand' : names.map(name => `__fish_seen_subcommand_from ${name}`).join('; and ');
+    const condition = names.length === 0 ? '__fish_use_subcommand' : names.map(name => `__fish_seen_subcommand_from ${name}`).join('; and ');
     return [
       ...words.map(
-        word => `complete -c understudy -f -n ${quote(here)} -a ${word} -d ${quote(descriptions.get([...names, word].join(' ')) ?? '')}`,
+        word => `complete -c understudy -f -n ${quote(condition)} -a ${word} -d ${quote(descriptions.get([...names, word].join(' ')) ?? '')}`,
       ),
-      ...flags.map(flag => `complete -c understudy -n ${quote(here)} -l ${flag.name.slice(2)} -d ${quote(flag.description)}`),
+      ...flags.map(flag => `complete -c understudy -n ${quote(condition)} -l ${flag.name.slice(2)} -d ${quote(flag.description)}`),
     ];
   });
   return `# fish completion for understudy: understudy completion fish | source\n${lines.join('\n')}\n`;

@@ -1,13 +1,13 @@
 // `understudy config example`: prints a commented configuration file.
 
-import { EXIT, type ExitCode } from '@understudy/core/cluster';
-import { exampleFile } from '../../service/index.ts';
+import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
+import { exampleConfigFile } from '../../service/index.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
 
 export async function run(
   context: CommandContext,
   options: TargetOptions & { readonly kind: 'up' | 'member' | 'proxy' },
 ): Promise<ExitCode> {
-  context.terminal.out(exampleFile(options.kind));
-  return EXIT.ok;
+  context.terminal.out(exampleConfigFile(options.kind));
+  return EXIT_CODES.ok;
 }

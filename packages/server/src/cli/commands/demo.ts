@@ -1,12 +1,12 @@
 // `understudy demo`: runs the guided tour in a terminal. The chapters execute in the cluster's process; this command prints them and asks their quiz questions.
 
 import { spawn } from 'node:child_process';
-import { EXIT, type ExitCode, explained, UnderstudyError, type Word, WORDS } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, splitAtGlossaryTerms, UnderstudyError, type GlossaryKey, GLOSSARY } from '@understudy/core/cluster';
 import type { TourChapter } from '../../api/types.ts';
 import type { ApiClient } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { wrap } from '../table.ts';
-import { connect } from '../target.ts';
+import { wrapText } from '../table.ts';
+import { connectToApi } from '../target.ts';
 
 export interface DemoOptions extends TargetOptions {
   readonly chapter?: readonly string[];
@@ -14,7 +14,7 @@ export interface DemoOptions extends TargetOptions {
 }
 
 /** The outcome of a chapter's quiz question. */
-type Answer = 'right' | 'wrong' | 'none' | 'quit';
+type QuizResult = 'right' | 'wrong' | 'none' | 'quit';
 
 /** Long, because one chapter adds a replica, which copies the whole database. */
 const CHAPTER_TIMEOUT_MS = 900_000;
@@ -23,13 +23,13 @@ const CHAPTER_TIMEOUT_MS = 900_000;
 export async function run(context: CommandContext, options: DemoOptions): Promise<ExitCode> {
   const client = await connectOrStart(context, options);
   const { chapters } = await client.tour();
-  const chosen = options.chapter ? options.chapter.map(id => chapterOf(chapters, id)) : chapters;
-  if (!options.yes && context.confirm === null) return list(context, options, chosen);
-  const known = new Set<Word>();
-  const answers: Answer[] = [];
+  const chosen = options.chapter ? options.chapter.map(id => findChapter(chapters, id)) : chapters;
+  if (!options.yes && context.confirm === null) return listChapters(context, options, chosen);
+  const explainedWords = new Set<GlossaryKey>();
+  const answers: QuizResult[] = [];
   try {
     for (const chapter of chosen) {
-      answers.push(await play(client, context, options, chapter, known));
+      answers.push(await playChapter(client, context, options, chapter, explainedWords));
       if (answers.at(-1) === 'quit') break;
     }
   } finally {
@@ -42,23 +42,23 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
     context.terminal.err(
       `The blog was removed.${chosen.some(({ id }) => id === 'add-replica') ? ' A replica that the tour added stays; remove it with `understudy replica remove ID`.' : ''}\n`,
     );
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 /** This may be a new user's first command, so it offers to start a cluster if none is running. */
 async function connectOrStart(context: CommandContext, options: DemoOptions): Promise<ApiClient> {
   try {
-    return await connect(context, options, 'demo');
+    return await connectToApi(context, options, 'demo');
   } catch (error) {
     const startable = error instanceof UnderstudyError && (error.code === 'no-cluster' || error.code === 'not-running');
     if (!startable || (!options.yes && context.confirm === null)) throw error;
     if (!options.yes && !(await context.confirm?.('No cluster is running here. Start one?'))) throw error;
-    await up(options);
-    return await connect(context, options, 'demo');
+    await startCluster(options);
+    return await connectToApi(context, options, 'demo');
   }
 }
 
-async function up(options: DemoOptions): Promise<void> {
+async function startCluster(options: DemoOptions): Promise<void> {
   const data = options.data === undefined ? [] : ['--data', options.data];
   const code = await new Promise<number | null>((resolve, reject) => {
     const child = spawn(process.execPath, [process.argv[1]!, 'up', '--detach', ...data], { stdio: ['ignore', 'ignore', 'inherit'] });
@@ -68,56 +68,56 @@ async function up(options: DemoOptions): Promise<void> {
   if (code !== 0) throw new UnderstudyError('supervisor-failed', { why: `understudy up ended with ${code}`, log: 'the lines above' });
 }
 
-function chapterOf(chapters: readonly TourChapter[], id: string): TourChapter {
+function findChapter(chapters: readonly TourChapter[], id: string): TourChapter {
   const found = chapters.find(chapter => chapter.id === id);
   if (!found) throw new UnderstudyError('no-such-chapter', { id, chapters: chapters.map(chapter => chapter.id).join(', ') });
   return found;
 }
 
-function list({ terminal }: CommandContext, options: DemoOptions, chapters: readonly TourChapter[]): ExitCode {
+function listChapters({ terminal }: CommandContext, options: DemoOptions, chapters: readonly TourChapter[]): ExitCode {
   const lines = chapters.map(({ id, title }) => `${id.padEnd(18)} ${title}\n`).join('');
   terminal.out(options.json ? `${JSON.stringify({ chapters })}\n` : lines);
   if (!options.json) terminal.err('Nothing was played. Run the tour in a terminal, or play all of it with `understudy demo --yes`.\n');
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
-async function play(
+async function playChapter(
   client: ApiClient,
   context: CommandContext,
   options: DemoOptions,
   chapter: TourChapter,
-  known: Set<Word>,
-): Promise<Answer> {
+  explainedWords: Set<GlossaryKey>,
+): Promise<QuizResult> {
   const { terminal } = context;
   const { bold, dim } = terminal.outColors;
   const ask = options.yes || options.json ? null : context.ask;
-  const tell = (text: string): void => {
+  const print = (text: string): void => {
     if (!options.json) terminal.out(text);
   };
-  const paragraph = (text: string): string => `${wrap(text, Math.min(terminal.columns(), 90)).join('\n')}\n`;
-  tell(`\n${bold(chapter.title)}\n${paragraph(chapter.idea)}`);
-  for (const { word } of explained(chapter.idea, known)) {
+  const paragraph = (text: string): string => `${wrapText(text, Math.min(terminal.columns(), 90)).join('\n')}\n`;
+  print(`\n${bold(chapter.title)}\n${paragraph(chapter.idea)}`);
+  for (const { word } of splitAtGlossaryTerms(chapter.idea, explainedWords)) {
     if (word === null) continue;
-    known.add(word);
-    tell(`  ${dim(`${word}: ${WORDS[word]}`)}\n`);
+    explainedWords.add(word);
+    print(`  ${dim(`${word}: ${GLOSSARY[word]}`)}\n`);
   }
-  tell(`${paragraph(chapter.doing)}`);
-  const wish = await ask?.('Enter plays this chapter, s skips it, q ends the tour. ');
-  if (wish === null || wish === 'q') return 'quit';
-  if (wish === 's') return 'none';
+  print(`${paragraph(chapter.doing)}`);
+  const input = await ask?.('Enter plays this chapter, s skips it, q ends the tour. ');
+  if (input === null || input === 'q') return 'quit';
+  if (input === 's') return 'none';
   const played = await client.playChapter(chapter.id, CHAPTER_TIMEOUT_MS);
   if (options.json) {
     terminal.out(`${JSON.stringify(played)}\n`);
     return 'none';
   }
-  for (const { label, value } of played.findings) tell(`  ${bold(label)}  ${value}\n`);
-  tell(`\n${paragraph(`Question: ${played.question}`)}`);
-  for (const [i, choice] of played.choices.entries()) tell(`  ${i + 1}  ${choice}\n`);
+  for (const { label, value } of played.findings) print(`  ${bold(label)}  ${value}\n`);
+  print(`\n${paragraph(`Question: ${played.question}`)}`);
+  for (const [i, choice] of played.choices.entries()) print(`  ${i + 1}  ${choice}\n`);
   const given = await ask?.(`Your answer, 1 to ${played.choices.length} (Enter shows it): `);
   if (given === null) return 'quit';
   const isRight = Number(given) === played.right + 1;
   const verdict =
     given === undefined || given === '' ? `It is ${played.right + 1}.` : isRight ? 'Right.' : `Not quite, it is ${played.right + 1}.`;
-  tell(paragraph(`${verdict} ${played.answer}`));
+  print(paragraph(`${verdict} ${played.answer}`));
   return given === undefined || given === '' ? 'none' : isRight ? 'right' : 'wrong';
 }

@@ -1,10 +1,10 @@
 // `understudy demote`: turns a cluster into a standby of another cluster.
 
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { CommandContext } from '../context.ts';
-import { existingClusterDirectory } from '../data-dir.ts';
-import { type OperationOptions, operate } from '../operate.ts';
-import { localCluster } from '../target.ts';
+import { findClusterDirectory } from '../data-dir.ts';
+import { type OperationOptions, runOperation } from '../operate.ts';
+import { inspectLocalCluster } from '../target.ts';
 import { loadSettings } from '../../settings/load.ts';
 
 export interface DemoteOptions extends OperationOptions {
@@ -21,14 +21,14 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
     });
   if (options.url === undefined && !options.dryRun) {
     const loaded = loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command: 'demote', configPath: null });
-    const path = await existingClusterDirectory(loaded, context.cwd);
-    if (localCluster(path).supervisorPid === null) return await demoteStopped(context, options, path, standbyOf);
+    const path = await findClusterDirectory(loaded, context.cwd);
+    if (inspectLocalCluster(path).supervisorPid === null) return await demoteStopped(context, options, path, standbyOf);
   }
-  return await operate(context, options, {
+  return await runOperation(context, options, {
     command: 'demote',
     body: { standbyOf },
-    doing: 'Turning the cluster into a standby',
-    question:
+    progressText: 'Turning the cluster into a standby',
+    confirmation:
       'This cluster will no longer take writes. Writes that the other cluster does not have are saved in a separate directory. Continue?',
     plan: { kind: 'demote', standbyOf },
   });
@@ -41,5 +41,5 @@ async function demoteStopped(context: CommandContext, options: DemoteOptions, pa
   const { demoteDirectory } = await import('../../supervisor/demote-directory.ts');
   const message = await demoteDirectory(path, standbyOf);
   context.terminal.out(options.json ? `${JSON.stringify({ message })}\n` : `${message}\n`);
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }

@@ -2,14 +2,14 @@
 
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { errnoOf } from '../../postgres/errors.ts';
 import { protectAdoptedServer } from '../../supervisor/adopted-server.ts';
 import { inspectDirectory } from '../../supervisor/directory.ts';
 import type { ClusterPaths } from '../../supervisor/paths.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { tellPlan } from '../operate.ts';
-import { planOfStop, stopCluster } from '../stop-cluster.ts';
+import { printPlan } from '../operate.ts';
+import { planStop, stopCluster } from '../stop-cluster.ts';
 import { findLocalCluster } from '../target.ts';
 
 export interface DestroyOptions extends TargetOptions {
@@ -25,32 +25,32 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   if (inspectDirectory(paths).kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
   protectAdoptedServer(paths, 'destroy');
   if (options.dryRun) {
-    const { steps } = await planOfStop(cluster);
+    const { steps } = await planStop(cluster);
     const deletion = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;
     const stop = cluster.supervisorPid === null ? steps : steps.slice(0, -1);
-    return tellPlan(context, options, { allowed: true, member: null, steps: [...stop, deletion], refusal: null });
+    return printPlan(context, options, { allowed: true, member: null, steps: [...stop, deletion], refusal: null });
   }
-  const asked =
+  const confirmed =
     options.yes || options.json || context.confirm === null
       ? null
       : await context.confirm(`All data in ${paths.root} will be permanently deleted. Continue?`);
-  if (asked === false) throw new UnderstudyError('not-confirmed', { what: '`understudy destroy`' });
-  if (!options.yes && !asked)
+  if (confirmed === false) throw new UnderstudyError('not-confirmed', { what: '`understudy destroy`' });
+  if (!options.yes && !confirmed)
     throw new UnderstudyError('needs-yes', { what: '`understudy destroy`', effect: 'deletes all data', path: paths.root });
   await stopCluster(cluster, text => {
     if (!options.json) context.terminal.err(`${text}\n`);
   });
-  const left = removeOurs(paths);
+  const left = removeClusterFiles(paths);
   const message =
     left.length === 0
       ? `${paths.root} was deleted.`
       : `The cluster was deleted. ${paths.root} stays, because it contains other files: ${left.join(', ')}.`;
   context.terminal.out(options.json ? `${JSON.stringify({ message, left })}\n` : `${message}\n`);
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 /** Maximum number of foreign files that the output lists. */
-const NAMES_TOLD = 5;
+const MAX_LISTED_FILES = 5;
 
 /** Removes an empty directory. A mount point (EBUSY) is left in place. */
 function removeFolder(path: string): void {
@@ -62,11 +62,11 @@ function removeFolder(path: string): void {
 }
 
 /** Removes the cluster's files and returns the first few foreign files that remain. The marker is removed last, so that an interrupted `destroy` can be run again. */
-export function removeOurs(paths: ClusterPaths): readonly string[] {
-  const { members, kept, broughtBack, proof, tls, run, log, events, secrets, state, adopted, marker } = paths;
+export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
+  const { members, preRestore, restoreStaging, restoreVerification, tls, run, log, events, secrets, state, adopted, marker } = paths;
   const files = [state, secrets, events, adopted].flatMap(path => [path, `${path}.previous`, `${path}.1`, `${path}.new`]);
-  for (const path of [members, kept, broughtBack, proof, tls, run, log, ...files, marker]) rmSync(path, { recursive: true, force: true });
+  for (const path of [members, preRestore, restoreStaging, restoreVerification, tls, run, log, ...files, marker]) rmSync(path, { recursive: true, force: true });
   const left = readdirSync(paths.root);
   if (left.length === 0) removeFolder(paths.root);
-  return left.slice(0, NAMES_TOLD).map(name => join(paths.root, name));
+  return left.slice(0, MAX_LISTED_FILES).map(name => join(paths.root, name));
 }

@@ -1,12 +1,12 @@
 // `understudy events`: prints the cluster's events, and optionally follows new ones.
 
-import { type ClusterEvent, EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterEvent, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { ApiClient } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { eventJson, eventLine } from '../event-view.ts';
-import { readMessages } from '../sse.ts';
-import { connect } from '../target.ts';
-import { pause } from '../../waiting.ts';
+import { formatEventJson, formatEventLine } from '../event-view.ts';
+import { readSseMessages } from '../sse.ts';
+import { connectToApi } from '../target.ts';
+import { sleep } from '../../waiting.ts';
 
 export interface EventsOptions extends TargetOptions {
   readonly follow?: boolean;
@@ -14,30 +14,30 @@ export interface EventsOptions extends TargetOptions {
 }
 
 /** `--follow` gives up when the API has been unreachable for this long. */
-const AWAY_LIMIT_MS = 60_000;
+const RECONNECT_TIMEOUT_MS = 60_000;
 const RETRY_MS = 1000;
 
 export async function run(context: CommandContext, options: EventsOptions): Promise<ExitCode> {
-  const client = await connect(context, options, 'events');
+  const client = await connectToApi(context, options, 'events');
   const { terminal } = context;
   const zoneOffset = new Date().getTimezoneOffset();
   const print = (event: ClusterEvent): void =>
-    terminal.out(`${options.json ? eventJson(event) : eventLine(event, terminal.outColors, zoneOffset)}\n`);
+    terminal.out(`${options.json ? formatEventJson(event) : formatEventLine(event, terminal.outColors, zoneOffset)}\n`);
   const events = await client.events(0, options.limit);
   for (const event of events) print(event);
   if (options.follow) await follow(client, context, events.at(-1)?.id ?? 0, print);
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 /** Prints events as they arrive, and resumes after the last one when the connection breaks. Throws `api-unreachable` if the API stays unreachable. */
 async function follow(client: ApiClient, context: CommandContext, afterId: number, print: (event: ClusterEvent) => void): Promise<void> {
-  const stop = context.takeInterrupts();
+  const stop = context.trapInterrupts();
   let lastId = afterId;
-  let awaySinceMs: number | null = null;
+  let disconnectedAtMs: number | null = null;
   while (!stop.aborted) {
     try {
-      for await (const message of readMessages(await client.eventStream(lastId, stop))) {
-        awaySinceMs = null;
+      for await (const message of readSseMessages(await client.eventStream(lastId, stop))) {
+        disconnectedAtMs = null;
         if (message.event !== 'message') continue;
         const event = JSON.parse(message.data) as ClusterEvent;
         lastId = event.id;
@@ -46,10 +46,10 @@ async function follow(client: ApiClient, context: CommandContext, afterId: numbe
     } catch (error) {
       if (stop.aborted) return;
       if (error instanceof UnderstudyError && error.code !== 'api-unreachable') throw error;
-      if (awaySinceMs === null) context.terminal.err('connection lost, trying again\n');
-      awaySinceMs ??= performance.now();
-      if (performance.now() - awaySinceMs > AWAY_LIMIT_MS) throw error;
+      if (disconnectedAtMs === null) context.terminal.err('connection lost, trying again\n');
+      disconnectedAtMs ??= performance.now();
+      if (performance.now() - disconnectedAtMs > RECONNECT_TIMEOUT_MS) throw error;
     }
-    await pause(RETRY_MS, stop);
+    await sleep(RETRY_MS, stop);
   }
 }

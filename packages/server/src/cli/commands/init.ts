@@ -1,12 +1,12 @@
 // `understudy init`: generates the configuration files, certificates and secrets of a multi-machine cluster.
 
 import { resolve } from 'node:path';
-import { momentText } from '@understudy/core/archive';
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { type Layout, lastLayout, prepareMachines } from '../../service/index.ts';
-import { ROLE_NAME } from '../../supervisor/secrets.ts';
+import { formatRecoveryTargetTime } from '@understudy/core/archive';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterLayout, readLastLayout, prepareMachines } from '../../service/index.ts';
+import { ROLE_NAME_PATTERN } from '../../supervisor/secrets.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { momentOf, placeOf } from '../moment.ts';
+import { parseTargetOption, resolveArchiveLocation } from '../moment.ts';
 
 export interface InitOptions extends TargetOptions {
   readonly machines?: string;
@@ -26,7 +26,7 @@ export interface InitOptions extends TargetOptions {
 }
 
 /** Either choice can surprise the operator: one leaves a leaked password valid, the other locks applications out. */
-const ABOUT_SUPERUSER = {
+const SUPERUSER_NOTICES = {
   rotate: "The superuser's password is unchanged. If secrets.json has leaked, run this again with --rotate-all.",
   'rotate-all':
     "The superuser's password changes once all machines have the new secrets.json. Applications that log in with it will need the new one, from that file.",
@@ -35,9 +35,9 @@ const ABOUT_SUPERUSER = {
 /** Writes a directory for each machine, with its configuration files, its certificate and the shared secrets. */
 export async function run(context: CommandContext, options: InitOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.out);
-  const how = options.rotateAll ? 'rotate-all' : options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
-  const layout = { ...layoutOf(options, lastLayout(directory)), ...restoreOf(options, context.cwd) };
-  const { addresses, kept } = await prepareMachines(directory, layout, how, options.superuser);
+  const mode = options.rotateAll ? 'rotate-all' : options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
+  const layout = { ...parseLayout(options, readLastLayout(directory)), ...parseRestoreOptions(options, context.cwd) };
+  const { addresses, kept } = await prepareMachines(directory, layout, mode, options.superuser);
   context.terminal.out(
     options.json
       ? `${JSON.stringify({ directory, addresses, kept })}\n`
@@ -45,20 +45,20 @@ export async function run(context: CommandContext, options: InitOptions): Promis
           `${directory}/ca/  stays where it is safe: whoever has ca.key can make members\n` +
           kept.map(name => `${directory}/${name}  was edited and stays; ${name}.new is what would have been written\n`).join(''),
   );
-  if (how === 'rotate' || how === 'rotate-all') context.terminal.err(`${ABOUT_SUPERUSER[how]}\n`);
-  return EXIT.ok;
+  if (mode === 'rotate' || mode === 'rotate-all') context.terminal.err(`${SUPERUSER_NOTICES[mode]}\n`);
+  return EXIT_CODES.ok;
 }
 
 /** Parses --from and --at. The archive need not be reachable from this machine. A relative or local time is resolved now, in this machine's time zone. */
-function restoreOf({ from, at }: InitOptions, cwd: string): Pick<Layout, 'restore'> {
+function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
   if (from === undefined && at !== undefined)
     throw new UnderstudyError('bad-option', { option: '--at', why: 'needs --from', command: 'init' });
   if (from === undefined) return {};
-  const moment = momentOf(at ?? 'latest', '--at', 'init');
-  return { restore: { from: placeOf(from, cwd), at: moment.kind === 'time' ? `${momentText(moment)}:00` : (at ?? 'latest') } };
+  const target = parseTargetOption(at ?? 'latest', '--at', 'init');
+  return { restore: { from: resolveArchiveLocation(from, cwd), at: target.kind === 'time' ? `${formatRecoveryTargetTime(target)}:00` : (at ?? 'latest') } };
 }
 
-function layoutOf(options: InitOptions, last: Layout | null): Layout {
+function parseLayout(options: InitOptions, last: ClusterLayout | null): ClusterLayout {
   const list = (text: string | undefined): readonly string[] =>
     (text ?? options.machines ?? '')
       .split(',')
@@ -78,9 +78,9 @@ function layoutOf(options: InitOptions, last: Layout | null): Layout {
   if (!/^[a-z][a-z0-9_-]{0,31}$/.test(layout.cluster))
     refuse('--cluster', `${layout.cluster} is not a name of lower-case letters, digits, - and _`);
   if (layout.etcd.length === 0 || layout.members.length === 0) refuse('--machines', 'no addresses are given');
-  const strange = [...layout.etcd, ...layout.members, ...layout.proxies].find(each => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(each));
-  if (strange !== undefined) refuse('--machines', `${strange} is no address or host name`);
-  if (!ROLE_NAME.test(options.superuser)) refuse('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
+  const invalid = [...layout.etcd, ...layout.members, ...layout.proxies].find(each => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(each));
+  if (invalid !== undefined) refuse('--machines', `${invalid} is no address or host name`);
+  if (!ROLE_NAME_PATTERN.test(options.superuser)) refuse('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
   if (layout.provider !== 'embedded' && layout.provider !== 'system') refuse('--provider', 'must be embedded or system');
-  return layout as Layout;
+  return layout as ClusterLayout;
 }

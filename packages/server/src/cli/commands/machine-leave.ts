@@ -7,37 +7,37 @@ import { planLeave, type RemoveMember } from '../../machine/leave.ts';
 import type { Machine } from '../../machine/files.ts';
 import { loadServiceSettings } from '../../service/index.ts';
 import { clusterPaths, memberDirectory } from '../../supervisor/paths.ts';
-import { authority } from '../../supervisor/ports.ts';
+import { formatHostPort } from '../../supervisor/ports.ts';
 import { readSecrets } from '../../supervisor/secrets.ts';
 import { ApiClient } from '../api-client.ts';
 import type { CommandContext } from '../context.ts';
-import { machineOf, type MachineOptions, perform, requireYes } from '../machine-steps.ts';
+import { loadMachine, type MachineCommandOptions, runSteps, requireConfirmation } from '../machine-steps.ts';
 
-const OPERATION_MS = 60_000;
+const OPERATION_TIMEOUT_MS = 60_000;
 
-export async function run(context: CommandContext, options: MachineOptions): Promise<ExitCode> {
-  const machine = machineOf(context, options);
-  const steps = await planLeave(machine, await memberOf(context, machine));
+export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
+  const machine = loadMachine(context, options);
+  const steps = await planLeave(machine, await planMemberRemoval(context, machine));
   if (steps.length > 0)
-    await requireYes(context, options, '`understudy machine leave`', 'This machine leaves its cluster, and its data is deleted. Go on?');
-  return await perform(context, options, steps);
+    await requireConfirmation(context, options, '`understudy machine leave`', 'This machine leaves its cluster, and its data is deleted. Go on?');
+  return await runSteps(context, options, steps);
 }
 
 /** Returns a function that removes this machine's member, or null if it has none or the member was already removed. The request goes to another member's API, because the member's own service exits during the removal. */
-async function memberOf({ env }: CommandContext, { directory, parts, tls }: Machine): Promise<RemoveMember | null> {
-  if (!parts.includes('member')) return null;
+async function planMemberRemoval({ env }: CommandContext, { directory, components, tls }: Machine): Promise<RemoveMember | null> {
+  if (!components.includes('member')) return null;
   const { name, httpTls, secrets, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), env);
   const { token } = readSecrets(secrets);
-  const apiOf = (host: string): ApiClient =>
-    new ApiClient(`${httpTls === 'machine' ? 'https' : 'http'}://${authority(host, settings.httpPort)}`, token, tls.ca);
+  const apiAt = (host: string): ApiClient =>
+    new ApiClient(`${httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`, token, tls.ca);
   // Removal deletes the member's directory, so a missing directory means that it was already removed and its API is down.
   if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
-  const { members } = await apiOf(settings.host).status();
+  const { members } = await apiAt(settings.host).status();
   if (!members.some(({ id }) => id === name)) return null;
   const other = members.find(({ id, state }) => id !== name && state === 'running');
   return async () => {
-    const api = apiOf(other?.host ?? settings.host);
-    if ((await api.status()).primary === name) await api.operate('POST', '/switchover', {}, OPERATION_MS);
-    await api.operate('DELETE', `/replicas/${encodeURIComponent(name)}`, {}, OPERATION_MS);
+    const api = apiAt(other?.host ?? settings.host);
+    if ((await api.status()).primary === name) await api.operate('POST', '/switchover', {}, OPERATION_TIMEOUT_MS);
+    await api.operate('DELETE', `/replicas/${encodeURIComponent(name)}`, {}, OPERATION_TIMEOUT_MS);
   };
 }

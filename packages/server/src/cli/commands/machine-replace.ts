@@ -3,11 +3,11 @@
 import type { ExitCode } from '@understudy/core/cluster';
 import { planJoin } from '../../machine/join.ts';
 import type { CommandContext } from '../context.ts';
-import { machineOf, type MachineOptions, perform, requireYes } from '../machine-steps.ts';
+import { loadMachine, type MachineCommandOptions, runSteps, requireConfirmation } from '../machine-steps.ts';
 
-export async function run(context: CommandContext, options: MachineOptions): Promise<ExitCode> {
-  const { steps, remarks } = await planJoin(machineOf(context, options), true);
+export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
+  const { steps, remarks } = await planJoin(loadMachine(context, options), true);
   const question = 'The machine that had these names must never be started again as it was. Go on?';
-  if (steps.length > 0) await requireYes(context, options, '`understudy machine replace`', question);
-  return await perform(context, options, steps, remarks);
+  if (steps.length > 0) await requireConfirmation(context, options, '`understudy machine replace`', question);
+  return await runSteps(context, options, steps, remarks);
 }

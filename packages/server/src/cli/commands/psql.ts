@@ -3,10 +3,10 @@
 import { spawn } from 'node:child_process';
 import { existsSync, readdirSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { UrlRole } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { connect } from '../target.ts';
+import { connectToApi } from '../target.ts';
 
 export interface PsqlOptions extends TargetOptions {
   readonly role: UrlRole;
@@ -17,16 +17,16 @@ export interface PsqlOptions extends TargetOptions {
 const VERSIONED_DIRECTORIES = ['/usr/lib/postgresql', '/opt/homebrew/opt', '/usr/local/opt'];
 
 export async function run(context: CommandContext, options: PsqlOptions): Promise<ExitCode> {
-  const url = new URL(await (await connect(context, options, 'psql')).connectionUrl(options.role));
+  const url = new URL(await (await connectToApi(context, options, 'psql')).connectionUrl(options.role));
   const program = findPsql(context.env);
   if (program === null) return await (await import('../psql-commands.ts')).runWithoutPsql(url.href, options.args, context.terminal);
   // Leave Ctrl-C to psql, which uses it to cancel a statement.
-  context.takeInterrupts();
+  context.trapInterrupts();
   const child = spawn(program, [...options.args], { stdio: 'inherit', env: { ...context.env, ...connectionEnvironment(url) } });
   return await new Promise<ExitCode>((resolve, reject) => {
     child.once('error', error => reject(new UnderstudyError('missing-program', { program, hint: error.message }, { cause: error })));
     // Pass on psql's exit code: 0 success, 1 fatal error, 2 connection lost, 3 script failed.
-    child.once('exit', code => resolve((code ?? EXIT.error) as ExitCode));
+    child.once('exit', code => resolve((code ?? EXIT_CODES.error) as ExitCode));
   });
 }
 

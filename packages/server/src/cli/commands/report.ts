@@ -2,13 +2,13 @@
 
 import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { EXIT, type ExitCode, formatBytes } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
 import { clusterPaths } from '../../supervisor/paths.ts';
 import { readSecrets } from '../../supervisor/secrets.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { messageOf } from '../failure.ts';
+import { errorMessage } from '../failure.ts';
 import { packageVersion } from '../package-version.ts';
-import { connect, findLocalCluster } from '../target.ts';
+import { connectToApi, findLocalCluster } from '../target.ts';
 
 export interface ReportOptions extends TargetOptions {
   readonly to?: string;
@@ -20,37 +20,37 @@ const EVENTS_LIMIT = 2000;
 
 /** Collects whatever is available, whether or not the cluster is running. An item that cannot be read is replaced by its error message. */
 export async function run(context: CommandContext, options: ReportOptions): Promise<ExitCode> {
-  const text = withoutSecrets(`${JSON.stringify(await gather(context, options), null, 2)}\n`, await secretsOf(context, options));
+  const text = redactSecrets(`${JSON.stringify(await gather(context, options), null, 2)}\n`, await collectSecrets(context, options));
   const file = resolve(context.cwd, options.to ?? `understudy-report-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}.json`);
   writeFileSync(file, text, { mode: 0o600 });
   const message = `${file}\n${formatBytes(Buffer.byteLength(text))}. Passwords and tokens were removed. Read through the file before you share it.\n`;
   context.terminal.out(options.json ? `${JSON.stringify({ file, bytes: Buffer.byteLength(text) })}\n` : message);
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 async function gather(context: CommandContext, options: ReportOptions): Promise<unknown> {
-  const client = await connect(context, options, 'report').catch((error: unknown) => messageOf(error));
-  const ask = async (question: (c: Exclude<typeof client, string>) => Promise<unknown>): Promise<unknown> =>
-    typeof client === 'string' ? client : await question(client).catch((error: unknown) => messageOf(error));
+  const client = await connectToApi(context, options, 'report').catch((error: unknown) => errorMessage(error));
+  const tryQuery = async (query: (c: Exclude<typeof client, string>) => Promise<unknown>): Promise<unknown> =>
+    typeof client === 'string' ? client : await query(client).catch((error: unknown) => errorMessage(error));
   return {
     report: { version: packageVersion(), atMs: Date.now(), node: process.versions.node, platform: `${process.platform}-${process.arch}` },
-    status: await ask(c => c.status()),
-    events: await ask(c => c.events(0, EVENTS_LIMIT)),
-    ...(options.url === undefined ? await localFiles(context, options) : {}),
+    status: await tryQuery(c => c.status()),
+    events: await tryQuery(c => c.events(0, EVENTS_LIMIT)),
+    ...(options.url === undefined ? await readLocalFiles(context, options) : {}),
   };
 }
 
-async function localFiles(context: CommandContext, options: ReportOptions): Promise<Record<string, unknown>> {
+async function readLocalFiles(context: CommandContext, options: ReportOptions): Promise<Record<string, unknown>> {
   const { paths } = await findLocalCluster(context, options, 'report');
-  return { state: textOf(paths.state), marker: textOf(paths.marker), logs: logsBelow(paths.root) };
+  return { state: readTextOrError(paths.state), marker: readTextOrError(paths.marker), logs: readLogs(paths.root) };
 }
 
-function logsBelow(root: string): Record<string, string> {
-  const names = readdirOf(root).filter(name => name.endsWith('.log') || /[/\\]log[/\\]/.test(name));
-  return Object.fromEntries(names.map(name => [name, tailOf(join(root, name))]));
+function readLogs(root: string): Record<string, string> {
+  const names = listFiles(root).filter(name => name.endsWith('.log') || /[/\\]log[/\\]/.test(name));
+  return Object.fromEntries(names.map(name => [name, readTail(join(root, name))]));
 }
 
-function readdirOf(root: string): readonly string[] {
+function listFiles(root: string): readonly string[] {
   try {
     return readdirSync(root, { recursive: true, encoding: 'utf8' }).filter(name =>
       statSync(join(root, name), { throwIfNoEntry: false })?.isFile(),
@@ -60,19 +60,19 @@ function readdirOf(root: string): readonly string[] {
   }
 }
 
-function tailOf(path: string): string {
-  return textOf(path).slice(-LOG_TAIL_BYTES);
+function readTail(path: string): string {
+  return readTextOrError(path).slice(-LOG_TAIL_BYTES);
 }
 
-function textOf(path: string): string {
+function readTextOrError(path: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {
-    return messageOf(error);
+    return errorMessage(error);
   }
 }
 
-async function secretsOf(context: CommandContext, options: ReportOptions): Promise<readonly string[]> {
+async function collectSecrets(context: CommandContext, options: ReportOptions): Promise<readonly string[]> {
   const known = context.env['UNDERSTUDY_TOKEN'] ? [context.env['UNDERSTUDY_TOKEN']] : [];
   if (options.url !== undefined) return known;
   try {
@@ -84,7 +84,7 @@ async function secretsOf(context: CommandContext, options: ReportOptions): Promi
 }
 
 /** Redacts the cluster's own secrets by value, and other passwords where they appear in a URL, an SQL statement or a SCRAM verifier. */
-export function withoutSecrets(text: string, secrets: readonly string[]): string {
+export function redactSecrets(text: string, secrets: readonly string[]): string {
   let clean = text;
   for (const secret of secrets) clean = clean.replaceAll(secret, REMOVED).replaceAll(encodeURIComponent(secret), REMOVED);
   return clean

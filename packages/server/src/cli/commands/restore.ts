@@ -4,29 +4,29 @@ import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
 import { protectAdoptedServer } from '../../supervisor/adopted-server.ts';
-import { bringBackBeforeDrop, parseDropTable } from '../../supervisor/before-drop.ts';
-import { tellMoment, tellRecovered } from '../../supervisor/origin.ts';
+import { stageRestoreBeforeDrop, parseDropTable } from '../../supervisor/before-drop.ts';
+import { describeRecoveryTarget, describeRecoveredData } from '../../supervisor/origin.ts';
 import type { ClusterPaths } from '../../supervisor/paths.ts';
 import type { ProgressEvent } from '../../supervisor/progress.ts';
 import {
-  type BringBackOptions,
-  type BroughtBack,
-  bringBack,
-  dropBroughtBack,
+  type StageRestoreOptions,
+  type StagedRestore,
+  stageRestore,
+  removeStagedRestore,
   lockRestore,
-  planNow,
-  planSetBack,
-  type SetBackPlan,
-  swapIn,
-  trySwap,
+  planRestoreToLatest,
+  planRestore,
+  type RestorePlan,
+  swapInRestore,
+  preflightSwap,
 } from '../../supervisor/set-back.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { momentOf } from '../moment.ts';
-import { tellPlan } from '../operate.ts';
-import { progressView } from '../progress-view.ts';
-import { whenStartedAgain } from '../started-again.ts';
+import { parseTargetOption } from '../moment.ts';
+import { printPlan } from '../operate.ts';
+import { createProgressView } from '../progress-view.ts';
+import { waitForRestart } from '../started-again.ts';
 import { stopForRestore } from '../stop-cluster.ts';
-import { findLocalCluster, type LocalCluster, localCluster } from '../target.ts';
+import { findLocalCluster, type LocalCluster, inspectLocalCluster } from '../target.ts';
 
 export interface RestoreCommandOptions extends TargetOptions {
   readonly to?: string;
@@ -42,117 +42,117 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   const { paths } = cluster;
   protectAdoptedServer(paths, 'restore');
   const { to, before } = options;
-  if ((to === undefined) === (before === undefined)) throw refusal('--to', 'use either --to or --before');
+  if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (to !== undefined && options.dryRun) {
-    const plan = await planSetBack(paths, momentOf(to, '--to', 'restore'));
-    return tellPlan(context, options, { allowed: true, member: null, steps: stepsOf(plan), refusal: null });
+    const plan = await planRestore(paths, parseTargetOption(to, '--to', 'restore'));
+    return printPlan(context, options, { allowed: true, member: null, steps: describeSteps(plan), refusal: null });
   }
   if (!options.yes && !options.dryRun && !options.json && context.confirm === null)
     throw new UnderstudyError('needs-yes', { what: '`understudy restore`', effect: 'undoes what was committed later', path: paths.root });
   if (!existsSync(paths.marker)) throw new UnderstudyError('no-cluster', { path: paths.root });
   const lock = lockRestore(paths);
-  const signal = context.takeInterrupts();
+  const signal = context.trapInterrupts();
   try {
-    const found = await find(context, options, { paths, signal });
+    const result = await stage(context, options, { paths, signal });
     if (options.dryRun)
-      return tellPlan(context, options, { allowed: true, member: null, steps: [found.why, ...stepsOf(found.plan)], refusal: null });
-    await ask(context, options, found);
+      return printPlan(context, options, { allowed: true, member: null, steps: [result.description, ...describeSteps(result.plan)], refusal: null });
+    await confirmRestore(context, options, result);
     signal.throwIfAborted();
     // The cluster may have been stopped or started in the meantime.
-    cluster = localCluster(paths.root);
-    await changeOver(cluster, found, context, options);
+    cluster = inspectLocalCluster(paths.root);
+    await swapData(cluster, result, context, options);
   } catch (error) {
     throw signal.aborted ? new UnderstudyError('interrupted', { what: '`understudy restore`' }, { cause: error }) : error;
   } finally {
-    await dropBroughtBack(paths);
+    await removeStagedRestore(paths);
     // The supervisor waits for this lock to be released before it restarts the cluster.
     lock.release();
   }
-  return await whenStartedAgain(cluster, context, options.json ?? false, signal);
+  return await waitForRestart(cluster, context, options.json ?? false, signal);
 }
 
-async function find(
+async function stage(
   context: CommandContext,
   { to, before, json }: RestoreCommandOptions,
   { paths, signal }: { readonly paths: ClusterPaths; readonly signal: AbortSignal },
-): Promise<Found> {
+): Promise<Staged> {
   const { settings } = loadSettings({ flags: {}, env: context.env, cwd: context.cwd, command: 'restore', configPath: null });
-  const view = progressView(context.terminal);
-  const how = { settings, signal, progress: (event: ProgressEvent) => (json ? undefined : view.show(event)) };
+  const view = createProgressView(context.terminal);
+  const stageOptions = { settings, signal, progress: (event: ProgressEvent) => (json ? undefined : view.show(event)) };
   try {
     return to === undefined
-      ? await beforeDrop(paths, before!, how)
-      : await backTo(await planSetBack(paths, momentOf(to, '--to', 'restore')), how);
+      ? await stageBeforeStatement(paths, before!, stageOptions)
+      : await stageToTarget(await planRestore(paths, parseTargetOption(to, '--to', 'restore')), stageOptions);
   } finally {
     view.end();
   }
 }
 
 /** Asks the user to confirm, unless --yes or --json was given. Throws `not-confirmed`. */
-async function ask(context: CommandContext, { yes, json }: RestoreCommandOptions, { why, plan, back }: Found): Promise<void> {
-  if (!json) context.terminal.err(`${why}\n`);
-  if (!yes && !json && !(await context.confirm!(questionOf(plan, back))))
+async function confirmRestore(context: CommandContext, { yes, json }: RestoreCommandOptions, { description, plan, staged }: Staged): Promise<void> {
+  if (!json) context.terminal.err(`${description}\n`);
+  if (!yes && !json && !(await context.confirm!(formatConfirmation(plan, staged))))
     throw new UnderstudyError('not-confirmed', { what: '`understudy restore`' });
 }
 
 /** Stops the cluster and swaps in the staged data. If any step fails, the cluster restarts with its previous data. */
-async function changeOver(
+async function swapData(
   cluster: LocalCluster,
-  { plan, back }: Found,
+  { plan, staged }: Staged,
   { terminal }: CommandContext,
   { json }: RestoreCommandOptions,
 ): Promise<void> {
-  const tell = (text: string): void => (json ? undefined : terminal.err(`${text}\n`));
-  await trySwap(plan, back);
-  await stopForRestore(cluster, tell);
-  const kept = await swapIn(plan, back);
-  tell(`The cluster is as it was at ${tellMoment(plan.origin.moment)}: ${tellRecovered(back.recovered)}.`);
-  tell(`The data from before the restore is in ${kept}. Delete that directory when you no longer need it.`);
+  const print = (text: string): void => (json ? undefined : terminal.err(`${text}\n`));
+  await preflightSwap(plan, staged);
+  await stopForRestore(cluster, print);
+  const kept = await swapInRestore(plan, staged);
+  print(`The cluster is as it was at ${describeRecoveryTarget(plan.origin.target)}: ${describeRecoveredData(staged.recovered)}.`);
+  print(`The data from before the restore is in ${kept}. Delete that directory when you no longer need it.`);
 }
 
-const refusal = (option: string, why: string): UnderstudyError => new UnderstudyError('bad-option', { option, why, command: 'restore' });
+const badOption = (option: string, why: string): UnderstudyError => new UnderstudyError('bad-option', { option, why, command: 'restore' });
 
-interface Found {
-  readonly plan: SetBackPlan;
-  readonly back: BroughtBack;
+interface Staged {
+  readonly plan: RestorePlan;
+  readonly staged: StagedRestore;
   /** One sentence that describes the recovery target. */
-  readonly why: string;
+  readonly description: string;
 }
 
-async function backTo(plan: SetBackPlan, how: BringBackOptions): Promise<Found> {
-  return { plan, back: await bringBack(plan, how), why: `The data of ${tellMoment(plan.origin.moment)} is ready.` };
+async function stageToTarget(plan: RestorePlan, stageOptions: StageRestoreOptions): Promise<Staged> {
+  return { plan, staged: await stageRestore(plan, stageOptions), description: `The data of ${describeRecoveryTarget(plan.origin.target)} is ready.` };
 }
 
 /** Waits until the newest commits are archived, since the mistake may have just happened, and stages the data from before the drop. A stopped cluster has nothing more to archive. */
-async function beforeDrop(paths: ClusterPaths, statement: string, how: BringBackOptions): Promise<Found> {
+async function stageBeforeStatement(paths: ClusterPaths, statement: string, stageOptions: StageRestoreOptions): Promise<Staged> {
   const table = parseDropTable(statement);
   if (table === null)
-    throw refusal('--before', 'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment');
-  const now = await planNow(paths);
-  const { plan, back, removal } = await bringBackBeforeDrop(now, table, how);
+    throw badOption('--before', 'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment');
+  const now = await planRestoreToLatest(paths);
+  const { plan, staged, removal } = await stageRestoreBeforeDrop(now, table, stageOptions);
   const when = new Date(removal.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
   return {
     plan,
-    back,
-    why: `Transaction ${removal.transaction} dropped ${table.name} at ${when}. The data of the moment before it is ready.`,
+    staged,
+    description: `Transaction ${removal.transaction} dropped ${table.name} at ${when}. The data of the moment before it is ready.`,
   };
 }
 
-function stepsOf({ origin, paths }: SetBackPlan): readonly string[] {
+function describeSteps({ origin, paths }: RestorePlan): readonly string[] {
   const { backup, segments } = origin.plan;
   return [
     `The base backup of ${new Date(backup.endedAtMs).toISOString()} and up to ${segments.length} later WAL files are restored in ${paths.root}. The cluster keeps running.`,
     'The command tells you what would be undone, and asks.',
-    `The cluster stops, and starts again as it was at ${tellMoment(origin.moment)}. Its replicas are copied again.`,
+    `The cluster stops, and starts again as it was at ${describeRecoveryTarget(origin.target)}. Its replicas are copied again.`,
     `The data from before the restore is kept in ${paths.root}/kept.`,
   ];
 }
 
-function questionOf({ origin, paths }: SetBackPlan, { recovered, undoneBytes }: BroughtBack): string {
+function formatConfirmation({ origin, paths }: RestorePlan, { recovered, undoneBytes }: StagedRestore): string {
   const { stoppedBefore } = recovered;
   const first = stoppedBefore === null ? '' : `, starting with transaction ${stoppedBefore.transaction} of ${stoppedBefore.committed}`;
   return [
-    `The cluster in ${paths.root} will go back to ${tellMoment(origin.moment)}.`,
+    `The cluster in ${paths.root} will go back to ${describeRecoveryTarget(origin.target)}.`,
     `Everything committed after that will be undone${first}: ${formatBytes(undoneBytes)} of changes so far.`,
     'The cluster stops for a moment, and its current data is kept. Continue?',
   ].join('\n');

@@ -1,14 +1,14 @@
 // `understudy status`: prints the state of the cluster, once or continuously.
 
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { StatusDocument, Warning } from '../../api/types.ts';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import type { StatusDocument, ResourceWarning } from '../../api/types.ts';
 import type { ApiClient } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { exitOfVerdict, renderStatus } from '../status-view.ts';
-import { connect } from '../target.ts';
-import { withCommands } from '../hints.ts';
+import { verdictExitCode, renderStatus } from '../status-view.ts';
+import { connectToApi } from '../target.ts';
+import { rewriteCommandHints } from '../hints.ts';
 import type { Terminal } from '../terminal.ts';
-import { pause } from '../../waiting.ts';
+import { sleep } from '../../waiting.ts';
 
 export interface StatusOptions extends TargetOptions {
   readonly watch?: boolean;
@@ -17,19 +17,19 @@ export interface StatusOptions extends TargetOptions {
 const WATCH_INTERVAL_MS = 1000;
 
 export async function run(context: CommandContext, options: StatusOptions): Promise<ExitCode> {
-  const client = await connect(context, options, 'status');
+  const client = await connectToApi(context, options, 'status');
   if (options.watch) return await watch(client, context, options.json ?? false);
   const [status, load] = await Promise.all([client.status(), client.load()]);
   const warnings = load?.warnings ?? [];
   context.terminal.out(
     options.json
       ? `${JSON.stringify({ ...status, warnings }, null, 2)}\n`
-      : withCommands(context.caller, view(status, context.terminal, warnings)),
+      : rewriteCommandHints(context.caller, render(status, context.terminal, warnings)),
   );
-  return exitOfVerdict(status.verdict);
+  return verdictExitCode(status.verdict);
 }
 
-function view(status: StatusDocument, terminal: Terminal, warnings: readonly Warning[] = []): string {
+function render(status: StatusDocument, terminal: Terminal, warnings: readonly ResourceWarning[] = []): string {
   return renderStatus(status, {
     warnings,
     columns: terminal.columns(),
@@ -40,30 +40,30 @@ function view(status: StatusDocument, terminal: Terminal, warnings: readonly War
 /** On a terminal, redraws the status in place. In a pipe or with --json, prints a new document whenever the status changes. */
 async function watch(client: ApiClient, context: CommandContext, json: boolean): Promise<ExitCode> {
   const { terminal } = context;
-  const stop = context.takeInterrupts();
+  const stop = context.trapInterrupts();
   const live = terminal.outIsTty && !json;
   let last = '';
-  if (live) terminal.out(ENTER);
+  if (live) terminal.out(ENTER_ALTERNATE_SCREEN);
   try {
     while (!stop.aborted) {
-      const text = await picture(client, terminal, json);
+      const text = await fetchFrame(client, terminal, json);
       if (live)
-        terminal.out(`${HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`);
+        terminal.out(`${CURSOR_HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`);
       else if (text !== last) terminal.out(text);
       last = text;
-      await pause(WATCH_INTERVAL_MS, stop);
+      await sleep(WATCH_INTERVAL_MS, stop);
     }
   } finally {
-    if (live) terminal.out(LEAVE);
+    if (live) terminal.out(LEAVE_ALTERNATE_SCREEN);
   }
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 /** Returns the rendered status. An API error is rendered too, so that watching continues while the cluster is down. */
-async function picture(client: ApiClient, terminal: Terminal, json: boolean): Promise<string> {
+async function fetchFrame(client: ApiClient, terminal: Terminal, json: boolean): Promise<string> {
   try {
     const status = await client.status();
-    return json ? `${JSON.stringify(status)}\n` : view(status, terminal);
+    return json ? `${JSON.stringify(status)}\n` : render(status, terminal);
   } catch (error) {
     if (!(error instanceof UnderstudyError)) throw error;
     return json ? `${JSON.stringify({ error: { code: error.code, message: error.message } })}\n` : `${error.message}\n`;
@@ -71,8 +71,8 @@ async function picture(client: ApiClient, terminal: Terminal, json: boolean): Pr
 }
 
 // Use the alternate screen so that the terminal's content is restored afterwards, and hide the cursor meanwhile.
-const ENTER = '\u001b[?1049h\u001b[?25l\u001b[2J';
-const LEAVE = '\u001b[?25h\u001b[?1049l';
-const HOME = '\u001b[H';
+const ENTER_ALTERNATE_SCREEN = '\u001b[?1049h\u001b[?25l\u001b[2J';
+const LEAVE_ALTERNATE_SCREEN = '\u001b[?25h\u001b[?1049l';
+const CURSOR_HOME = '\u001b[H';
 const CLEAR_LINE_END = '\u001b[K';
 const CLEAR_BELOW = '\u001b[J';

@@ -1,74 +1,74 @@
 // `understudy up`: creates or starts a single-machine cluster.
 
 import { resolve } from 'node:path';
-import { exactText } from '@understudy/core/archive';
-import { EXIT, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { formatRecoveryTarget } from '@understudy/core/archive';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { CommandContext } from '../context.ts';
-import { clusterDirectory } from '../data-dir.ts';
-import { momentOf, placeOf } from '../moment.ts';
-import { withoutPassword } from '../../api/redact.ts';
+import { resolveClusterDirectory } from '../data-dir.ts';
+import { parseTargetOption, resolveArchiveLocation } from '../moment.ts';
+import { removeUrlPassword } from '../../api/redact.ts';
 import { hasCluster } from '../../supervisor/directory.ts';
 import { clusterPaths } from '../../supervisor/paths.ts';
-import type { Origin } from '../../supervisor/index.ts';
-import { endpointOf, isServerUrl } from '../server-url.ts';
-import { localCluster } from '../target.ts';
-import { type UpOptions, upSettings } from '../up-settings.ts';
+import type { DataOrigin } from '../../supervisor/index.ts';
+import { parseServerUrl, isServerUrl } from '../server-url.ts';
+import { inspectLocalCluster } from '../target.ts';
+import { type UpOptions, loadUpSettings } from '../up-settings.ts';
 
 /** Creates or resumes the cluster, in this process or a detached one. A cluster that is already running is not restarted. */
 export async function run(context: CommandContext, options: UpOptions): Promise<ExitCode> {
   if (options.url !== undefined)
     throw new UnderstudyError('bad-option', { option: '--url', why: '`up` can only start a cluster on this machine', command: 'up' });
-  const loaded = upSettings(context, options);
-  const { path, movedBecause } = await clusterDirectory(loaded, context.cwd);
+  const loaded = loadUpSettings(context, options);
+  const { path, movedBecause } = await resolveClusterDirectory(loaded, context.cwd);
   if (movedBecause !== null && !options.background) context.terminal.err(`The data goes to ${path}, because ${movedBecause}.\n`);
   const json = options.json ?? false;
-  let origin = originOf(context, options);
+  let origin = parseOrigin(context, options);
   if (origin !== null && hasCluster(clusterPaths(path))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
     // The supervisor was killed and restarted with the same arguments, and the data has already been restored.
     origin = null;
   }
-  const present = localCluster(path);
-  if (present.supervisorPid !== null && !options.background) {
+  const existing = inspectLocalCluster(path);
+  if (existing.supervisorPid !== null && !options.background) {
     if (origin !== null) throw new UnderstudyError('restore-into-existing', { path });
-    return await (await import('../up-running.ts')).joinRunning(path, loaded, context, options);
+    return await (await import('../up-running.ts')).attachToRunning(path, loaded, context, options);
   }
   if (options.detach) {
     const { startDetached } = await import('../up-detached.ts');
-    return await startDetached(path, context, json, argumentsOf(options, origin)).catch(async (error: unknown) => {
+    return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(async (error: unknown) => {
       // Another process started the cluster first, possibly the restart script of a supervisor that was just killed.
       if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
-      return await (await import('../up-running.ts')).joinRunning(path, loaded, context, options);
+      return await (await import('../up-running.ts')).attachToRunning(path, loaded, context, options);
     });
   }
   await (await import('../up-foreground.ts')).runForeground(loaded, path, context, {
     json,
     background: options.background ?? false,
     origin,
-    reload: () => upSettings(context, options),
+    reload: () => loadUpSettings(context, options),
   });
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }
 
 /** Builds the detached supervisor's command line. The supervisor parses it later, and again after each restart, so a relative time such as `10m-ago` is replaced by an absolute one. */
-function argumentsOf(options: UpOptions, origin: Origin | null): readonly string[] {
-  const args = withoutSecret(process.argv.slice(2), options);
+function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): readonly string[] {
+  const args = movePasswordToEnvironment(process.argv.slice(2), options);
   const { at } = options;
   if (at === undefined || origin?.kind !== 'archive') return args;
-  const exact = exactText(origin.moment);
+  const exact = formatRecoveryTarget(origin.target);
   return args.map(each => (each === at ? exact : each === `--at=${at}` ? `--at=${exact}` : each));
 }
 
 /** Every account can read a long-running process's arguments, so the password in the --from URL is passed in PGPASSWORD instead. */
-function withoutSecret(args: readonly string[], { from }: UpOptions): readonly string[] {
+function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions): readonly string[] {
   if (from === undefined || !isServerUrl(from)) return args;
-  const { password } = endpointOf(from, process.env['PGPASSWORD']);
+  const { password } = parseServerUrl(from, process.env['PGPASSWORD']);
   if (password !== '') process.env['PGPASSWORD'] = password;
-  return args.map(each => each.replace(from, withoutPassword(from)));
+  return args.map(each => each.replace(from, removeUrlPassword(from)));
 }
 
 /** Returns the source of a new cluster's initial data, or null for an empty cluster. Throws `bad-option`. */
-function originOf({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): Origin | null {
+function parseOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): DataOrigin | null {
   const refuse = (option: string, why: string): UnderstudyError => new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isServerUrl(from ?? '')) throw refuse('--follow', 'needs --from with the URL of a running server');
   if (from === undefined) {
@@ -78,7 +78,7 @@ function originOf({ cwd, env }: CommandContext, { fromBackup, from, at, follow }
   if (fromBackup !== undefined) throw refuse('--from-backup', 'cannot be used with --from');
   if (isServerUrl(from)) {
     if (at !== undefined) throw refuse('--at', 'needs an archive: a server can only be copied as it is now');
-    return { kind: 'server', endpoint: endpointOf(from, env['PGPASSWORD'], cwd), isFollowed: follow ?? false };
+    return { kind: 'server', endpoint: parseServerUrl(from, env['PGPASSWORD'], cwd), isFollowed: follow ?? false };
   }
-  return { kind: 'archive', from: placeOf(from, cwd), moment: momentOf(at ?? 'latest', '--at', 'up') };
+  return { kind: 'archive', from: resolveArchiveLocation(from, cwd), target: parseTargetOption(at ?? 'latest', '--at', 'up') };
 }

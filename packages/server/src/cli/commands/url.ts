@@ -1,20 +1,20 @@
 // `understudy url`: prints the connection string of the router or of a member.
 
-import { EXIT, type ExitCode } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import type { UrlRole } from '../api-client.ts';
 import type { CommandContext, TargetOptions } from '../context.ts';
-import { connect } from '../target.ts';
+import { connectToApi } from '../target.ts';
 
 /** Printed when a DBA has changed the superuser's password. Understudy does not need the new one, because it logs in with its own role. */
-export const PASSWORD_CHANGED = 'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
+export const PASSWORD_CHANGED_NOTICE = 'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 
 export interface UrlOptions extends TargetOptions {
   readonly role: UrlRole;
 }
 
 export async function run(context: CommandContext, options: UrlOptions): Promise<ExitCode> {
-  const url = await (await connect(context, options, 'url')).connectionUrl(options.role);
-  if (new URL(url).password === '') context.terminal.err(PASSWORD_CHANGED);
+  const url = await (await connectToApi(context, options, 'url')).connectionUrl(options.role);
+  if (new URL(url).password === '') context.terminal.err(PASSWORD_CHANGED_NOTICE);
   context.terminal.out(options.json ? `${JSON.stringify({ url })}\n` : `${url}\n`);
-  return EXIT.ok;
+  return EXIT_CODES.ok;
 }

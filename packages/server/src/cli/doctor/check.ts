@@ -4,7 +4,7 @@ import type { LocalCluster } from '../target.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 
 /** The result of a check. `warn` means that a cluster can run, but with limitations. */
-export interface Finding {
+export interface DoctorResult {
   readonly name: string;
   readonly result: 'ok' | 'warn' | 'fail';
   readonly message: string;
@@ -13,21 +13,21 @@ export interface Finding {
 }
 
 /** The settings and the cluster that the checks examine. */
-export interface Patient {
+export interface DoctorContext {
   readonly loaded: LoadedSettings;
   readonly cluster: LocalCluster;
 }
 
-export type Check = (patient: Patient) => Promise<Finding> | Finding;
+export type DoctorCheck = (context: DoctorContext) => Promise<DoctorResult> | DoctorResult;
 
-export function ok(name: string, message: string): Finding {
+export function passed(name: string, message: string): DoctorResult {
   return { name, result: 'ok', message, action: null };
 }
 
-export function warn(name: string, message: string, action: string): Finding {
+export function warning(name: string, message: string, action: string): DoctorResult {
   return { name, result: 'warn', message, action };
 }
 
-export function fail(name: string, message: string, action: string): Finding {
+export function failed(name: string, message: string, action: string): DoctorResult {
   return { name, result: 'fail', message, action };
 }

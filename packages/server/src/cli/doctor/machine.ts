@@ -3,7 +3,7 @@
 import { existsSync, readdirSync, statfsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
-import { type Check, fail, ok, warn } from './check.ts';
+import { type DoctorCheck, failed, passed, warning } from './check.ts';
 
 const MEGABYTE = 1024 ** 2;
 /** PostgreSQL keeps the shared memory of parallel queries in /dev/shm. Containers get 64 MB by default. */
@@ -15,7 +15,7 @@ const OPEN_FILES_MIN = 4096;
 /** A file that is this much newer than the current time shows that the clock was set back. */
 const CLOCK_TOLERANCE_MS = 60_000;
 
-export const nodeVersion: Check = () => ok('node', `Node.js ${process.versions.node} on ${process.platform}-${process.arch}`);
+export const checkNodeVersion: DoctorCheck = () => passed('node', `Node.js ${process.versions.node} on ${process.platform}-${process.arch}`);
 
 interface ProcessReport {
   readonly header: { readonly glibcVersionRuntime?: string };
@@ -23,34 +23,34 @@ interface ProcessReport {
 }
 
 /** The embedded and conda-forge binaries are linked against glibc, which Alpine lacks. */
-export const cLibrary: Check = ({ loaded }) => {
+export const checkLibc: DoctorCheck = ({ loaded }) => {
   const { glibcVersionRuntime } = (process.report.getReport() as unknown as ProcessReport).header;
-  if (process.platform !== 'linux') return ok('libc', 'not Linux: nothing to check');
-  if (glibcVersionRuntime) return ok('libc', `glibc ${glibcVersionRuntime}`);
+  if (process.platform !== 'linux') return passed('libc', 'not Linux: nothing to check');
+  if (glibcVersionRuntime) return passed('libc', `glibc ${glibcVersionRuntime}`);
   const action = 'Install PostgreSQL 14 to 19 and use --provider system, or use an image with glibc (Debian).';
   return loaded.settings.provider === 'system'
-    ? ok('libc', 'no glibc, but it is not needed')
-    : fail('libc', `no glibc (musl?): PostgreSQL of the provider ${loaded.settings.provider} cannot run here`, action);
+    ? passed('libc', 'no glibc, but it is not needed')
+    : failed('libc', `no glibc (musl?): PostgreSQL of the provider ${loaded.settings.provider} cannot run here`, action);
 };
 
-export const openFiles: Check = () => {
+export const checkOpenFiles: DoctorCheck = () => {
   const soft = (process.report.getReport() as unknown as ProcessReport).userLimits?.open_files?.soft;
-  if (typeof soft !== 'number' || soft >= OPEN_FILES_MIN) return ok('open files', `limit ${soft ?? 'unknown'}`);
-  return warn(
+  if (typeof soft !== 'number' || soft >= OPEN_FILES_MIN) return passed('open files', `limit ${soft ?? 'unknown'}`);
+  return warning(
     'open files',
     `only ${soft} can be open at the same time`,
     'Raise the limit (ulimit -n 65536) to serve more than a few hundred clients.',
   );
 };
 
-export const sharedMemory: Check = () => {
-  if (!existsSync('/dev/shm')) return ok('shared memory', 'no /dev/shm: PostgreSQL uses another type');
+export const checkSharedMemory: DoctorCheck = () => {
+  if (!existsSync('/dev/shm')) return passed('shared memory', 'no /dev/shm: PostgreSQL uses another type');
   const free = freeBytesAt('/dev/shm');
-  if (free >= SHARED_MEMORY_MIN_BYTES) return ok('shared memory', `${formatBytes(free)} free in /dev/shm`);
-  return warn('shared memory', `only ${formatBytes(free)} free in /dev/shm`, 'Parallel queries may fail; in Docker use --shm-size=256m.');
+  if (free >= SHARED_MEMORY_MIN_BYTES) return passed('shared memory', `${formatBytes(free)} free in /dev/shm`);
+  return warning('shared memory', `only ${formatBytes(free)} free in /dev/shm`, 'Parallel queries may fail; in Docker use --shm-size=256m.');
 };
 
-function membersOf(directory: string): readonly string[] {
+function listMemberDirectories(directory: string): readonly string[] {
   return existsSync(directory) ? readdirSync(directory).map(id => join(directory, id)) : [];
 }
 
@@ -59,28 +59,28 @@ function freeBytesAt(path: string): number {
   return bavail * bsize;
 }
 
-export const diskSpace: Check = ({ cluster }) => {
+export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
   let root = cluster.paths.root;
   while (!existsSync(root)) root = dirname(root);
   // Each member directory may be on a separate disk.
-  const places = [root, ...membersOf(cluster.paths.members)].map(path => ({ path, free: freeBytesAt(path) }));
-  const { path, free } = places.reduce((least, place) => (place.free < least.free ? place : least));
-  if (free >= DISK_MIN_BYTES) return ok('disk', `${formatBytes(free)} free at ${path}`);
-  return fail(
+  const volumes = [root, ...listMemberDirectories(cluster.paths.members)].map(path => ({ path, free: freeBytesAt(path) }));
+  const { path, free } = volumes.reduce((least, volume) => (volume.free < least.free ? volume : least));
+  if (free >= DISK_MIN_BYTES) return passed('disk', `${formatBytes(free)} free at ${path}`);
+  return failed(
     'disk',
     `only ${formatBytes(free)} free at ${path}`,
-    places.length > 1
+    volumes.length > 1
       ? 'Free some space, or make the disk larger: on a full disk writes fail.'
       : `A new cluster needs ${formatBytes(DISK_MIN_BYTES)}: free some space, or choose another disk with --data.`,
   );
 };
 
 /** Only warns: safety does not depend on the clock, but timestamps in data and logs do. */
-export const clock: Check = ({ cluster }) => {
+export const checkClock: DoctorCheck = ({ cluster }) => {
   const { state } = cluster.paths;
   const aheadMs = existsSync(state) ? statSync(state).mtimeMs - Date.now() : 0;
-  if (aheadMs <= CLOCK_TOLERANCE_MS) return ok('clock', new Date().toISOString());
-  return warn(
+  if (aheadMs <= CLOCK_TOLERANCE_MS) return passed('clock', new Date().toISOString());
+  return warning(
     'clock',
     `the state file is ${Math.round(aheadMs / 1000)} s in the future`,
     'The clock was set back. Correct it (timedatectl). No data is at risk, but the times in logs are wrong.',

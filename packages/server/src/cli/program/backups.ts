@@ -1,9 +1,9 @@
 // Defines the `backup` subcommands and their flags.
 
 import type { Command } from 'commander';
-import { type Define, DRY_RUN, hideTarget } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideTargetOptions } from './define.ts';
 
-export function addBackups(program: Command, define: Define): void {
+export function addBackupCommands(program: Command, define: DefineCommand): void {
   const backup = program.command('backup').description('Create, list and verify backups. `up --from-backup` creates a cluster from one.');
   const into = ['--into <dir>', 'directory that holds the backups (default: ./understudy-backups)'] as const;
   define(
@@ -13,11 +13,11 @@ export function addBackups(program: Command, define: Define): void {
     () => import('../commands/backup-create.ts'),
   )
     .option(...into)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(backup, 'list', 'Show the backups, oldest first.', () => import('../commands/backup-list.ts')).option(...into);
   define(backup, 'verify', 'Check every file of a backup against its manifest.', () => import('../commands/backup-verify.ts')).argument(
     '<backup>',
     'directory of the backup',
   );
-  for (const command of backup.commands) if (command.name() !== 'create') hideTarget(command);
+  for (const command of backup.commands) if (command.name() !== 'create') hideTargetOptions(command);
 }

@@ -6,24 +6,24 @@ import type { CommandContext, TargetOptions } from '../context.ts';
 
 
 /** Loads a command's module when the command runs, so that `--help` and short commands start quickly. */
-export type Load<O> = () => Promise<{ readonly run: (context: CommandContext, options: O) => Promise<ExitCode> }>;
+export type CommandLoader<O> = () => Promise<{ readonly run: (context: CommandContext, options: O) => Promise<ExitCode> }>;
 
 /** Adds a subcommand to `parent`, with the flags that select the target cluster. */
-export type Define = <O extends TargetOptions>(parent: Command, name: string, description: string, load: Load<O>) => Command;
+export type DefineCommand = <O extends TargetOptions>(parent: Command, name: string, description: string, load: CommandLoader<O>) => Command;
 
 /** The --dry-run flag, which every operation has. */
-export const DRY_RUN = ['--dry-run', 'show what would happen, and do nothing'] as const;
+export const DRY_RUN_OPTION = ['--dry-run', 'show what would happen, and do nothing'] as const;
 
 /** Hides --url and --ca, for commands that only work on a local directory. */
-export function hideUrl(command: Command): void {
-  for (const option of command.options) if (isRemote(option)) option.hidden = true;
+export function hideRemoteOptions(command: Command): void {
+  for (const option of command.options) if (isRemoteOption(option)) option.hidden = true;
 }
 
-export function isRemote({ long }: Option): boolean {
+export function isRemoteOption({ long }: Option): boolean {
   return long === '--url' || long === '--ca';
 }
 
 /** Hides --url, --ca and --data, for commands that only work on files. */
-export function hideTarget(command: Command): void {
-  for (const option of command.options) if (isRemote(option) || option.long === '--data') option.hidden = true;
+export function hideTargetOptions(command: Command): void {
+  for (const option of command.options) if (isRemoteOption(option) || option.long === '--data') option.hidden = true;
 }

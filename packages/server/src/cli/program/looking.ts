@@ -2,10 +2,10 @@
 
 import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, InvalidArgumentError, Option } from 'commander';
-import type { Define } from './define.ts';
+import type { DefineCommand } from './define.ts';
 
 
-export function addLooking(program: Command, define: Define): void {
+export function addInspectionCommands(program: Command, define: DefineCommand): void {
   define(
     program,
     'status',
@@ -21,13 +21,13 @@ export function addLooking(program: Command, define: Define): void {
     .allowUnknownOption();
   define(program, 'events', 'Show the events of the cluster, oldest first.', () => import('../commands/events.ts'))
     .option('--follow', 'keep showing new events until Ctrl-C')
-    .option('--limit <count>', 'show only the newest events', wholeNumber(1, 2000), 50);
+    .option('--limit <count>', 'show only the newest events', integerParser(1, 2000), 50);
   define(program, 'explain', 'Show where a statement would run, and why. It is not run.', () => import('../commands/explain.ts'))
     .argument('<sql>', 'the statement')
     .option('--database <name>', 'database of the statement (default: postgres)');
 }
 
-export function addHelpers(program: Command, define: Define): void {
+export function addHelperCommands(program: Command, define: DefineCommand): void {
   define(program, 'demo', 'Take a guided tour on the running cluster.', () => import('../commands/demo.ts'))
     .option('--chapter <id...>', 'only these chapters')
     .option('--yes', 'play without asking; one chapter kills the primary');
@@ -61,7 +61,7 @@ export function addHelpers(program: Command, define: Define): void {
     });
 }
 
-function wholeNumber(min: number, max: number): (text: string) => number {
+function integerParser(min: number, max: number): (text: string) => number {
   return text => {
     const value = Number(text);
     if (!/^\d+$/.test(text) || value < min || value > max)

@@ -3,13 +3,13 @@
 import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import type { TargetOptions } from '../context.ts';
-import type { MachineOptions } from '../machine-steps.ts';
-import { type Define, DRY_RUN, hideTarget, type Load, hideUrl } from './define.ts';
+import type { MachineCommandOptions } from '../machine-steps.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideTargetOptions, type CommandLoader, hideRemoteOptions } from './define.ts';
 
 
 /** Adds `member`, `proxy`, `adopt`, `init`, `machine` and `config`. */
-export function addMachines(program: Command, define: Define): void {
-  const service = (name: 'member' | 'proxy', description: string, load: Load<TargetOptions>): Command => {
+export function addMultiMachineCommands(program: Command, define: DefineCommand): void {
+  const service = (name: 'member' | 'proxy', description: string, load: CommandLoader<TargetOptions>): Command => {
     const command = define(program, name, description, load).option(
       '--config <file>',
       'its configuration file; see `understudy config example`',
@@ -63,7 +63,7 @@ export function addMachines(program: Command, define: Define): void {
       'a superuser of the server (default: postgres); it logs in through the Unix socket, or with the password in PGPASSWORD',
     )
     .option('--dry-run', 'show what would be done and what prevents it, and do nothing');
-  hideUrl(adopt);
+  hideRemoteOptions(adopt);
   const init = define(
     program,
     'init',
@@ -88,8 +88,8 @@ export function addMachines(program: Command, define: Define): void {
     .option('--rotate-all', 'like --rotate, and also create a new password for the superuser, which applications may be using')
     .option('--from <archive>', 'start the new cluster with the data of an archive: a directory on the first member, or s3://bucket/prefix')
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)');
-  hideTarget(init);
-  addMachine(program, define);
+  hideTargetOptions(init);
+  addMachineSubcommands(program, define);
   const config = program.command('config').description('Print configuration files.');
   define(config, 'example', 'Print a commented configuration file.', () => import('../commands/config-example.ts')).addOption(
     new Option('--kind <kind>', 'the command that uses the file').choices(['up', 'member', 'proxy']).default('up'),
@@ -97,41 +97,41 @@ export function addMachines(program: Command, define: Define): void {
 }
 
 /** Adds the `machine` subcommands, which root runs on each machine of the cluster. */
-function addMachine(program: Command, define: Define): void {
+function addMachineSubcommands(program: Command, define: DefineCommand): void {
   const machine = program.command('machine').description('Add this machine to its cluster, remove it, or check etcd.');
-  const add = (name: string, description: string, load: Load<MachineOptions>): Command => {
+  const add = (name: string, description: string, load: CommandLoader<MachineCommandOptions>): Command => {
     const command = define(machine, name, description, load).option(
       '--files <dir>',
       'directory with the files that `understudy init` wrote for this machine',
       '/etc/understudy',
     );
-    hideTarget(command);
+    hideTargetOptions(command);
     return command;
   };
   add(
     'join',
     'Add this machine to its cluster: start etcd, the member and the proxy that its files describe. Safe to run again.',
     () => import('../commands/machine-join.ts'),
-  ).option(...DRY_RUN);
+  ).option(...DRY_RUN_OPTION);
   add(
     'replace',
     'Add this machine in place of a machine with the same names that is permanently gone.',
     () => import('../commands/machine-replace.ts'),
   )
     .option('--yes', 'do not ask')
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   add(
     'leave',
     'Remove this machine from its cluster: its member with the data, its etcd node and its proxy.',
     () => import('../commands/machine-leave.ts'),
   )
     .option('--yes', 'do not ask')
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   add(
     'recover',
     "Write this member's copy of the cluster's state into a new, empty etcd. No data is touched.",
     () => import('../commands/machine-recover.ts'),
-  ).option(...DRY_RUN);
+  ).option(...DRY_RUN_OPTION);
   add(
     'status',
     'Show the etcd nodes: which one leads, how large the database is, and what is wrong.',

@@ -1,30 +1,30 @@
 // Defines the commands that change a running cluster, on one machine or on several.
 
 import type { Command } from 'commander';
-import type { Operation, OperationOptions } from '../operate.ts';
-import { type Define, DRY_RUN, type Load } from './define.ts';
+import type { CliOperation, OperationOptions } from '../operate.ts';
+import { type DefineCommand, DRY_RUN_OPTION, type CommandLoader } from './define.ts';
 
 
-export function addOperations(program: Command, define: Define): void {
+export function addOperationCommands(program: Command, define: DefineCommand): void {
   const yes = 'do not ask';
   const replica = program.command('replica').description('Add or remove a replica.');
   define(replica, 'add', 'Add a replica. The primary keeps working while it is copied.', operation('addReplica'))
     .option('--follows <id>', 'make a cascading replica, which streams from this member instead of the primary')
     .option('--delay <time>', 'make a delayed replica, which applies each change this much later, e.g. 1h')
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(replica, 'remove', 'Remove a replica and its data.', operation('removeReplica'))
     .argument('<id>', 'the member, e.g. n3')
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(program, 'switchover', 'Make another member the primary. Clients wait for a moment.', operation('switchover'))
     .option('--to <id>', 'the new primary (default: the best replica)')
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(program, 'failover', 'Promote a replica now, even if the primary does not respond.', operation('failover'))
     .option('--to <id>', 'the new primary (default: the replica with the newest data)')
     .option('--accept-data-loss', 'promote even if acknowledged writes would be lost')
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(
     program,
     'restart',
@@ -34,7 +34,7 @@ export function addOperations(program: Command, define: Define): void {
     .argument('[member]', 'restart only this member, e.g. n2')
     .option('--all', 'restart every server')
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(
     program,
     'upgrade',
@@ -42,12 +42,12 @@ export function addOperations(program: Command, define: Define): void {
     operation('upgrade'),
   )
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(program, 'move', 'Replace a member with one on another machine, then remove it.', operation('move'))
     .argument('<from>', 'the member to replace, e.g. n3')
     .argument('<to>', 'the member that you started on the other machine, e.g. n4')
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(
     program,
     'release',
@@ -55,7 +55,7 @@ export function addOperations(program: Command, define: Define): void {
     operation('release'),
   )
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(
     program,
     'promote',
@@ -65,7 +65,7 @@ export function addOperations(program: Command, define: Define): void {
     .option('--accept-data-loss', 'promote even if the last writes of a lost source may be missing')
     .option('--split', 'promote even while the source takes writes; you then have two different clusters')
     .option('--yes', yes)
-    .option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
   define(
     program,
     'demote',
@@ -74,16 +74,16 @@ export function addOperations(program: Command, define: Define): void {
   )
     .option('--standby-of <conninfo>', 'the cluster to follow, e.g. "host=10.1.0.1,10.1.0.2 port=5433"')
     .option('--yes', yes)
-    .option(...DRY_RUN);
-  define(program, 'pause', 'Stop all automatic actions, such as failover and repair.', operation('pause')).option(...DRY_RUN);
-  define(program, 'resume', 'Allow automatic actions again.', operation('resume')).option(...DRY_RUN);
+    .option(...DRY_RUN_OPTION);
+  define(program, 'pause', 'Stop all automatic actions, such as failover and repair.', operation('pause')).option(...DRY_RUN_OPTION);
+  define(program, 'resume', 'Allow automatic actions again.', operation('resume')).option(...DRY_RUN_OPTION);
 }
 
 /** Returns the loader of a command that only sends one request to the cluster's API. */
-function operation(name: keyof typeof import('../operations.ts')): Load<OperationOptions> {
+function operation(name: keyof typeof import('../operations.ts')): CommandLoader<OperationOptions> {
   return async () => {
-    const [{ operate }, operations] = await Promise.all([import('../operate.ts'), import('../operations.ts')]);
-    const ask = operations[name] as (options: OperationOptions) => Operation;
-    return { run: (context, options) => operate(context, options, ask(options)) };
+    const [{ runOperation }, operations] = await Promise.all([import('../operate.ts'), import('../operations.ts')]);
+    const buildOperation = operations[name] as (options: OperationOptions) => CliOperation;
+    return { run: (context, options) => runOperation(context, options, buildOperation(options)) };
   };
 }

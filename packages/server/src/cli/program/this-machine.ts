@@ -2,11 +2,11 @@
 
 import { CONSISTENCY_LEVELS, REPLICAS_MAX, REPLICAS_MIN, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
-import { type Define, DRY_RUN, hideUrl } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideRemoteOptions } from './define.ts';
 
 /** Adds `up`, `switch`, `down` and `destroy`. */
 
-export function addLifecycle(program: Command, define: Define): void {
+export function addLifecycleCommands(program: Command, define: DefineCommand): void {
   const up = define(program, 'up', 'Create a cluster, or start the existing one.', () => import('../commands/up.ts'))
     .option('--port <port>', 'port of the router (default: 5432, or the next free one)')
     .option('--http-port <port>', 'port of the HTTP API and the dashboard (default: 8008, or the next free one)')
@@ -42,8 +42,8 @@ export function addLifecycle(program: Command, define: Define): void {
     .option('--at <time>', "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN (default: the newest)")
     .option('--detach', 'return when the cluster is healthy, and leave it running')
     .addOption(new Option('--background').hideHelp());
-  hideUrl(up);
-  hideUrl(
+  hideRemoteOptions(up);
+  hideRemoteOptions(
     define(
       program,
       'switch',
@@ -51,19 +51,19 @@ export function addLifecycle(program: Command, define: Define): void {
       () => import('../commands/switch.ts'),
     )
       .option('--accept-data-loss', 'if that server is lost: continue with the data received so far')
-      .option(...DRY_RUN),
+      .option(...DRY_RUN_OPTION),
   );
-  hideUrl(define(program, 'down', 'Stop the cluster cleanly.', () => import('../commands/down.ts')).option(...DRY_RUN));
-  hideUrl(
+  hideRemoteOptions(define(program, 'down', 'Stop the cluster cleanly.', () => import('../commands/down.ts')).option(...DRY_RUN_OPTION));
+  hideRemoteOptions(
     define(program, 'destroy', 'Stop the cluster and delete all its data.', () => import('../commands/destroy.ts'))
       .option('--yes', 'really delete')
-      .option(...DRY_RUN),
+      .option(...DRY_RUN_OPTION),
   );
 }
 
 /** Adds `restore` and `fork`, which need a cluster with an archive. */
-export function addMoments(program: Command, define: Define): void {
-  const times = `
+export function addRestoreCommands(program: Command, define: DefineCommand): void {
+  const timeHelp = `
 TIME is one of
   '2026-12-17 15:04:05'    local time; add Z for UTC, or an offset such as +01:00
   10m-ago                  also 30s-ago, 2h-ago, 1d-ago
@@ -80,10 +80,10 @@ The result has everything that was committed by then, and nothing that was commi
     .option('--to <time>', 'the moment to go back to')
     .option('--before <statement>', "the moment before a table was dropped: --before 'drop table orders'")
     .option('--yes', 'do not ask')
-    .option(...DRY_RUN)
+    .option(...DRY_RUN_OPTION)
     .addHelpText(
       'after',
-      `${times}
+      `${timeHelp}
 
 Not sure when it happened? Look first. This does not touch the cluster:
   understudy fork --at 10m-ago
@@ -100,6 +100,6 @@ again. The current data is kept, and the command says where.`,
   )
     .option('--at <time>', 'the moment (default: the newest)', 'latest')
     .option('--into <dir>', 'directory of the copy (default: next to the cluster)')
-    .addHelpText('after', `${times}\n\nThe copy has its own ports and passwords. Nothing that you do there affects the cluster.`);
-  for (const command of [restore, fork]) hideUrl(command);
+    .addHelpText('after', `${timeHelp}\n\nThe copy has its own ports and passwords. Nothing that you do there affects the cluster.`);
+  for (const command of [restore, fork]) hideRemoteOptions(command);
 }

@@ -3,7 +3,7 @@
 import { quoteSetting } from '../settings.ts';
 
 /** These settings are not restored from before the adoption: the servers that they named may have changed roles since. The release sets them again. */
-const STREAMING: ReadonlySet<string> = new Set([
+const REPLICATION_SETTINGS: ReadonlySet<string> = new Set([
   'primary_conninfo',
   'primary_slot_name',
   'synchronous_standby_names',
@@ -12,20 +12,20 @@ const STREAMING: ReadonlySet<string> = new Set([
   'synchronized_standby_slots',
 ]);
 
-const SETTING = /^\s*([\w.]+)\s*[= ]/;
+const SETTING_LINE = /^\s*([\w.]+)\s*[= ]/;
 
-function nameIn(line: string): string | null {
-  return SETTING.exec(line)?.[1]?.toLowerCase() ?? null;
+function parseSettingName(line: string): string | null {
+  return SETTING_LINE.exec(line)?.[1]?.toLowerCase() ?? null;
 }
 
 /** Returns the postgresql.auto.conf of a released server. It contains the `current` lines, the `original` lines that adoption removed (except replication settings), and `settings`, which override both. Pure. */
-export function releasedAutoConf(now: string, before: string, settings: ReadonlyMap<string, string>): string {
-  const lines = now.split('\n').filter(line => line !== '' && !settings.has(nameIn(line) ?? ''));
-  const present = new Set(lines.map(nameIn));
-  const back = before.split('\n').filter(line => {
-    const name = nameIn(line);
-    return name !== null && !present.has(name) && !settings.has(name) && !STREAMING.has(name);
+export function renderReleasedAutoConf(current: string, original: string, settings: ReadonlyMap<string, string>): string {
+  const lines = current.split('\n').filter(line => line !== '' && !settings.has(parseSettingName(line) ?? ''));
+  const present = new Set(lines.map(parseSettingName));
+  const restored = original.split('\n').filter(line => {
+    const name = parseSettingName(line);
+    return name !== null && !present.has(name) && !settings.has(name) && !REPLICATION_SETTINGS.has(name);
   });
   const added = [...settings].map(([name, value]) => `${name} = ${quoteSetting(value)}`);
-  return `${[...lines, ...back, ...added].join('\n')}\n`;
+  return `${[...lines, ...restored, ...added].join('\n')}\n`;
 }

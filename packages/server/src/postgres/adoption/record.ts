@@ -46,7 +46,7 @@ const schema: z.ZodType<AdoptionRecord> = z.strictObject({
 const recordPath = (memberDirectory: string): string => join(memberDirectory, 'adopted.json');
 
 /** Returns the member's adoption record, or null if its server was not adopted. Throws `state-corrupt`. */
-export async function readAdoption(memberDirectory: string): Promise<AdoptionRecord | null> {
+export async function readAdoptionRecord(memberDirectory: string): Promise<AdoptionRecord | null> {
   const path = recordPath(memberDirectory);
   try {
     return schema.parse(JSON.parse(await readFile(path, 'utf8')));
@@ -62,16 +62,16 @@ export function isAdopted(memberDirectory: string): boolean {
 }
 
 /** Returns the member's data directory, whether or not its server was adopted. Throws `state-corrupt`. */
-export async function dataDirectoryOf(memberDirectory: string): Promise<string> {
-  const record = isAdopted(memberDirectory) ? await readAdoption(memberDirectory) : null;
+export async function resolveDataDirectory(memberDirectory: string): Promise<string> {
+  const record = isAdopted(memberDirectory) ? await readAdoptionRecord(memberDirectory) : null;
   return record?.dataDirectory ?? join(memberDirectory, 'data');
 }
 
 /** Writes the record durably. The mode is 0600, because the saved configuration files may contain passwords. */
-export async function writeAdoption(account: Account | null, memberDirectory: string, record: AdoptionRecord): Promise<void> {
+export async function writeAdoptionRecord(account: Account | null, memberDirectory: string, record: AdoptionRecord): Promise<void> {
   await writeFileAtomically(account, recordPath(memberDirectory), `${JSON.stringify(record, null, 2)}\n`);
 }
 
-export async function removeAdoption(memberDirectory: string): Promise<void> {
+export async function removeAdoptionRecord(memberDirectory: string): Promise<void> {
   await rm(recordPath(memberDirectory), { force: true });
 }

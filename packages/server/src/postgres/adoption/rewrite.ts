@@ -6,13 +6,13 @@ import { dirname } from 'node:path';
 import { syncDirectory } from '../files.ts';
 
 /** Replaces the text of an existing file, keeping its owner and mode. A reader sees either the old or the new text, even after a crash. */
-export async function rewriteFile(named: string, text: string): Promise<void> {
+export async function rewriteFile(linkOrPath: string, text: string): Promise<void> {
   // If the path is a symbolic link, replace its target.
-  const path = await realpath(named);
+  const path = await realpath(linkOrPath);
   const { uid, gid, mode } = await stat(path);
-  const side = `${path}.${randomBytes(4).toString('hex')}.tmp`;
+  const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
-    const file = await open(side, 'wx', 0o600);
+    const file = await open(tempPath, 'wx', 0o600);
     try {
       await file.writeFile(text);
       await file.chmod(mode & 0o7777);
@@ -21,9 +21,9 @@ export async function rewriteFile(named: string, text: string): Promise<void> {
     } finally {
       await file.close();
     }
-    await rename(side, path);
+    await rename(tempPath, path);
   } catch (error) {
-    await rm(side, { force: true });
+    await rm(tempPath, { force: true });
     throw error;
   }
   await syncDirectory(dirname(path));

@@ -2,7 +2,7 @@
 
 import type { Connection } from '../connection.ts';
 import type { Credentials } from '../credentials.ts';
-import { OwnObjects, verifierOf } from '../own-objects.ts';
+import { ManagedObjects, createScramVerifier } from '../own-objects.ts';
 
 /** Creates the roles and the database that agents and routers need, and leaves correct ones untouched. The users' superuser is created if it is missing, and is given a password only if it has none. Needs a superuser connection to a primary. */
 export async function ensureRoles(connection: Connection, credentials: Credentials): Promise<void> {
@@ -10,6 +10,6 @@ export async function ensureRoles(connection: Connection, credentials: Credentia
   const [rows] = await connection.query(`SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${name}'`);
   const role = rows?.[0];
   if (role?.['rolpassword'] == null)
-    await connection.query(`${role ? 'ALTER' : 'CREATE'} ROLE ${name} SUPERUSER LOGIN PASSWORD '${verifierOf(password)}'`);
-  await new OwnObjects(credentials).keep(connection);
+    await connection.query(`${role ? 'ALTER' : 'CREATE'} ROLE ${name} SUPERUSER LOGIN PASSWORD '${createScramVerifier(password)}'`);
+  await new ManagedObjects(credentials).reconcile(connection);
 }

@@ -3,27 +3,27 @@
 import { readFile, realpath } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import type { FoundServer } from '@understudy/core/adoption';
+import type { InspectedServer } from '@understudy/core/adoption';
 import type { Connection } from '../connection.ts';
 import { errnoOf } from '../errors.ts';
 import { exists } from '../files.ts';
-import type { ServerPlace } from '../layout.ts';
+import type { ServerLocation } from '../layout.ts';
 import { type ServerSpec, writeReplicationSettings } from '../replication.ts';
-import { type KeptSettings, quoteSetting, type ReplicationSettings } from '../settings.ts';
-import { withOwnRules } from '../own-lines.ts';
-import { fileFaults } from './look.ts';
-import { withBlock } from './marked-block.ts';
+import { type AdoptedSettings, quoteSetting, type ReplicationSettings } from '../settings.ts';
+import { withManagedHbaRules } from '../own-lines.ts';
+import { findConfigErrors } from './look.ts';
+import { withManagedBlock } from './marked-block.ts';
 import type { AdoptionRecord } from './record.ts';
 import { rewriteFile } from './rewrite.ts';
 
 /** Builds the adoption record from the server's files. Call it before anything on the server is changed. */
-export async function recordOf({ settings, dataDirectory, standing, startsByItself }: FoundServer): Promise<AdoptionRecord> {
-  const configFile = await inRealDirectory(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
-  const hbaFile = await inRealDirectory(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
+export async function buildAdoptionRecord({ settings, dataDirectory, replication, autoStartFile }: InspectedServer): Promise<AdoptionRecord> {
+  const configFile = await resolveParentLinks(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
+  const hbaFile = await resolveParentLinks(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
   const [config, hba, auto] = await Promise.all([
     readFile(configFile, 'utf8'),
     readFile(hbaFile, 'utf8'),
-    textOf(join(dataDirectory, 'postgresql.auto.conf')),
+    readIfExists(join(dataDirectory, 'postgresql.auto.conf')),
   ]);
   return {
     schema: 1,
@@ -37,25 +37,25 @@ export async function recordOf({ settings, dataDirectory, standing, startsByItse
       .filter(each => each !== ''),
     maxWalSenders: Number(settings['max_wal_senders']),
     maxReplicationSlots: Number(settings['max_replication_slots']),
-    startFile: startsByItself,
-    formerSlot: standing.kind === 'replica' ? settings['primary_slot_name'] || null : null,
+    startFile: autoStartFile,
+    formerSlot: replication.kind === 'replica' ? settings['primary_slot_name'] || null : null,
     originals: { config, hba, auto },
   };
 }
 
 /** Resolves symbolic links in the parent directory, so that the path can be compared with the resolved data directory. */
-async function inRealDirectory(path: string): Promise<string> {
+async function resolveParentLinks(path: string): Promise<string> {
   return join(await realpath(dirname(path)), basename(path));
 }
 
 /** Returns the adopted server's own settings that Understudy's configuration must preserve. */
-export function keptSettings(record: AdoptionRecord): KeptSettings {
+export function getAdoptedSettings(record: AdoptionRecord): AdoptedSettings {
   const { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots } = record;
   return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots };
 }
 
 /** Returns where the server's files are. `configFile` is null if PostgreSQL finds it in the data directory by itself. */
-export function placeOf({ dataDirectory, configFile, hbaFile }: AdoptionRecord): ServerPlace {
+export function getServerLocation({ dataDirectory, configFile, hbaFile }: AdoptionRecord): ServerLocation {
   return { dataDirectory, configFile: dirname(configFile) === dataDirectory ? null : configFile, hbaFile };
 }
 
@@ -65,7 +65,7 @@ export function placeOf({ dataDirectory, configFile, hbaFile }: AdoptionRecord):
  * @returns A function that restores the previous files.
  * @throws `adoption-failed` if PostgreSQL finds an error in the result. All files are restored first.
  */
-export async function takeOverFiles(
+export async function takeOverConfigFiles(
   spec: ServerSpec,
   record: AdoptionRecord,
   replication: ReplicationSettings,
@@ -75,28 +75,28 @@ export async function takeOverFiles(
   const [config, hba, auto] = await Promise.all([
     readFile(record.configFile, 'utf8'),
     readFile(record.hbaFile, 'utf8'),
-    textOf(join(paths.dataDirectory, 'postgresql.auto.conf')),
+    readIfExists(join(paths.dataDirectory, 'postgresql.auto.conf')),
   ]);
   await writeReplicationSettings(spec, replication);
-  const include = (name: string): string => `include = ${quoteSetting(nameFrom(record, name))}`;
-  const about = 'settings that failover rests on; `understudy release` takes these lines out';
+  const include = (name: string): string => `include = ${quoteSetting(includePath(record, name))}`;
+  const description = 'settings that failover rests on; `understudy release` takes these lines out';
   const lines = ['understudy-defaults.conf', 'understudy.conf'].map(include);
-  await rewriteFile(record.configFile, withBlock(config, 'end', about, lines));
-  await rewriteFile(record.hbaFile, withOwnRules(hba, spec));
-  const faults = await fileFaults(connection);
+  await rewriteFile(record.configFile, withManagedBlock(config, 'end', description, lines));
+  await rewriteFile(record.hbaFile, withManagedHbaRules(hba, spec));
+  const faults = await findConfigErrors(connection);
   if (faults.length > 0) {
-    await putFiles(record, { config, hba, auto });
+    await restoreFiles(record, { config, hba, auto });
     throw new UnderstudyError('adoption-failed', { why: `PostgreSQL rejected its files, which were put back: ${faults.join('; ')}` });
   }
   const reload = (): Promise<unknown> => connection.query('SELECT pg_catalog.pg_reload_conf()');
   await reload();
   return async () => {
-    await putFiles(record, { config, hba, auto });
+    await restoreFiles(record, { config, hba, auto });
     await reload();
   };
 }
 
-async function putFiles(
+async function restoreFiles(
   { configFile, hbaFile, dataDirectory }: AdoptionRecord,
   { config, hba, auto }: AdoptionRecord['originals'],
 ): Promise<void> {
@@ -107,11 +107,11 @@ async function putFiles(
 }
 
 /** Uses a relative name if postgresql.conf is in the data directory, so that a clone on another machine includes its own copy. */
-function nameFrom({ configFile, dataDirectory }: AdoptionRecord, name: string): string {
+function includePath({ configFile, dataDirectory }: AdoptionRecord, name: string): string {
   return dirname(configFile) === dataDirectory ? name : join(dataDirectory, name);
 }
 
-async function textOf(path: string): Promise<string> {
+async function readIfExists(path: string): Promise<string> {
   return await readFile(path, 'utf8').catch((error: unknown) => {
     if (errnoOf(error) === 'ENOENT') return '';
     throw error;

@@ -6,25 +6,25 @@ import { delimiter, join } from 'node:path';
 import { Readable } from 'node:stream';
 import type { Account } from '../account.ts';
 import { postgresEnvironment } from '../command.ts';
-import { condaInstaller, condaPrograms } from '../conda.ts';
+import { findCondaInstaller, ensureCondaBinaries } from '../conda.ts';
 import type { Endpoint } from '../connection.ts';
 import { type Conninfo, formatConninfo } from '../conninfo.ts';
 import { SUPERUSER } from '../credentials.ts';
 import { PostgresError } from '../errors.ts';
-import { detectVersion, type Provider } from '../provider.ts';
-import { sourceTls } from '../settings.ts';
+import { detectVersion, type PostgresProvider } from '../provider.ts';
+import { sourceTlsConninfo } from '../settings.ts';
 
-const LAST_WORDS_CHARS = 4000;
+const OUTPUT_TAIL_CHARS = 4000;
 
 /** Returns a directory with a pg_dump that is new enough to read the source, but not newer than the cluster's PostgreSQL. Throws `binaries-not-found`. */
-export async function findDumpPrograms(sourceMajor: number, { binDirectory, version }: Provider, account: Account | null): Promise<string> {
+export async function findDumpPrograms(sourceMajor: number, { binDirectory, version }: PostgresProvider, account: Account | null): Promise<string> {
   const majors = Array.from({ length: version.major - sourceMajor + 1 }, (_, i) => version.major - i);
   const installed = majors.flatMap(major => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
   for (const directory of [binDirectory, ...installed, ...(process.env['PATH'] ?? '').split(delimiter)]) {
     const found = await detectVersion(join(directory, 'pg_dump'), null).catch(() => null);
     if (found !== null && majors.includes(found.major)) return directory;
   }
-  if (condaInstaller() !== null) return await condaPrograms(sourceMajor, account);
+  if (findCondaInstaller() !== null) return await ensureCondaBinaries(sourceMajor, account);
   throw new PostgresError(
     'binaries-not-found',
     `a logical copy needs pg_dump ${majors.join(' or ')}: install it (on Debian: postgresql-client-${version.major}), or install micromamba, which fetches it`,
@@ -32,7 +32,7 @@ export async function findDumpPrograms(sourceMajor: number, { binDirectory, vers
 }
 
 /** Builds a connection string for the endpoint, without the password. `settings` are session settings in the form `name=value`. */
-export function conninfoOf({ host, port, user = SUPERUSER, database = 'postgres', tls }: Endpoint, settings: readonly string[]): Conninfo {
+export function buildConninfo({ host, port, user = SUPERUSER, database = 'postgres', tls }: Endpoint, settings: readonly string[]): Conninfo {
   return {
     host,
     port: String(port),
@@ -42,14 +42,14 @@ export function conninfoOf({ host, port, user = SUPERUSER, database = 'postgres'
     connect_timeout: '30',
     keepalives_idle: '30',
     options: ['statement_timeout=0', 'role=none', ...settings].map(setting => `-c ${setting}`).join(' '),
-    ...(tls && 'mode' in tls ? sourceTls(tls) : {}),
+    ...(tls && 'mode' in tls ? sourceTlsConninfo(tls) : {}),
   };
 }
 
 /** Triggers must not fire, because the restored rows have already been through them on the source. */
-const RESTORING = ['session_replication_role=replica', 'default_transaction_read_only=off'];
+const RESTORE_SETTINGS = ['session_replication_role=replica', 'default_transaction_read_only=off'];
 
-const PSQL = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
+const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
 
 /** Runs pg_dump, pg_dumpall and psql. All methods throw `clone-failed` with the program's error output, or the signal's reason. */
 export class DumpPrograms {
@@ -62,14 +62,14 @@ export class DumpPrograms {
   }
 
   /** Returns a dump as an SQL script. */
-  async script(name: 'pg_dump' | 'pg_dumpall', from: Endpoint, args: readonly string[]): Promise<string> {
+  async dump(name: 'pg_dump' | 'pg_dumpall', from: Endpoint, args: readonly string[]): Promise<string> {
     const { output, ended } = this.#start(name, from, [], ['--encoding=UTF8', ...args], Readable.from([]));
     const [chunks] = await Promise.all([output.toArray(), ended]);
     return Buffer.concat(chunks).toString();
   }
 
   async runScript(to: Endpoint, script: string): Promise<void> {
-    const { output, ended } = this.#start('psql', to, RESTORING, PSQL, Readable.from([script]));
+    const { output, ended } = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, Readable.from([script]));
     output.resume();
     await ended;
   }
@@ -77,7 +77,7 @@ export class DumpPrograms {
   /** Pipes pg_dump into psql, because pg_restore 18 rejects a newer server. Tablespaces are omitted, since their paths belong to another machine. */
   async transfer(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
     const dump = this.#start('pg_dump', from, [], ['--no-tablespaces', ...dumpArgs], Readable.from([]));
-    const restore = this.#start('psql', to, RESTORING, PSQL, dump.output);
+    const restore = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, dump.output);
     restore.output.resume();
     const restored = restore.ended.then(
       () => dump.output.unpipe().resume(),
@@ -103,7 +103,7 @@ export class DumpPrograms {
   ): { output: Readable; ended: Promise<void> } {
     const child = spawn(
       join(this.#directory, name),
-      ['--no-password', '--dbname', formatConninfo(conninfoOf(endpoint, settings)), ...args],
+      ['--no-password', '--dbname', formatConninfo(buildConninfo(endpoint, settings)), ...args],
       {
         env: { ...postgresEnvironment(), PGPASSWORD: endpoint.password },
         signal: this.#signal,
@@ -111,12 +111,12 @@ export class DumpPrograms {
     );
     // Ignore EPIPE: a program that stops reading reports the reason on stderr.
     input.pipe(child.stdin).on('error', () => undefined);
-    let said = '';
+    let stderrTail = '';
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
-      said = (said + text).slice(-LAST_WORDS_CHARS);
+      stderrTail = (stderrTail + text).slice(-OUTPUT_TAIL_CHARS);
     });
     const ended = once(child, 'close').then(([code]) => {
-      if (code !== 0) throw new PostgresError('clone-failed', said.trim().replaceAll(/\s+/g, ' ') || `${name} was interrupted`);
+      if (code !== 0) throw new PostgresError('clone-failed', stderrTail.trim().replaceAll(/\s+/g, ' ') || `${name} was interrupted`);
     });
     return { output: child.stdout, ended };
   }

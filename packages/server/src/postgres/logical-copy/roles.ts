@@ -3,27 +3,27 @@
 import type { Endpoint } from '../connection.ts';
 import { AGENT_ROLE, ROUTER_ROLE, SUPERUSER } from '../credentials.ts';
 import { REPLICATION_ROLE } from '../settings.ts';
-import { valuesOf } from './catalogue.ts';
+import { queryColumn } from './catalogue.ts';
 import type { DumpPrograms } from './dump-programs.ts';
 
-const OWN = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
+const MANAGED_ROLES_PATTERN = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
 
 /** True if the role can read pg_authid. Managed services usually do not allow it. */
-export async function showsPasswords(source: Endpoint): Promise<boolean> {
-  return (await valuesOf(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
+export async function canReadPasswords(source: Endpoint): Promise<boolean> {
+  return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
 }
 
 /** Returns a script that creates the source's roles in a new cluster. Roles that already exist there keep their passwords and attributes. Memberships are granted by the superuser, because from PostgreSQL 16 on any other grantor needs the ADMIN option, which earlier versions did not record. */
-export async function rolesScript(programs: DumpPrograms, source: Endpoint): Promise<string> {
-  const passwords = (await showsPasswords(source)) ? [] : ['--no-role-passwords'];
-  const script = await programs.script('pg_dumpall', source, ['--roles-only', `--database=${source.database ?? 'postgres'}`, ...passwords]);
+export async function dumpRoles(programs: DumpPrograms, source: Endpoint): Promise<string> {
+  const passwords = (await canReadPasswords(source)) ? [] : ['--no-role-passwords'];
+  const script = await programs.dump('pg_dumpall', source, ['--roles-only', `--database=${source.database ?? 'postgres'}`, ...passwords]);
   return script
-    .replaceAll(new RegExp(`^(?:CREATE|ALTER) ROLE (?:${SUPERUSER}|${OWN})(?: WITH .*)?;$`, 'gm'), '')
+    .replaceAll(new RegExp(`^(?:CREATE|ALTER) ROLE (?:${SUPERUSER}|${MANAGED_ROLES_PATTERN})(?: WITH .*)?;$`, 'gm'), '')
     .replaceAll(/^(GRANT .*) GRANTED BY (?:\w+|(?:"[^"]*")+);$/gm, '$1;');
 }
 
 /** True if two dumps are equivalent. Ignores psql's random restrict key and the version comments. Also ignores LOGIN and CONNECTION LIMIT, which operators change to lock a role out for the cutover. */
-export function isSameScript(a: string, b: string): boolean {
-  const passing = /^(?:\\(?:un)?restrict |-- Dumped ).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+)(?<=^ALTER ROLE .*)/gm;
-  return a.replaceAll(passing, '') === b.replaceAll(passing, '');
+export function isSameDump(a: string, b: string): boolean {
+  const ignored = /^(?:\\(?:un)?restrict |-- Dumped ).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+)(?<=^ALTER ROLE .*)/gm;
+  return a.replaceAll(ignored, '') === b.replaceAll(ignored, '');
 }

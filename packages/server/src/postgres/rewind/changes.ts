@@ -4,7 +4,7 @@ import { PostgresError } from '../errors.ts';
 import type { WalRecord } from '../wal-files.ts';
 
 /** Resource manager IDs (rmgrlist.h). IDs from 128 on belong to extensions, which may store their data anywhere. */
-const MANAGER = { xlog: 0, transaction: 1, storage: 2, database: 4, tablespace: 5, firstCustom: 128 };
+const RMGR = { xlog: 0, transaction: 1, storage: 2, database: 4, tablespace: 5, firstCustom: 128 };
 /** Record types, from pg_control.h, xact.h, storage_xlog.h and dbcommands_xlog.h. */
 const XLOG = { shutdownCheckpoint: 0x00, onlineCheckpoint: 0x10, parameterChange: 0x60, fullPageWritesChange: 0x80 };
 const TRANSACTION = { mask: 0x70, commit: 0x00, commitPrepared: 0x30, abortPrepared: 0x40 };
@@ -14,32 +14,32 @@ const DATABASE_FILE_COPY = 0x00;
 const SPECIAL_UPDATE = 0x01;
 
 /** The header IDs at the start of a record's body, and their flags (xlogrecord.h). */
-const ID = { lastBlock: 32, topLevel: 252, origin: 253, longData: 254, shortData: 255 };
+const BLOCK_ID = { lastBlock: 32, topLevel: 252, origin: 253, longData: 254, shortData: 255 };
 const BLOCK = { forkMask: 0x0f, hasImage: 0x10, sameRelation: 0x80 };
 const IMAGE = { hasHole: 0x01, compressedIn14: 0x02, compressed: 0x1c };
 
 /** 32 GB of blocks. A longer list would take too much memory. */
-const MOST_BLOCKS = 4_000_000;
+const MAX_BLOCKS = 4_000_000;
 
 /** Identifies a relation's files, as `tablespace/database/file number`. */
-export type Relation = string;
+export type RelationKey = string;
 
 /** The changes that WAL records made to the main forks of relations. */
-export interface Changes {
-  readonly blocks: ReadonlyMap<Relation, ReadonlySet<number>>;
+export interface RelationChanges {
+  readonly blocks: ReadonlyMap<RelationKey, ReadonlySet<number>>;
   /** For each relation that was created or truncated, the first block from which no old content is valid. */
-  readonly newFrom: ReadonlyMap<Relation, number>;
+  readonly invalidFrom: ReadonlyMap<RelationKey, number>;
   /** The OIDs of databases that were created, moved or dropped. */
   readonly databases: ReadonlySet<number>;
 }
 
 /** Returns the error for a rewind that would be unsafe. It is thrown before anything has been changed. */
-export function impossible(why: string): PostgresError {
+export function rewindImpossibleError(why: string): PostgresError {
   return new PostgresError('rewind-impossible', why);
 }
 
-export function isCheckpoint({ manager, info }: WalRecord): boolean {
-  return manager === MANAGER.xlog && [XLOG.shutdownCheckpoint, XLOG.onlineCheckpoint].includes(info & 0xf0);
+export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolean {
+  return resourceManager === RMGR.xlog && [XLOG.shutdownCheckpoint, XLOG.onlineCheckpoint].includes(info & 0xf0);
 }
 
 /**
@@ -47,23 +47,23 @@ export function isCheckpoint({ manager, info }: WalRecord): boolean {
  *
  * Reads on a standby set hint bits for committed or aborted rows without writing WAL. Replay from the checkpoint clears them again, but not on rows that were written before it (findings/rewind-keeps-a-lost-commit.sh).
  */
-export function refuseOldCommit({ manager, info, transaction }: WalRecord, checkpointXid: number): void {
-  if (manager !== MANAGER.transaction || (info & TRANSACTION.mask) !== TRANSACTION.commit) return;
+export function assertNoOldCommit({ resourceManager, info, xid }: WalRecord, checkpointXid: number): void {
+  if (resourceManager !== RMGR.transaction || (info & TRANSACTION.mask) !== TRANSACTION.commit) return;
   // Transaction IDs wrap around; see TransactionIdPrecedes in transam.c.
-  if (((transaction - checkpointXid) | 0) < 0)
-    throw impossible(`transaction ${transaction} committed on one side only, and is older than the last checkpoint`);
+  if (((xid - checkpointXid) | 0) < 0)
+    throw rewindImpossibleError(`transaction ${xid} committed on one side only, and is older than the last checkpoint`);
 }
 
 /** Throws `rewind-impossible` for a record that cannot be replayed after a rewind. These records operate on the files as they are at replay time, which differs from when they were written (dbase_redo, tblspc_redo). */
-export function refuseUnrepeatable({ manager, info }: WalRecord): void {
-  if (manager === MANAGER.database && (info & 0xf0) === DATABASE_FILE_COPY) throw impossible('a database was copied or moved file by file');
-  if (manager === MANAGER.tablespace) throw impossible('a tablespace was created or dropped');
+export function assertReplayable({ resourceManager, info }: WalRecord): void {
+  if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY) throw rewindImpossibleError('a database was copied or moved file by file');
+  if (resourceManager === RMGR.tablespace) throw rewindImpossibleError('a tablespace was created or dropped');
 }
 
 /** Collects the changes made by the records that are to be undone. */
-export class ChangeFinder implements Changes {
-  readonly blocks: Map<Relation, Set<number>> = new Map();
-  readonly newFrom: Map<Relation, number> = new Map();
+export class ChangeCollector implements RelationChanges {
+  readonly blocks: Map<RelationKey, Set<number>> = new Map();
+  readonly invalidFrom: Map<RelationKey, number> = new Map();
   readonly databases: Set<number> = new Set();
   readonly #major: number;
   readonly #checkpointXid: number;
@@ -76,70 +76,70 @@ export class ChangeFinder implements Changes {
   }
 
   /** Adds the changes of one record. Throws `rewind-impossible` if they cannot be undone. */
-  note(record: WalRecord): void {
-    const { blocks, data } = readBody(record, this.#major);
-    for (const { relation, block } of blocks) this.#noteBlock(relation, block);
+  add(record: WalRecord): void {
+    const { blocks, data } = decodeRecordBody(record, this.#major);
+    for (const { relation, block } of blocks) this.#addBlock(relation, block);
     const kind = record.info & 0xf0;
-    switch (record.manager) {
-      case MANAGER.xlog:
-        if (kind === XLOG.parameterChange || kind === XLOG.fullPageWritesChange) throw impossible('settings of its WAL were changed');
+    switch (record.resourceManager) {
+      case RMGR.xlog:
+        if (kind === XLOG.parameterChange || kind === XLOG.fullPageWritesChange) throw rewindImpossibleError('settings of its WAL were changed');
         return;
-      case MANAGER.transaction:
+      case RMGR.transaction:
         if ([TRANSACTION.commitPrepared, TRANSACTION.abortPrepared].includes(kind & TRANSACTION.mask))
-          throw impossible('a prepared transaction was ended');
-        return refuseOldCommit(record, this.#checkpointXid);
-      case MANAGER.storage:
-        if (kind === STORAGE.create) return this.#noteNew(relationAt(data, 0), 0);
-        if (kind === STORAGE.truncate) return this.#noteNew(relationAt(data, 4), data.readUInt32LE(0));
-        throw unknown(record);
-      case MANAGER.database:
+          throw rewindImpossibleError('a prepared transaction was ended');
+        return assertNoOldCommit(record, this.#checkpointXid);
+      case RMGR.storage:
+        if (kind === STORAGE.create) return this.#addTruncation(readRelationKey(data, 0), 0);
+        if (kind === STORAGE.truncate) return this.#addTruncation(readRelationKey(data, 4), data.readUInt32LE(0));
+        throw unknownRecordError(record);
+      case RMGR.database:
         this.databases.add(data.readUInt32LE(0));
         return;
-      case MANAGER.tablespace:
-        return refuseUnrepeatable(record);
+      case RMGR.tablespace:
+        return assertReplayable(record);
       default:
-        if (record.manager >= MANAGER.firstCustom || record.info & SPECIAL_UPDATE) throw unknown(record);
+        if (record.resourceManager >= RMGR.firstCustom || record.info & SPECIAL_UPDATE) throw unknownRecordError(record);
     }
   }
 
-  #noteBlock(relation: Relation, block: number): void {
+  #addBlock(relation: RelationKey, block: number): void {
     const known = this.blocks.get(relation) ?? new Set<number>();
     if (known.has(block)) return;
     this.blocks.set(relation, known.add(block));
-    if (++this.#count > MOST_BLOCKS) throw impossible(`more than ${MOST_BLOCKS} blocks differ`);
+    if (++this.#count > MAX_BLOCKS) throw rewindImpossibleError(`more than ${MAX_BLOCKS} blocks differ`);
   }
 
-  #noteNew(relation: Relation, block: number): void {
-    this.newFrom.set(relation, Math.min(block, this.newFrom.get(relation) ?? block));
+  #addTruncation(relation: RelationKey, block: number): void {
+    this.invalidFrom.set(relation, Math.min(block, this.invalidFrom.get(relation) ?? block));
   }
 }
 
-function unknown({ manager, info }: WalRecord): PostgresError {
-  return impossible(`its WAL has a record of an unknown kind (resource manager ${manager}, info ${info})`);
+function unknownRecordError({ resourceManager, info }: WalRecord): PostgresError {
+  return rewindImpossibleError(`its WAL has a record of an unknown kind (resource manager ${resourceManager}, info ${info})`);
 }
 
-interface Body {
+interface RecordBody {
   /** The referenced blocks of main forks. */
-  readonly blocks: readonly { readonly relation: Relation; readonly block: number }[];
+  readonly blocks: readonly { readonly relation: RelationKey; readonly block: number }[];
   /** The record's main data. Only valid if the record references no block. */
   readonly data: Buffer;
 }
 
 /** Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c: headers continue until the lengths that they announce fill the record. Throws `rewind-impossible`. */
-export function readBody(record: WalRecord, major: number): Body {
+export function decodeRecordBody(record: WalRecord, major: number): RecordBody {
   const { body, bodyBytes } = record;
   const compressed = major === 14 ? IMAGE.compressedIn14 : IMAGE.compressed;
-  const blocks: Body['blocks'][number][] = [];
+  const blocks: RecordBody['blocks'][number][] = [];
   let relation = '';
   let at = 0;
   for (let announced = 0; at + announced < bodyBytes; ) {
     const id = body[at++]!;
-    if (id === ID.shortData || id === ID.longData) return { blocks, data: body.subarray(at + (id === ID.shortData ? 1 : 4)) };
-    if (id === ID.origin || id === ID.topLevel) {
-      at += id === ID.origin ? 2 : 4;
+    if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData) return { blocks, data: body.subarray(at + (id === BLOCK_ID.shortData ? 1 : 4)) };
+    if (id === BLOCK_ID.origin || id === BLOCK_ID.topLevel) {
+      at += id === BLOCK_ID.origin ? 2 : 4;
       continue;
     }
-    if (id > ID.lastBlock) throw unknown(record);
+    if (id > BLOCK_ID.lastBlock) throw unknownRecordError(record);
     const flags = body[at]!;
     announced += body.readUInt16LE(at + 1);
     at += 3;
@@ -149,7 +149,7 @@ export function readBody(record: WalRecord, major: number): Body {
       at += image & IMAGE.hasHole && image & compressed ? 7 : 5;
     }
     if (!(flags & BLOCK.sameRelation)) {
-      relation = relationAt(body, at);
+      relation = readRelationKey(body, at);
       at += 12;
     }
     if ((flags & BLOCK.forkMask) === 0) blocks.push({ relation, block: body.readUInt32LE(at) });
@@ -158,6 +158,6 @@ export function readBody(record: WalRecord, major: number): Body {
   return { blocks, data: body.subarray(0, 0) };
 }
 
-function relationAt(bytes: Buffer, at: number): Relation {
+function readRelationKey(bytes: Buffer, at: number): RelationKey {
   return `${bytes.readUInt32LE(at)}/${bytes.readUInt32LE(at + 4)}/${bytes.readUInt32LE(at + 8)}`;
 }

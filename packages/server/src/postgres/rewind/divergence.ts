@@ -1,12 +1,12 @@
 // The analysis phase of a rewind. It finds the fork point and the last checkpoint before it, reads the diverged WAL, and checks the preconditions for rewinding safely.
 
 import { join } from 'node:path';
-import { commonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
+import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
 import { type ControlFile, readControlFile } from '../control-file.ts';
 import { exists } from '../files.ts';
-import { readTimelineHistory, timelineOfData } from '../timeline-files.ts';
-import { readRecords, WalPages, type WalRecord } from '../wal-files.ts';
-import { ChangeFinder, type Changes, impossible, isCheckpoint, readBody, refuseOldCommit, refuseUnrepeatable } from './changes.ts';
+import { readTimelineHistory, readDataTimeline } from '../timeline-files.ts';
+import { readWalRecords, WalPageReader, type WalRecord } from '../wal-files.ts';
+import { ChangeCollector, type RelationChanges, rewindImpossibleError, isCheckpointRecord, decodeRecordBody, assertNoOldCommit, assertReplayable } from './changes.ts';
 import type { RewindSource } from './source.ts';
 
 /** Where a stopped server diverged from the source, and what it changed afterwards. */
@@ -17,10 +17,10 @@ export interface Divergence {
   readonly checkpointTimeline: number;
   readonly checkpointXid: number;
   readonly redoLsn: Lsn;
-  readonly changes: Changes;
+  readonly changes: RelationChanges;
 }
 
-const NO_END = 2n ** 64n;
+const MAX_LSN = 2n ** 64n;
 /** The offset in struct CheckPoint (pg_control.h). */
 const FULL_PAGE_WRITES_OFFSET = 16;
 
@@ -28,53 +28,53 @@ const FULL_PAGE_WRITES_OFFSET = 16;
 export async function readDivergence(directory: string, major: number, source: RewindSource): Promise<Divergence> {
   const control = await readControlFile(directory);
   const { recovery } = control;
-  if (control.systemId !== source.systemId) throw impossible('the source belongs to another cluster');
-  if (recovery === null) throw impossible('pg_control of this release of PostgreSQL is not known');
-  if (recovery.hasChecksums !== source.hasChecksums) throw impossible('only one of the two has data checksums');
-  if (!recovery.logsHints && !source.hasChecksums) throw impossible('it has neither data checksums nor wal_log_hints');
-  if (recovery.isWithinBackup || (await exists(join(directory, 'backup_label')))) throw impossible('it never became consistent');
-  const timeline = await timelineOfData(directory, control);
+  if (control.systemId !== source.systemId) throw rewindImpossibleError('the source belongs to another cluster');
+  if (recovery === null) throw rewindImpossibleError('pg_control of this release of PostgreSQL is not known');
+  if (recovery.hasChecksums !== source.hasChecksums) throw rewindImpossibleError('only one of the two has data checksums');
+  if (!recovery.logsHints && !source.hasChecksums) throw rewindImpossibleError('it has neither data checksums nor wal_log_hints');
+  if (recovery.isWithinBackup || (await exists(join(directory, 'backup_label')))) throw rewindImpossibleError('it never became consistent');
+  const timeline = await readDataTimeline(directory, control);
   const history = await readTimelineHistory(directory, timeline);
-  if (timeline === source.timeline) throw impossible('it is on the timeline of the source');
-  const forkLsn = commonLsn({ timeline, history, lsn: NO_END }, { ...source, lsn: NO_END });
+  if (timeline === source.timeline) throw rewindImpossibleError('it is on the timeline of the source');
+  const forkLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...source, lsn: MAX_LSN });
 
-  const pages = new WalPages(join(directory, 'pg_wal'), [...history, { timeline, endLsn: null }], control.systemId, source.walSegmentBytes);
-  const checkpoint = await checkpointBefore(pages, control, forkLsn);
-  const { data } = readBody(checkpoint, major);
-  if (data[FULL_PAGE_WRITES_OFFSET] !== 1) throw impossible('it ran without full_page_writes');
+  const pages = new WalPageReader(join(directory, 'pg_wal'), [...history, { timeline, endLsn: null }], control.systemId, source.walSegmentBytes);
+  const checkpoint = await findCheckpointBefore(pages, control, forkLsn);
+  const { data } = decodeRecordBody(checkpoint, major);
+  if (data[FULL_PAGE_WRITES_OFFSET] !== 1) throw rewindImpossibleError('it ran without full_page_writes');
 
   const [redoLsn, checkpointXid] = [data.readBigUInt64LE(0), data.readUInt32LE(recovery.nextXidOffset)];
-  const changes = new ChangeFinder(major, checkpointXid);
+  const changes = new ChangeCollector(major, checkpointXid);
   let endLsn = redoLsn;
-  for await (const record of readRecords(pages, redoLsn)) {
-    if (record.lsn < forkLsn) refuseUnrepeatable(record);
-    else changes.note(record);
+  for await (const record of readWalRecords(pages, redoLsn)) {
+    if (record.lsn < forkLsn) assertReplayable(record);
+    else changes.add(record);
     endLsn = record.next;
   }
   if (endLsn < forkLsn || endLsn < recovery.minimumLsn || endLsn <= control.checkpointLsn)
-    throw impossible(`its WAL cannot be read beyond ${formatLsn(endLsn)}`);
+    throw rewindImpossibleError(`its WAL cannot be read beyond ${formatLsn(endLsn)}`);
   return { forkLsn, checkpointLsn: checkpoint.lsn, checkpointTimeline: data.readUInt32LE(8), checkpointXid, redoLsn, changes };
 }
 
 /** Checks the source's WAL from the fork on, after it was fetched into `walDirectory`. Returns the end of its last complete record. Throws `rewind-impossible`. */
-export async function readSourceWal(walDirectory: string, source: RewindSource, { forkLsn, checkpointXid }: Divergence): Promise<Lsn> {
+export async function verifySourceWal(walDirectory: string, source: RewindSource, { forkLsn, checkpointXid }: Divergence): Promise<Lsn> {
   const { history, timeline, systemId, walSegmentBytes } = source;
-  const pages = new WalPages(walDirectory, [...history, { timeline, endLsn: null }], systemId, walSegmentBytes);
+  const pages = new WalPageReader(walDirectory, [...history, { timeline, endLsn: null }], systemId, walSegmentBytes);
   let endLsn = forkLsn;
-  for await (const record of readRecords(pages, forkLsn)) {
-    refuseUnrepeatable(record);
-    refuseOldCommit(record, checkpointXid);
+  for await (const record of readWalRecords(pages, forkLsn)) {
+    assertReplayable(record);
+    assertNoOldCommit(record, checkpointXid);
     endLsn = record.next;
   }
   return endLsn;
 }
 
 /** Finds a checkpoint before the fork whose changes are all in the data files. On a standby the search starts at the last restartpoint, even if the WAL contains later checkpoints. */
-async function checkpointBefore(pages: WalPages, { checkpointLsn }: ControlFile, forkLsn: Lsn): Promise<WalRecord> {
+async function findCheckpointBefore(pages: WalPageReader, { checkpointLsn }: ControlFile, forkLsn: Lsn): Promise<WalRecord> {
   for (let at = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
-    const record = (await readRecords(pages, at).next()).value ?? null;
-    if (record === null || record.previous >= at) throw impossible(`its WAL at ${formatLsn(at)} is gone`);
-    if (record.lsn < forkLsn && isCheckpoint(record)) return record;
+    const record = (await readWalRecords(pages, at).next()).value ?? null;
+    if (record === null || record.previous >= at) throw rewindImpossibleError(`its WAL at ${formatLsn(at)} is gone`);
+    if (record.lsn < forkLsn && isCheckpointRecord(record)) return record;
     at = record.previous;
   }
 }

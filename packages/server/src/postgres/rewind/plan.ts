@@ -1,40 +1,40 @@
 // Computes which files and blocks a rewind must remove, truncate and fetch. All functions here are pure.
 
-import { segmentName, segmentStart } from '@understudy/core/archive';
+import { walSegmentName, walSegmentStart } from '@understudy/core/archive';
 import type { Lsn, TimelineHistory } from '@understudy/core/cluster';
-import type { Changes, Relation } from './changes.ts';
+import type { RelationChanges, RelationKey } from './changes.ts';
 
 /** The contents of a data directory by relative path: a file's size in bytes, or null for a directory. */
-export type Listing = ReadonlyMap<string, number | null>;
+export type FileListing = ReadonlyMap<string, number | null>;
 
 /** A byte range of a file. */
-export interface Range {
+export interface FileRange {
   readonly path: string;
   readonly offset: number;
   readonly length: number;
 }
 
 /** The steps that make the target's files match the source's, in the order of these fields. */
-export interface Plan {
+export interface RewindPlan {
   readonly remove: readonly string[];
   /** Directories to create, parents first. */
   readonly directories: readonly string[];
   /** Files to create if they are missing, and to truncate to this many bytes. */
   readonly cut: ReadonlyMap<string, number>;
-  readonly fetch: readonly Range[];
+  readonly fetch: readonly FileRange[];
 }
 
 /** BLCKSZ, and RELSEG_SIZE in bytes. */
-export interface Geometry {
+export interface StorageGeometry {
   readonly blockBytes: number;
   readonly fileBytes: number;
 }
 
 /** The folders of a data directory that are synchronized with the source, in addition to tablespaces. A member keeps its own configuration and logs. */
-export const DATA_FOLDERS: readonly string[] = ['base', 'global', 'pg_commit_ts', 'pg_logical', 'pg_multixact', 'pg_twophase', 'pg_xact'];
+export const REWIND_DATA_FOLDERS: readonly string[] = ['base', 'global', 'pg_commit_ts', 'pg_logical', 'pg_multixact', 'pg_twophase', 'pg_xact'];
 
 /** Folders with a server's transient state, which are empty in a base backup (excludeDirContents in basebackup.c). */
-export const EMPTIED_FOLDERS: readonly string[] = [
+export const REWIND_EMPTIED_FOLDERS: readonly string[] = [
   'pg_dynshmem',
   'pg_notify',
   'pg_replslot',
@@ -47,21 +47,21 @@ export const EMPTIED_FOLDERS: readonly string[] = [
 ];
 
 /** Matches temporary files, temporary relations and caches. */
-const PASSING = /(?:^|\/)(?:pgsql_tmp|pg_internal\.init|t\d+_\d+[^/]*$)/;
+const TRANSIENT_FILE = /(?:^|\/)(?:pgsql_tmp|pg_internal\.init|t\d+_\d+[^/]*$)/;
 /** Splits a relation file's path into its parts (relpath.c). `stem` is the path without fork and segment. */
 const RELATION_FILE =
   /^(?<stem>(?:global|(?:base|pg_tblspc\/(?<tablespace>\d+)\/[^/]+)\/(?<database>\d+))\/(?<number>\d+))(?:_(?<fork>fsm|vm|init))?(?:\.(?<segment>\d+))?$/;
 const [DEFAULT_TABLESPACE, GLOBAL_TABLESPACE] = [1663, 1664];
 
 interface RelationFile {
-  readonly relation: Relation;
+  readonly relation: RelationKey;
   readonly database: number;
   readonly stem: string;
   readonly fork: string;
   readonly segment: number;
 }
 
-function relationFile(path: string): RelationFile | null {
+function parseRelationFile(path: string): RelationFile | null {
   const parts = RELATION_FILE.exec(path)?.groups;
   if (!parts) return null;
   const database = Number(parts['database'] ?? 0);
@@ -71,44 +71,44 @@ function relationFile(path: string): RelationFile | null {
 }
 
 /** Plans a rewind. For the main forks of tables and indexes, it fetches the blocks that were changed locally and those that only the source has. All other files are fetched completely. The source's own changes arrive by replay. */
-export function planFiles(here: Listing, source: Listing, changes: Changes, { blockBytes, fileBytes }: Geometry): Plan {
-  const wanted = new Map([...source].filter(([path]) => !PASSING.test(path) && !isUnlogged(path, source)));
+export function planRewind(local: FileListing, source: FileListing, changes: RelationChanges, { blockBytes, fileBytes }: StorageGeometry): RewindPlan {
+  const wanted = new Map([...source].filter(([path]) => !TRANSIENT_FILE.test(path) && !isUnlogged(path, source)));
   const cut = new Map<string, number>();
-  const fetch: Range[] = [];
+  const fetch: FileRange[] = [];
   for (const [path, size] of wanted) {
     if (size === null) continue;
-    const file = relationFile(path);
-    const sizeHere = here.get(path) ?? null;
+    const file = parseRelationFile(path);
+    const localSize = local.get(path) ?? null;
     // Both servers may have assigned a file number to different tables, and WAL does not reference the blocks of an unlogged one (findings/rewind-keeps-unlogged-rows.sh).
-    if (file?.fork !== 'main' || sizeHere === null || changes.databases.has(file.database) || isUnlogged(path, here)) {
+    if (file?.fork !== 'main' || localSize === null || changes.databases.has(file.database) || isUnlogged(path, local)) {
       cut.set(path, 0);
       // A non-relation file may be replaced by a longer one before it is read.
       fetch.push({ path, offset: 0, length: file === null ? size + blockBytes : size });
       continue;
     }
     const offsetOf = (block: number): number => block * blockBytes - file.segment * fileBytes;
-    const keptBytes = Math.max(0, Math.min(size, sizeHere, offsetOf(changes.newFrom.get(file.relation) ?? Number.POSITIVE_INFINITY)));
-    if (keptBytes < sizeHere) cut.set(path, keptBytes);
+    const keptBytes = Math.max(0, Math.min(size, localSize, offsetOf(changes.invalidFrom.get(file.relation) ?? Number.POSITIVE_INFINITY)));
+    if (keptBytes < localSize) cut.set(path, keptBytes);
     const blocks = changes.blocks.get(file.relation);
     for (let offset = 0; blocks !== undefined && offset < keptBytes; offset += blockBytes)
       if (blocks.has((file.segment * fileBytes + offset) / blockBytes)) append(fetch, { path, offset, length: blockBytes });
     if (keptBytes < size) append(fetch, { path, offset: keptBytes, length: size - keptBytes });
   }
   return {
-    remove: [...here.keys()].filter(path => !wanted.has(path)),
-    directories: [...wanted.keys()].filter(path => wanted.get(path) === null && !here.has(path)).sort(),
+    remove: [...local.keys()].filter(path => !wanted.has(path)),
+    directories: [...wanted.keys()].filter(path => wanted.get(path) === null && !local.has(path)).sort(),
     cut,
     fetch,
   };
 }
 
 /** True for the forks of an unlogged relation other than its init fork, which is the only one that a standby has. */
-function isUnlogged(path: string, listing: Listing): boolean {
-  const file = relationFile(path);
+function isUnlogged(path: string, listing: FileListing): boolean {
+  const file = parseRelationFile(path);
   return file !== null && file.fork !== 'init' && listing.has(`${file.stem}_init`);
 }
 
-function append(ranges: Range[], range: Range): void {
+function append(ranges: FileRange[], range: FileRange): void {
   const last = ranges.at(-1);
   if (last?.path === range.path && last.offset + last.length === range.offset)
     ranges[ranges.length - 1] = { ...last, length: last.length + range.length };
@@ -124,27 +124,27 @@ interface WalLayout {
 
 /** Returns the WAL file that recovery reads this position from. A new timeline starts with a copy of the segment in which the old one ends. */
 export function walFileAt({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
-  const older = history.find(({ endLsn }) => lsn < segmentStart(endLsn, walSegmentBytes));
-  return segmentName(older?.timeline ?? timeline, lsn, walSegmentBytes);
+  const older = history.find(({ endLsn }) => lsn < walSegmentStart(endLsn, walSegmentBytes));
+  return walSegmentName(older?.timeline ?? timeline, lsn, walSegmentBytes);
 }
 
 /** Returns the WAL from the start of the segment of `fromLsn` up to `toLsn`, as one range per file. */
-export function walRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly Range[] {
+export function walRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly FileRange[] {
   const { walSegmentBytes } = layout;
-  const ranges: Range[] = [];
-  for (let lsn = segmentStart(fromLsn, walSegmentBytes); lsn < toLsn; lsn += BigInt(walSegmentBytes))
+  const ranges: FileRange[] = [];
+  for (let lsn = walSegmentStart(fromLsn, walSegmentBytes); lsn < toLsn; lsn += BigInt(walSegmentBytes))
     ranges.push({ path: `pg_wal/${walFileAt(layout, lsn)}`, offset: 0, length: Math.min(walSegmentBytes, Number(toLsn - lsn)) });
   return ranges;
 }
 
 /** Groups ranges into batches of at most `maxBytes`, splitting longer ranges. */
-export function* inBatches(ranges: readonly Range[], mostBytes: number): Generator<readonly Range[]> {
-  let batch: Range[] = [];
+export function* batchRanges(ranges: readonly FileRange[], maxBytes: number): Generator<readonly FileRange[]> {
+  let batch: FileRange[] = [];
   let bytes = 0;
   for (const { path, offset, length } of ranges) {
-    for (let done = 0; done < length; done += mostBytes) {
-      const part = { path, offset: offset + done, length: Math.min(mostBytes, length - done) };
-      if (bytes + part.length > mostBytes) {
+    for (let done = 0; done < length; done += maxBytes) {
+      const part = { path, offset: offset + done, length: Math.min(maxBytes, length - done) };
+      if (bytes + part.length > maxBytes) {
         yield batch;
         [batch, bytes] = [[], 0];
       }

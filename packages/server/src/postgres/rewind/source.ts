@@ -4,14 +4,14 @@ import { type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/clust
 import pg from 'pg';
 import type { Row } from '../connection.ts';
 import { parseTimelineHistory } from '../timeline-files.ts';
-import { impossible } from './changes.ts';
-import type { Geometry, Listing, Range } from './plan.ts';
+import { rewindImpossibleError } from './changes.ts';
+import type { StorageGeometry, FileListing, FileRange } from './plan.ts';
 
 /** Runs a query on the source as a superuser, with a timeout. */
-export type Ask = (text: string) => Promise<readonly Row[]>;
+export type SourceQuery = (text: string) => Promise<readonly Row[]>;
 
 /** The primary that a server is rewound to. */
-export interface RewindSource extends Geometry {
+export interface RewindSource extends StorageGeometry {
   readonly systemId: string;
   readonly timeline: number;
   readonly history: TimelineHistory;
@@ -24,16 +24,16 @@ export interface RewindSource extends Geometry {
 }
 
 /** Reads the source's identity, timelines and storage layout. Throws `rewind-impossible` if it is not a primary or runs without full_page_writes. */
-export async function lookAtSource(ask: Ask): Promise<RewindSource> {
-  const [facts = {}] = await ask(
+export async function inspectRewindSource(query: SourceQuery): Promise<RewindSource> {
+  const [facts = {}] = await query(
     `SELECT *, pg_is_in_recovery() AS is_standby, current_setting('full_page_writes') AS images, current_setting('data_checksums') AS checksums,
       current_setting('server_version_num')::int / 10000 AS major FROM pg_control_init(), pg_control_system()`,
   );
-  if (facts['is_standby'] !== 'f') throw impossible('the source is not a primary');
-  if (facts['images'] !== 'on') throw impossible('the source runs without full_page_writes');
-  const [system = {}] = await ask('IDENTIFY_SYSTEM');
+  if (facts['is_standby'] !== 'f') throw rewindImpossibleError('the source is not a primary');
+  if (facts['images'] !== 'on') throw rewindImpossibleError('the source runs without full_page_writes');
+  const [system = {}] = await query('IDENTIFY_SYSTEM');
   const timeline = Number(system['timeline']);
-  const [file] = timeline === 1 ? [] : await ask(`TIMELINE_HISTORY ${timeline}`);
+  const [file] = timeline === 1 ? [] : await query(`TIMELINE_HISTORY ${timeline}`);
   const blockBytes = Number(facts['database_block_size']);
   return {
     systemId: system['systemid']!,
@@ -43,14 +43,14 @@ export async function lookAtSource(ask: Ask): Promise<RewindSource> {
     fileBytes: blockBytes * Number(facts['blocks_per_segment']),
     walSegmentBytes: Number(facts['bytes_per_wal_segment']),
     hasChecksums: facts['checksums'] === 'on',
-    tablespaces: (await ask(`SELECT pg_ls_dir('pg_tblspc') AS oid`)).map(({ oid }) => oid!).sort(),
+    tablespaces: (await query(`SELECT pg_ls_dir('pg_tblspc') AS oid`)).map(({ oid }) => oid!).sort(),
     releaseFolder: `PG_${facts['major']}_${facts['catalog_version_no']}`,
   };
 }
 
 /** Recursively lists these folders of the source's data directory, following symbolic links. */
-export async function listSource(ask: Ask, folders: readonly string[]): Promise<Listing> {
-  const rows = await ask(`WITH RECURSIVE found (path, size, isdir) AS (
+export async function listSourceFiles(query: SourceQuery, folders: readonly string[]): Promise<FileListing> {
+  const rows = await query(`WITH RECURSIVE found (path, size, isdir) AS (
       SELECT unnest(ARRAY[${folders.map(pg.escapeLiteral).join()}]), 0::bigint, true
     UNION ALL
       SELECT parent.path || '/' || name, child.size, child.isdir
@@ -60,15 +60,15 @@ export async function listSource(ask: Ask, folders: readonly string[]): Promise<
 }
 
 /** Returns the content of each range. It is shorter if the file has shrunk, and null if the file was removed. */
-export async function readRanges(ask: Ask, ranges: readonly Range[]): Promise<readonly (Buffer | null)[]> {
+export async function readSourceRanges(query: SourceQuery, ranges: readonly FileRange[]): Promise<readonly (Buffer | null)[]> {
   const values = ranges.map(({ path, offset, length }, i) => `(${i}, ${pg.escapeLiteral(path)}, ${offset}, ${length})`);
-  const rows = await ask(`SELECT encode(pg_read_binary_file(path, at, length, true), 'hex') AS content
+  const rows = await query(`SELECT encode(pg_read_binary_file(path, at, length, true), 'hex') AS content
     FROM (VALUES ${values.join()}) AS wanted (i, path, at, length) ORDER BY i`);
   return rows.map(({ content }) => (typeof content === 'string' ? Buffer.from(content, 'hex') : null));
 }
 
 /** Returns the source's flush and checkpoint positions. Its data files contain no change beyond `flushLsn`, which may be in the middle of a record. */
-export async function walPositions(ask: Ask): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {
-  const [row = {}] = await ask('SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()');
+export async function readSourceWalPositions(query: SourceQuery): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {
+  const [row = {}] = await query('SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()');
   return { flushLsn: parseLsn(row['flushed']!), lastCheckpointLsn: parseLsn(row['checkpoint_lsn']!) };
 }

@@ -1,13 +1,13 @@
 // Buffers the data that a rewind fetches in a local file, so that losing the source halfway leaves the data directory untouched.
 
 import type { FileHandle } from 'node:fs/promises';
-import { inBatches, type Range } from './plan.ts';
-import { BATCH_BYTES, type Read } from './target.ts';
+import { batchRanges, type FileRange } from './plan.ts';
+import { FETCH_BATCH_BYTES, type RangeReader } from './target.ts';
 
 /** Fetches the ranges into an empty file. Returns a reader that yields the same batches again, once and in the same order. */
-export async function spool(file: FileHandle, ranges: readonly Range[], read: Read): Promise<Read> {
+export async function spoolRanges(file: FileHandle, ranges: readonly FileRange[], read: RangeReader): Promise<RangeReader> {
   const batches: (readonly (number | null)[])[] = [];
-  for (const batch of inBatches(ranges, BATCH_BYTES)) {
+  for (const batch of batchRanges(ranges, FETCH_BATCH_BYTES)) {
     const contents = await read(batch);
     await file.appendFile(Buffer.concat(contents.filter(content => content !== null)));
     batches.push(contents.map(content => content?.length ?? null));

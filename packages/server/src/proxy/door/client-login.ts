@@ -4,18 +4,18 @@ import { randomBytes } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
 import { backend, Frontend, frontend, HEADER_BYTES, ProtocolError, ScramServer } from '@understudy/wire';
-import { cannotCheckLogin, protocolViolation } from '@understudy/router/errors';
-import type { LoginFacts } from '@understudy/router/servers/login-facts';
-import type { Identity } from '@understudy/router/servers/pool-users';
-import { nextChunk } from '@understudy/router/servers/next-chunk';
-import type { Secrets } from './secrets.ts';
+import { authUnavailableError, protocolViolationError } from '@understudy/router/errors';
+import type { LoginProfile } from '@understudy/router/servers/login-facts';
+import type { ClientIdentity } from '@understudy/router/servers/pool-users';
+import { readNextChunk } from '@understudy/router/servers/next-chunk';
+import type { VerifierStore } from './secrets.ts';
 
 /** No legitimate password message is larger than this. */
 const MAX_PASSWORD_BYTES = 10_000;
 
-export interface Proven {
-  readonly identity: Identity;
-  readonly login: LoginFacts;
+export interface AuthenticationResult {
+  readonly identity: ClientIdentity;
+  readonly login: LoginProfile;
   /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
   /** Bytes received after the last password message. */
@@ -28,17 +28,17 @@ export interface Proven {
  * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
  * @throws RouterFailure on a protocol violation, or if the role's verifier cannot be looked up.
  */
-export async function authenticate(
+export async function authenticateClient(
   socket: Socket,
   { user, database }: { readonly user: string; readonly database: string },
-  secrets: Secrets,
+  verifiers: VerifierStore,
   certificateBinding: Buffer | null,
-  early: Buffer,
-): Promise<Proven | 'refused' | null> {
-  const messages = new PasswordMessages(socket, early);
+  buffered: Buffer,
+): Promise<AuthenticationResult | 'refused' | null> {
+  const messages = new PasswordMessageReader(socket, buffered);
   const binding = socket instanceof TLSSocket ? certificateBinding : null;
-  const { secret, connectionLimit, login } = await secrets.secretOf(user, database).catch((error: Error) => {
-    throw cannotCheckLogin(error.message);
+  const { secret, connectionLimit, login } = await verifiers.lookup(user, database).catch((error: Error) => {
+    throw authUnavailableError(error.message);
   });
   const server = new ScramServer(secret, randomBytes(18).toString('base64'), binding);
   try {
@@ -54,27 +54,27 @@ export async function authenticate(
     socket.write(Buffer.concat([backend.authenticationSaslFinal(outcome.final), backend.AUTHENTICATION_OK]));
     return { identity: { user, keys: outcome.keys }, login, connectionLimit, rest: messages.rest() };
   } catch (error) {
-    if (error instanceof ProtocolError) throw protocolViolation(error.message);
+    if (error instanceof ProtocolError) throw protocolViolationError(error.message);
     throw error;
   }
 }
 
 /** Reads password messages from a client, and rejects all other messages. */
-class PasswordMessages {
+class PasswordMessageReader {
   readonly #socket: Socket;
   #data: Buffer;
 
-  constructor(socket: Socket, early: Buffer) {
+  constructor(socket: Socket, buffered: Buffer) {
     this.#socket = socket;
-    this.#data = early;
+    this.#data = buffered;
   }
 
   /** Returns the next complete message, or null if the client has disconnected. Throws ProtocolError for any other message type. */
   async next(): Promise<Buffer | null> {
     for (;;) {
-      const frame = this.#whole();
+      const frame = this.#takeMessage();
       if (frame !== null) return frame;
-      const chunk = await nextChunk(this.#socket);
+      const chunk = await readNextChunk(this.#socket);
       if (chunk === null) return null;
       this.#data = Buffer.concat([this.#data, chunk]);
     }
@@ -84,7 +84,7 @@ class PasswordMessages {
     return this.#data;
   }
 
-  #whole(): Buffer | null {
+  #takeMessage(): Buffer | null {
     if (this.#data.length < HEADER_BYTES) return null;
     if (this.#data[0] !== Frontend.password) throw new ProtocolError(`expected SASL response, got message type ${this.#data[0]}`);
     const bytes = 1 + this.#data.readInt32BE(1);

@@ -4,7 +4,7 @@ import type { Socket } from 'node:net';
 import { createServer, type Server, type TLSSocket } from 'node:tls';
 
 /** The proxy's TLS configuration for clients. Certificates and keys are in PEM. */
-export interface TlsMaterial {
+export interface ClientTlsOptions {
   readonly cert: string;
   readonly key: string;
   /** CAs for client certificates (mutual TLS), or null to request none. */
@@ -17,13 +17,13 @@ export interface TlsMaterial {
 export class ClientTls {
   readonly required: boolean;
   /** The tls-server-end-point channel binding data. Null if the certificate's signature algorithm has no separate hash function (Ed25519). */
-  readonly binding: Buffer | null;
+  readonly channelBinding: Buffer | null;
   readonly #server: Server;
-  readonly #waiting = new Map<string, (secured: TLSSocket) => void>();
+  readonly #pendingHandshakes = new Map<string, (secured: TLSSocket) => void>();
 
-  private constructor({ cert, key, clientCa, required }: TlsMaterial, binding: Buffer | null) {
+  private constructor({ cert, key, clientCa, required }: ClientTlsOptions, channelBinding: Buffer | null) {
     this.required = required || clientCa !== null;
-    this.binding = binding;
+    this.channelBinding = channelBinding;
     // This server never listens. It only performs handshakes and rejects clients without a valid certificate.
     this.#server = createServer({
       cert,
@@ -33,30 +33,30 @@ export class ClientTls {
       pauseOnConnect: true,
       ...(clientCa === null ? {} : { ca: clientCa, requestCert: true, rejectUnauthorized: true }),
     });
-    this.#server.on('secureConnection', secured => this.#waiting.get(nameOf(secured))?.(secured));
+    this.#server.on('secureConnection', secured => this.#pendingHandshakes.get(connectionKey(secured))?.(secured));
     this.#server.on('tlsClientError', (_error, secured) => secured.destroy());
   }
 
   /** Rejects if the certificate or key is invalid. */
-  static async create(material: TlsMaterial): Promise<ClientTls> {
+  static async create(options: ClientTlsOptions): Promise<ClientTls> {
     // Loaded lazily because it is large.
-    const { endPointBinding } = await import('../../certificates/channel-binding.ts');
-    return new ClientTls(material, endPointBinding(material.cert));
+    const { computeTlsServerEndPoint } = await import('../../certificates/channel-binding.ts');
+    return new ClientTls(options, computeTlsServerEndPoint(options.cert));
   }
 
   /** Upgrades the connection to TLS. `buffered` holds handshake bytes that were already read. Resolves to null if the handshake fails. */
-  secure(raw: Socket, early: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
-    const name = nameOf(raw);
-    if (early.length > 0) raw.unshift(early);
+  upgrade(raw: Socket, buffered: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
+    const name = connectionKey(raw);
+    if (buffered.length > 0) raw.unshift(buffered);
     return new Promise(resolve => {
       const settle = (secured: TLSSocket | null): void => {
-        this.#waiting.delete(name);
+        this.#pendingHandshakes.delete(name);
         raw.off('close', onClose);
         resolve(secured);
       };
       const onClose = (): void => settle(null);
       raw.once('close', onClose);
-      this.#waiting.set(name, secured => {
+      this.#pendingHandshakes.set(name, secured => {
         secured.on('error', () => secured.destroy());
         if (alpn === 'alpn-optional' || secured.alpnProtocol === 'postgresql') return settle(secured);
         secured.destroy();
@@ -68,6 +68,6 @@ export class ClientTls {
 }
 
 /** Returns a key that is the same for a raw socket and the TLS socket that wraps it. */
-function nameOf(socket: Socket): string {
+function connectionKey(socket: Socket): string {
   return `${socket.remoteAddress} ${socket.remotePort} ${socket.localAddress} ${socket.localPort}`;
 }

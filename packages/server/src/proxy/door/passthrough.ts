@@ -2,14 +2,14 @@
 
 import { connect, type Socket } from 'node:net';
 import { FrameScanner, type ScramCredential, startupMessage } from '@understudy/wire';
-import { ServerLogin } from '@understudy/router/servers/server-login';
+import { BackendLogin } from '@understudy/router/servers/server-login';
 import type { ServerAddress } from '@understudy/router/servers/dial';
-import { secureServer, type ServerTls } from '@understudy/router/servers/server-tls';
+import { startBackendTls, type ServerTls } from '@understudy/router/servers/server-tls';
 
 /** Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY cannot be routed, so the connection ends when the primary does. Resolves with the server socket once the two are connected. Rejects with LoginRefused or the socket's error. */
-export async function joinToPrimary(request: {
+export async function pipeToPrimary(request: {
   readonly client: Socket;
-  readonly early: Buffer;
+  readonly buffered: Buffer;
   readonly server: ServerAddress;
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: ScramCredential;
@@ -18,19 +18,19 @@ export async function joinToPrimary(request: {
   readonly timeoutMs: number;
 }): Promise<Socket> {
   const raw = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
-  const login = new ServerLogin(request.credential);
+  const login = new BackendLogin(request.credential);
   const timer = setTimeout(() => raw.destroy(new Error('the server did not answer the login in time')), request.timeoutMs);
   // Everything after authentication is forwarded to the client: parameters, the server's own cancel key and ReadyForQuery.
   const forClient: Buffer[] = [];
   let server: Socket = raw;
   try {
-    if (request.tls !== null) server = await secureServer(raw, request.tls);
+    if (request.tls !== null) server = await startBackendTls(raw, request.tls);
     await new Promise<void>((resolve, reject) => {
       const scanner = new FrameScanner(
         {
           onFrame: (type, chunk, start, end) => {
             const frame = chunk.subarray(start, end);
-            const step = login.take(type, frame);
+            const step = login.handleMessage(type, frame);
             if (step.kind === 'send') server.write(step.bytes);
             if (type !== AUTHENTICATION) forClient.push(frame);
             if (step.kind === 'ready') resolve();
@@ -59,16 +59,16 @@ export async function joinToPrimary(request: {
   server.removeAllListeners('data');
   server.removeAllListeners('error');
   server.removeAllListeners('close');
-  join(request.client, server);
+  pipeBothWays(request.client, server);
   request.client.write(Buffer.concat(forClient));
-  if (request.early.length > 0) server.write(request.early);
+  if (request.buffered.length > 0) server.write(request.buffered);
   return server;
 }
 
 const AUTHENTICATION = 0x52;
 
 /** Pipes both ways with backpressure. Closing either socket closes the other. */
-function join(client: Socket, server: Socket): void {
+function pipeBothWays(client: Socket, server: Socket): void {
   client.pipe(server);
   server.pipe(client);
   for (const [one, other] of [

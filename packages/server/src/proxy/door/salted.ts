@@ -3,7 +3,7 @@
 import { randomBytes } from 'node:crypto';
 import { makeVerifier, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
-import { openAsRouter } from '@understudy/router/servers/router-connection';
+import { connectAsRouter } from '@understudy/router/servers/router-connection';
 import type { ServerAddress } from '@understudy/router/servers/dial';
 import { LoginRefused } from '@understudy/router/servers/server-login';
 
@@ -14,7 +14,7 @@ const SALT_BYTES = 16;
 const INVALID_AUTHORIZATION = '28';
 
 /** Derives the verifier with the salt that the servers have for the role, so that the keys from a client's login also work on the servers. The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the password, and rejects if no server responds. */
-export async function saltedAsOn(
+export async function deriveVerifierWithServerSalt(
   servers: readonly ServerAddress[],
   user: string,
   password: string,
@@ -23,7 +23,7 @@ export async function saltedAsOn(
   let failure: Error = new Error('no server is known');
   for (const address of servers) {
     try {
-      const connection = await openAsRouter(address, {
+      const connection = await connectAsRouter(address, {
         router: { ...router, user, password, otherPasswords: [] },
         serverTls,
         connectTimeoutMs,

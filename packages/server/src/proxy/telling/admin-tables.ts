@@ -1,12 +1,12 @@
 // Row types and formatting of the admin tables `SHOW understudy.clients`, `servers`, `pools` and `stats`.
 
 import type { RouterTable } from '@understudy/core/sql';
-import type { Activity } from '@understudy/router/session/limits';
+import type { ClientActivity } from '@understudy/router/session/limits';
 import type { LocalResult } from '@understudy/router/session/local-answer';
 import type { PoolReport } from '@understudy/router/servers/pools';
 
 /** One row of `SHOW understudy.clients`. */
-export interface ClientFacts {
+export interface ClientTableRow {
   readonly user: string;
   readonly database: string;
   readonly applicationName: string;
@@ -14,7 +14,7 @@ export interface ClientFacts {
   readonly from: string;
   readonly tls: boolean;
   readonly connectedMs: number;
-  readonly state: Activity | 'replication';
+  readonly state: ClientActivity | 'replication';
   /** The server that ran the last statement, and the routing reason. '' before the first statement. */
   readonly lastRoute: string;
   /** The worker that serves the client, numbered from 1. */
@@ -22,7 +22,7 @@ export interface ClientFacts {
 }
 
 /** One row of `SHOW understudy.servers`. */
-export interface ServerFacts {
+export interface ServerTableRow {
   readonly member: string;
   readonly role: 'primary' | 'replica';
   readonly address: string;
@@ -31,33 +31,33 @@ export interface ServerFacts {
 }
 
 /** The row type of each table, before formatting. */
-export interface TableFacts {
-  readonly clients: ClientFacts;
-  readonly servers: ServerFacts;
+export interface AdminTableRows {
+  readonly clients: ClientTableRow;
+  readonly servers: ServerTableRow;
   readonly pools: PoolReport;
   readonly stats: readonly [name: string, value: number];
 }
 
 /** Functions that produce one worker's rows for each table on demand. */
-export type TableSources = { readonly [T in RouterTable]: () => Iterable<TableFacts[T]> };
+export type AdminTableSources = { readonly [T in RouterTable]: () => Iterable<AdminTableRows[T]> };
 
 /** Results are built in memory, so further rows are dropped. */
 const MAX_ROWS = 10_000;
 
 /** Returns one worker's rows for a table. */
-export function factsFor(table: RouterTable, sources: TableSources): TableFacts[RouterTable][] {
-  const made: TableFacts[RouterTable][] = [];
-  for (const fact of sources[table]()) if (made.push(fact) >= MAX_ROWS) break;
-  return made;
+export function collectTableRows(table: RouterTable, sources: AdminTableSources): AdminTableRows[RouterTable][] {
+  const collected: AdminTableRows[RouterTable][] = [];
+  for (const row of sources[table]()) if (collected.push(row) >= MAX_ROWS) break;
+  return collected;
 }
 
 /** Combines the rows from all workers into the result of `SHOW understudy.<table>`. */
-export function showTable(table: RouterTable, ofWorkers: readonly (readonly TableFacts[RouterTable][])[]): LocalResult {
+export function formatAdminTable(table: RouterTable, rowsByWorker: readonly (readonly AdminTableRows[RouterTable][])[]): LocalResult {
   switch (table) {
     case 'clients':
       return rows(
         ['user', 'database', 'application_name', 'from', 'tls', 'connected_s', 'state', 'last_route', 'worker'],
-        (ofWorkers as readonly ClientFacts[][])
+        (rowsByWorker as readonly ClientTableRow[][])
           .flat()
           .map(c => [
             c.user,
@@ -74,8 +74,8 @@ export function showTable(table: RouterTable, ofWorkers: readonly (readonly Tabl
     case 'servers':
       return rows(
         ['member', 'role', 'address', 'timeline', 'reads'],
-        added(
-          (ofWorkers as readonly ServerFacts[][]).flat(),
+        mergeByKey(
+          (rowsByWorker as readonly ServerTableRow[][]).flat(),
           s => `${s.role} ${s.member}`,
           (a, b) => ({ ...a, reads: a.reads + b.reads }),
         ).map(s => [s.member, s.role, s.address, String(s.timeline), String(s.reads)]),
@@ -83,7 +83,7 @@ export function showTable(table: RouterTable, ofWorkers: readonly (readonly Tabl
     case 'pools':
       return rows(
         ['member', 'role', 'user', 'database', 'connections', 'idle', 'waiting'],
-        added((ofWorkers as readonly PoolReport[][]).flat(), poolKey, (a, b) => ({
+        mergeByKey((rowsByWorker as readonly PoolReport[][]).flat(), poolKey, (a, b) => ({
           ...a,
           connections: a.connections + b.connections,
           idle: a.idle + b.idle,
@@ -93,8 +93,8 @@ export function showTable(table: RouterTable, ofWorkers: readonly (readonly Tabl
     case 'stats':
       return rows(
         ['name', 'value'],
-        added(
-          (ofWorkers as readonly TableFacts['stats'][][]).flat(),
+        mergeByKey(
+          (rowsByWorker as readonly AdminTableRows['stats'][][]).flat(),
           ([name]) => name,
           ([name, a], [, b]) => [name, a + b] as const,
         ).map(([name, value]) => [name, String(value)]),
@@ -107,7 +107,7 @@ export function showTable(table: RouterTable, ofWorkers: readonly (readonly Tabl
 const poolKey = ({ server, role, user, database }: PoolReport): string => JSON.stringify([server, role, user, database]);
 
 /** Combines items with the same key using `add`, in order of first appearance. */
-function added<T>(all: readonly T[], key: (item: T) => string, add: (a: T, b: T) => T): readonly T[] {
+function mergeByKey<T>(all: readonly T[], key: (item: T) => string, add: (a: T, b: T) => T): readonly T[] {
   const found = new Map<string, T>();
   for (const item of all) {
     const before = found.get(key(item));
@@ -118,6 +118,6 @@ function added<T>(all: readonly T[], key: (item: T) => string, add: (a: T, b: T)
 
 const seconds = (ms: number): string => (ms / 1000).toFixed(1);
 
-function rows(columns: readonly string[], made: readonly (readonly string[])[]): LocalResult {
-  return { columns, rows: made.slice(0, MAX_ROWS), tag: 'SHOW' };
+function rows(columns: readonly string[], collected: readonly (readonly string[])[]): LocalResult {
+  return { columns, rows: collected.slice(0, MAX_ROWS), tag: 'SHOW' };
 }

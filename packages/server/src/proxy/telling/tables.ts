@@ -1,31 +1,31 @@
 // The proxy's admin console, similar to PgBouncer's SHOW commands.
 
 import type { RouterTable } from '@understudy/core/sql';
-import { factsFor, showTable, type TableSources } from './admin-tables.ts';
+import { collectTableRows, formatAdminTable, type AdminTableSources } from './admin-tables.ts';
 import type { LocalResult } from '@understudy/router/session/local-answer';
-import type { Place } from '../workers/place.ts';
+import type { WorkerContext } from '../workers/place.ts';
 
 /** Serves `SHOW understudy.clients`, `servers`, `pools` and `stats` by combining this worker's rows with those of the other workers. */
-export class Tables {
-  readonly #sources: TableSources;
-  readonly #place: Pick<Place, 'slots' | 'ask'>;
+export class AdminConsole {
+  readonly #sources: AdminTableSources;
+  readonly #worker: Pick<WorkerContext, 'slots' | 'request'>;
 
-  constructor(sources: TableSources, place: Pick<Place, 'slots' | 'ask'>) {
+  constructor(sources: AdminTableSources, workerContext: Pick<WorkerContext, 'slots' | 'request'>) {
     this.#sources = sources;
-    this.#place = place;
+    this.#worker = workerContext;
   }
 
-  facts(table: RouterTable): ReturnType<typeof factsFor> {
-    return factsFor(table, this.#sources);
+  localRows(table: RouterTable): ReturnType<typeof collectTableRows> {
+    return collectTableRows(table, this.#sources);
   }
 
   show(table: RouterTable): LocalResult | Promise<LocalResult> {
-    if (this.#place.slots === 1) return showTable(table, [this.facts(table)]);
+    if (this.#worker.slots === 1) return formatAdminTable(table, [this.localRows(table)]);
     return this.#showAll(table);
   }
 
   async #showAll(table: RouterTable): Promise<LocalResult> {
-    const answers = await this.#place.ask({ kind: 'table', table });
-    return showTable(table, [this.facts(table), ...answers.flatMap(answer => (answer.kind === 'table' ? [answer.facts] : []))]);
+    const responses = await this.#worker.request({ kind: 'table', table });
+    return formatAdminTable(table, [this.localRows(table), ...responses.flatMap(response => (response.kind === 'table' ? [response.rows] : []))]);
   }
 }

@@ -2,17 +2,17 @@
 
 import type { RoutableServer } from '@understudy/core/routing';
 import type { ProxyOptions } from '../options.ts';
-import { withAnyPassword } from '@understudy/router/servers/router-connection';
-import { ServerConnection } from '@understudy/router/servers/server-connection';
+import { tryEachPassword } from '@understudy/router/servers/router-connection';
+import { BackendConnection } from '@understudy/router/servers/server-connection';
 
 /** Commits a WAL message that the synchronous standbys must acknowledge. If the standby names belong to this term, the acknowledgement proves that no newer term had recruited enough standbys when the commit was sent. The server was then still the primary, whatever the state of the store. */
-const PROOF = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
+const PROOF_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
 /** Runs the proof on a dedicated connection, one at a time. */
-export class LeadershipProof {
+export class LeadershipProver {
   readonly #options: () => ProxyOptions;
-  #connection: { readonly to: string; readonly open: Promise<ServerConnection> } | null = null;
-  #asking = false;
+  #connection: { readonly key: string; readonly open: Promise<BackendConnection> } | null = null;
+  #isBusy = false;
 
   /** @param options Returns the current options, since passwords and certificates are rotated. */
   constructor(options: () => ProxyOptions) {
@@ -20,26 +20,26 @@ export class LeadershipProof {
   }
 
   /** Resolves to true if the server has just proved that it is the primary of `term`. False means only that it did not prove this in time. */
-  async ask(server: RoutableServer, term: number, timeoutMs: number): Promise<boolean> {
-    if (this.#asking) return false;
-    this.#asking = true;
+  async prove(server: RoutableServer, term: number, timeoutMs: number): Promise<boolean> {
+    if (this.#isBusy) return false;
+    this.#isBusy = true;
     const address = `${server.host}:${server.port} ${term}`;
     let timer: NodeJS.Timeout | undefined;
     try {
-      if (this.#connection?.to !== address) {
+      if (this.#connection?.key !== address) {
         this.end();
-        this.#connection = { to: address, open: this.#open(server, term, timeoutMs) };
+        this.#connection = { key: address, open: this.#open(server, term, timeoutMs) };
       }
       const connection = await this.#connection!.open;
       timer = setTimeout(() => connection.destroy(new Error('no proof in time')), timeoutMs);
-      const [row] = await connection.ask(PROOF);
-      return provesTerm(String(row?.[1] ?? ''), term);
+      const [row] = await connection.query(PROOF_SQL);
+      return standbyNamesMatchTerm(String(row?.[1] ?? ''), term);
     } catch {
       this.#connection = null;
       return false;
     } finally {
       clearTimeout(timer);
-      this.#asking = false;
+      this.#isBusy = false;
     }
   }
 
@@ -52,12 +52,12 @@ export class LeadershipProof {
     );
   }
 
-  #open(server: RoutableServer, term: number, timeoutMs: number): Promise<ServerConnection> {
+  #open(server: RoutableServer, term: number, timeoutMs: number): Promise<BackendConnection> {
     const { router, serverTls } = this.#options();
     const { user, database } = router;
     const parameters = { user, database, application_name: 'understudy router', client_encoding: 'UTF8', synchronous_commit: 'on' };
-    return withAnyPassword(router, credential =>
-      ServerConnection.open({
+    return tryEachPassword(router, credential =>
+      BackendConnection.open({
         address: server,
         member: server.id,
         role: 'primary',
@@ -72,7 +72,7 @@ export class LeadershipProof {
 }
 
 /** True if synchronous_standby_names, such as `ANY 1 (n2_t7, n3_t7)`, requires acknowledgement from standbys of this term only. */
-export function provesTerm(synchronousNames: string, term: number): boolean {
+export function standbyNamesMatchTerm(synchronousNames: string, term: number): boolean {
   const names = /^ANY [1-9]\d* \((.+)\)$/.exec(synchronousNames)?.[1]?.split(', ') ?? [];
   return names.length > 0 && names.every(name => name.endsWith(`_t${term}`));
 }

@@ -1,11 +1,11 @@
 // The topology source of a proxy in an Understudy cluster. It derives the topology from the store's cluster state and member reports, and marks it stale if neither the store nor the primary confirms it in time.
 
 import type { FailoverConfig, MemberId, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
-import { type DrainClock, drainingIntent, type RoutableServer, type Topology, topologyOf } from '@understudy/core/routing';
-import { withSockets } from './local-sockets.ts';
-import type { WatchedTopology } from '@understudy/router/topology/ports';
+import { type DrainDeadline, findDrainingIntent, type RoutableServer, type Topology, buildTopology } from '@understudy/core/routing';
+import { withUnixSockets } from './local-sockets.ts';
+import type { ManagedTopologySource } from '@understudy/router/topology/ports';
 
-const NOTHING_HEARD: Topology = {
+const INITIAL_TOPOLOGY: Topology = {
   term: 0,
   primary: { kind: 'absent', reason: 'nothing has been heard from the store yet' },
   replicas: [],
@@ -29,11 +29,11 @@ export interface StoreTopologyOptions {
 }
 
 /** The primary is asked for proof once the view is older than the TTL divided by this. The age is checked `CHECKS_PER_TTL` times per TTL. */
-const PROVE_AFTER = 3;
-const LOOKS = 10;
+const PROVE_AFTER_TTL_DIVISOR = 3;
+const CHECKS_PER_TTL = 10;
 
 /** Derives the topology from the store. All times are on this process's clock. */
-export class StoreTopology implements WatchedTopology {
+export class StoreTopology implements ManagedTopologySource {
   readonly #config: FailoverConfig;
   readonly #now: () => number;
   readonly #listeners = new Set<(topology: Topology) => void>();
@@ -41,11 +41,11 @@ export class StoreTopology implements WatchedTopology {
   readonly #unwatch: () => void;
   readonly #membersDirectory: string | null;
   readonly #confirmation: ViewConfirmation | null;
-  readonly #looking: NodeJS.Timeout | null;
+  readonly #ageTimer: NodeJS.Timeout | null;
   #confirmedAtMs: number;
   #versioned: VersionedState | null = null;
-  #drain: DrainClock | null = null;
-  #topology: Topology = NOTHING_HEARD;
+  #drain: DrainDeadline | null = null;
+  #topology: Topology = INITIAL_TOPOLOGY;
   #signature = '';
   #onSourcePosition: (lsn: bigint, atMs: number) => void = () => undefined;
 
@@ -55,16 +55,16 @@ export class StoreTopology implements WatchedTopology {
     this.#membersDirectory = membersDirectory;
     this.#confirmation = confirmation;
     this.#confirmedAtMs = now();
-    this.#looking = confirmation ? setInterval(() => this.#lookAtAge(confirmation), confirmation.ttlMs / LOOKS) : null;
+    this.#ageTimer = confirmation ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / CHECKS_PER_TTL) : null;
     this.#unwatch = store.watch({
       state: versioned => {
         this.#versioned = versioned;
-        this.#noteIntent();
+        this.#updateDrain();
         this.#update();
       },
       report: report => {
         this.#reports.set(report.id, report);
-        this.#noteSource(report);
+        this.#emitSourcePosition(report);
         this.#update();
       },
     });
@@ -88,7 +88,7 @@ export class StoreTopology implements WatchedTopology {
     this.#onSourcePosition = listener;
   }
 
-  #noteSource({ id, source }: MemberReport): void {
+  #emitSourcePosition({ id, source }: MemberReport): void {
     const state = this.#versioned?.state;
     if (!state?.standby || state.rule?.primary !== id || !source?.newest) return;
     this.#onSourcePosition(source.newest.lsn, this.#now() - source.newest.ageMs);
@@ -106,12 +106,12 @@ export class StoreTopology implements WatchedTopology {
   }
 
   stop(): void {
-    if (this.#looking) clearInterval(this.#looking);
+    if (this.#ageTimer) clearInterval(this.#ageTimer);
     this.#unwatch();
   }
 
-  #noteIntent(): void {
-    const intent = this.#versioned ? drainingIntent(this.#versioned.state) : null;
+  #updateDrain(): void {
+    const intent = this.#versioned ? findDrainingIntent(this.#versioned.state) : null;
     if (intent === null) this.#drain = null;
     else if (this.#drain?.intentId !== intent.id) this.#drain = { intentId: intent.id, untilMs: this.#now() + this.#config.drainTimeoutMs };
   }
@@ -121,13 +121,13 @@ export class StoreTopology implements WatchedTopology {
   }
 
   /** While the store is unresponsive, asks the primary for proof instead. Marks the view stale when the TTL expires. */
-  #lookAtAge({ ttlMs, prove }: ViewConfirmation): void {
-    const askedAtMs = this.#now();
+  #checkAge({ ttlMs, prove }: ViewConfirmation): void {
+    const startedAtMs = this.#now();
     const rule = this.#versioned?.state.rule;
     const { primary } = this.#topology;
-    if (rule && primary.kind !== 'absent' && askedAtMs - this.#confirmedAtMs > ttlMs / PROVE_AFTER) {
+    if (rule && primary.kind !== 'absent' && startedAtMs - this.#confirmedAtMs > ttlMs / PROVE_AFTER_TTL_DIVISOR) {
       void prove(primary.server, rule.term, ttlMs / 2).then(proved => {
-        if (proved && this.#versioned?.state.rule?.term === rule.term) this.confirm(askedAtMs);
+        if (proved && this.#versioned?.state.rule?.term === rule.term) this.confirm(startedAtMs);
       });
     }
     if (this.#isStale && !this.#topology.isStale) this.#update();
@@ -136,10 +136,10 @@ export class StoreTopology implements WatchedTopology {
   /** Notifies listeners only if the topology has changed. Most reports only update WAL positions. */
   #update(): void {
     if (!this.#versioned) return;
-    const named = topologyOf(this.#versioned.state, this.#reports, this.#drain);
-    const heard = this.#membersDirectory === null ? named : withSockets(named, this.#membersDirectory);
-    const topology = this.#isStale ? stale(heard) : heard;
-    const signature = signatureOf(topology);
+    const derived = buildTopology(this.#versioned.state, this.#reports, this.#drain);
+    const current = this.#membersDirectory === null ? derived : withUnixSockets(derived, this.#membersDirectory);
+    const topology = this.#isStale ? markStale(current) : current;
+    const signature = serializeTopology(topology);
     if (signature === this.#signature) return;
     this.#signature = signature;
     this.#topology = topology;
@@ -148,12 +148,12 @@ export class StoreTopology implements WatchedTopology {
 }
 
 /** Marks the primary as unconfirmed, so that new work for it is held. It may no longer be the primary, or may be unable to get commits acknowledged. */
-function stale(topology: Topology): Topology {
+function markStale(topology: Topology): Topology {
   const { primary } = topology;
   const held = primary.kind === 'absent' ? primary : ({ kind: 'unconfirmed', server: primary.server } as const);
   return { ...topology, primary: held, isStale: true };
 }
 
-function signatureOf(topology: Topology): string {
+function serializeTopology(topology: Topology): string {
   return JSON.stringify(topology, (_key, value: unknown) => (typeof value === 'bigint' ? String(value) : value));
 }

@@ -22,26 +22,26 @@ type CreateHandle = (address: string | null, port: number, family: 4 | 6 | null,
 
 /** Binds a new socket to the address. Throws if the port is in use. */
 export function bindHandle(address: string, port: number, family: 4 | 6): BoundHandle {
-  const made = creator()(address, port, family);
-  const failure = typeof made === 'number' ? made : made.getsockname({});
-  if (typeof made !== 'number' && failure === 0) return made;
+  const handleOrErrno = getHandleFactory()(address, port, family);
+  const failure = typeof handleOrErrno === 'number' ? handleOrErrno : handleOrErrno.getsockname({});
+  if (typeof handleOrErrno !== 'number' && failure === 0) return handleOrErrno;
   throw new Error(`the router cannot listen on port ${port} of ${address}: ${getSystemErrorName(failure)}`);
 }
 
 /** Wraps an inherited descriptor and returns it with its address. Throws, with the reason, if it is not a socket that clients can connect to. */
 export function openHandle(fd: number): { readonly handle: BoundHandle; readonly address: BoundAddress } {
-  const handle = creator()(null, 0, null, fd);
+  const handle = getHandleFactory()(null, 0, null, fd);
   if (typeof handle === 'number' || typeof handle.getsockname !== 'function') throw new Error(`descriptor ${fd} is not a TCP socket`);
-  const at: Partial<BoundAddress> = {};
-  const failure = handle.getsockname(at);
+  const bound: Partial<BoundAddress> = {};
+  const failure = handle.getsockname(bound);
   if (failure !== 0) throw new Error(`descriptor ${fd} has no address (${getSystemErrorName(failure)})`);
   if (handle.getpeername({}) === 0) throw new Error(`descriptor ${fd} is a connection, not a port`);
-  const { address, port } = at;
+  const { address, port } = bound;
   if (address === undefined || !port) throw new Error(`descriptor ${fd} is bound to no port`);
   return { handle, address: { address, port } };
 }
 
-function creator(): CreateHandle {
+function getHandleFactory(): CreateHandle {
   const create = (net as unknown as { _createServerHandle?: CreateHandle })._createServerHandle;
   if (create === undefined)
     throw new Error('this release of Node.js cannot share a port: set proxy.workers to 1, and let no socket unit open it');

@@ -1,56 +1,56 @@
 // Handles the requests and notifications that a proxy worker receives from the other workers.
 
-import type { Tables } from '../telling/tables.ts';
-import type { Door } from '../door/admission.ts';
-import type { Clients } from '../clients.ts';
+import type { AdminConsole } from '../telling/tables.ts';
+import type { ClientAcceptor } from '../door/admission.ts';
+import type { ClientRegistry } from '../clients.ts';
 import type { SessionContext } from '@understudy/router/session/session-context';
-import type { Answer, Colleague, News, Question } from './place.ts';
+import type { PeerResponse, PeerHandler, PeerNotification, PeerRequest } from './place.ts';
 
 /** Applies messages from other workers to this worker's clients, pools, caches and login throttle. */
-export class Desk implements Colleague {
-  readonly #clients: Clients;
+export class WorkerPeerHandler implements PeerHandler {
+  readonly #clients: ClientRegistry;
   readonly #context: Pick<SessionContext, 'databases' | 'pools'>;
-  readonly #tables: Tables;
-  readonly #door: Door;
+  readonly #adminConsole: AdminConsole;
+  readonly #acceptor: ClientAcceptor;
 
-  constructor(clients: Clients, context: Pick<SessionContext, 'databases' | 'pools'>, tables: Tables, door: Door) {
+  constructor(clients: ClientRegistry, context: Pick<SessionContext, 'databases' | 'pools'>, adminConsole: AdminConsole, acceptor: ClientAcceptor) {
     this.#clients = clients;
     this.#context = context;
-    this.#tables = tables;
-    this.#door = door;
+    this.#adminConsole = adminConsole;
+    this.#acceptor = acceptor;
   }
 
-  async answer(question: Question): Promise<Answer> {
-    switch (question.kind) {
+  async handleRequest(request: PeerRequest): Promise<PeerResponse> {
+    switch (request.kind) {
       case 'table':
-        return { kind: 'table', facts: this.#tables.facts(question.table) };
+        return { kind: 'table', rows: this.#adminConsole.localRows(request.table) };
       case 'role':
-        return { kind: 'role', clients: this.#clients.countOfRole(question.user) };
+        return { kind: 'role', clients: this.#clients.countLocalByRole(request.user) };
       case 'cancel':
-        await this.#clients.cancelOwn(question.key);
+        await this.#clients.cancelLocal(request.key);
         return { kind: 'cancel' };
       default:
-        return question satisfies never;
+        return request satisfies never;
     }
   }
 
-  hear(news: News): void {
-    switch (news.kind) {
+  handleNotification(notification: PeerNotification): void {
+    switch (notification.kind) {
       case 'definition-changed':
-        this.#context.databases.definitionChanged(news.database);
+        this.#context.databases.onSchemaChange(notification.database);
         return;
       case 'prepared':
-        this.#context.databases.notePrepared(news.name, news.hasRedefined);
+        this.#context.databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);
         return;
       case 'close-idle':
         this.#context.pools.closeIdle();
         this.#context.databases.closeIdle();
         return;
       case 'login-failed':
-        this.#door.noteFailureElsewhere(news.address, news.user);
+        this.#acceptor.recordPeerLoginFailure(notification.address, notification.user);
         return;
       default:
-        news satisfies never;
+        notification satisfies never;
     }
   }
 }

@@ -5,15 +5,15 @@ import { lookup } from 'node:dns/promises';
 import { isIP, type Server } from 'node:net';
 import { bindHandle, type BoundHandle, openHandle } from './bound-handle.ts';
 
-const DUPLICATE_LIMIT_MS = 10_000;
+const DUPLICATE_TIMEOUT_MS = 10_000;
 /** A child program that sends back every handle that it receives. The kernel gives each copy a new descriptor. */
-const ECHO = "process.on('message', (message, handle) => process.send(message, handle));";
+const ECHO_SCRIPT = "process.on('message', (message, handle) => process.send(message, handle));";
 
 /** A bound port with one descriptor per worker. Threads cannot share a descriptor, because it is closed when the thread that listens on it exits. Node.js cannot duplicate descriptors, and cannot set SO_REUSEPORT before version 22, but it can pass sockets to a child process and back. */
 export class ListeningSocket {
   readonly #handle: BoundHandle;
   /** The threads own and close these descriptors. The handles are kept referenced, because closing one here would close whatever has reused its number. */
-  readonly #handed: BoundHandle[] = [];
+  readonly #duplicates: BoundHandle[] = [];
 
   private constructor(handle: BoundHandle) {
     this.#handle = handle;
@@ -34,11 +34,11 @@ export class ListeningSocket {
 
   /** Returns `count` new descriptors for the port. Each belongs to the thread that listens on it. */
   async descriptors(count: number): Promise<number[]> {
-    const child = spawn(process.execPath, ['-e', ECHO], { stdio: ['ignore', 'ignore', 'ignore', 'ipc'] });
+    const child = spawn(process.execPath, ['-e', ECHO_SCRIPT], { stdio: ['ignore', 'ignore', 'ignore', 'ipc'] });
     try {
-      const made = await duplicates(child, this.#handle, count);
-      this.#handed.push(...made);
-      return made.map(handle => handle.fd);
+      const copies = await duplicateHandle(child, this.#handle, count);
+      this.#duplicates.push(...copies);
+      return copies.map(handle => handle.fd);
     } finally {
       child.kill('SIGKILL');
     }
@@ -49,10 +49,10 @@ export class ListeningSocket {
   }
 }
 
-function duplicates(child: ChildProcess, handle: BoundHandle, count: number): Promise<BoundHandle[]> {
+function duplicateHandle(child: ChildProcess, handle: BoundHandle, count: number): Promise<BoundHandle[]> {
   return new Promise((resolve, reject) => {
-    const made: BoundHandle[] = [];
-    const timer = setTimeout(() => reject(new Error('the port could not be shared in time')), DUPLICATE_LIMIT_MS);
+    const copies: BoundHandle[] = [];
+    const timer = setTimeout(() => reject(new Error('the port could not be shared in time')), DUPLICATE_TIMEOUT_MS);
     const fail = (error: Error): void => {
       clearTimeout(timer);
       reject(error);
@@ -60,10 +60,10 @@ function duplicates(child: ChildProcess, handle: BoundHandle, count: number): Pr
     child.once('error', fail);
     child.once('exit', () => fail(new Error('the port could not be shared')));
     child.on('message', (_message, copy) => {
-      made.push(copy as unknown as BoundHandle);
-      if (made.length < count) return;
+      copies.push(copy as unknown as BoundHandle);
+      if (copies.length < count) return;
       clearTimeout(timer);
-      resolve(made);
+      resolve(copies);
     });
     for (let i = 0; i < count; i++) child.send(i, handle as unknown as Server, error => error && fail(error));
   });

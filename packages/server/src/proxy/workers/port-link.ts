@@ -1,10 +1,10 @@
-// Adapts a worker thread's message port to the `Link` interface that is used between processes.
+// Adapts a worker thread's message port to the `IpcLink` interface that is used between processes.
 
 import type { MessagePort, Worker } from 'node:worker_threads';
-import type { Link } from '../../store/link.ts';
+import type { IpcLink } from '../../store/link.ts';
 
 /** Returns one end of the link between a thread and its parent. Messages in each direction stay in order. */
-export function portLink(port: MessagePort | Worker): Link {
+export function portLink(port: MessagePort | Worker): IpcLink {
   return {
     send: (message, onSent) => {
       port.postMessage(message);

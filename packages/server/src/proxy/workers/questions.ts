@@ -1,51 +1,51 @@
 // The hub's bookkeeping for requests between workers.
 
-import type { Answer, Question } from './place.ts';
+import type { PeerResponse, PeerRequest } from './place.ts';
 
 /** A worker that does not respond within this time is omitted from the result. */
-const ANSWER_LIMIT_MS = 2_000;
+const RESPONSE_TIMEOUT_MS = 2_000;
 /** Maximum number of pending requests. Further ones complete immediately with no responses. */
-const MAX_OPEN = 10_000;
+const MAX_PENDING = 10_000;
 
-interface Open {
+interface PendingRequest {
   readonly waitingFor: Set<number>;
-  readonly answers: Answer[];
-  readonly done: (answers: readonly Answer[]) => void;
+  readonly responses: PeerResponse[];
+  readonly done: (responses: readonly PeerResponse[]) => void;
   readonly timer: NodeJS.Timeout;
 }
 
 /** Fans a request out to several workers and collects their responses. */
-export class Questions {
-  readonly #open = new Map<number, Open>();
+export class PeerRequestTracker {
+  readonly #pending = new Map<number, PendingRequest>();
   #lastId = 0;
 
   /** Sends the request to these workers. `done` is called once, with the responses that arrived. */
-  ask(slots: readonly number[], question: Question, put: (slot: number, id: number, question: Question) => void, done: Open['done']): void {
-    if (slots.length === 0 || this.#open.size >= MAX_OPEN) return done([]);
+  request(slots: readonly number[], request: PeerRequest, send: (slot: number, id: number, request: PeerRequest) => void, done: PendingRequest['done']): void {
+    if (slots.length === 0 || this.#pending.size >= MAX_PENDING) return done([]);
     this.#lastId += 1;
     const id = this.#lastId;
-    const timer = setTimeout(() => this.#close(id), ANSWER_LIMIT_MS);
-    this.#open.set(id, { waitingFor: new Set(slots), answers: [], done, timer });
-    for (const slot of slots) put(slot, id, question);
+    const timer = setTimeout(() => this.#complete(id), RESPONSE_TIMEOUT_MS);
+    this.#pending.set(id, { waitingFor: new Set(slots), responses: [], done, timer });
+    for (const slot of slots) send(slot, id, request);
   }
 
-  answered(id: number, slot: number, answer: Answer | null): void {
-    const open = this.#open.get(id);
-    if (open === undefined || !open.waitingFor.delete(slot)) return;
-    if (answer !== null) open.answers.push(answer);
-    if (open.waitingFor.size === 0) this.#close(id);
+  onResponse(id: number, slot: number, response: PeerResponse | null): void {
+    const pending = this.#pending.get(id);
+    if (pending === undefined || !pending.waitingFor.delete(slot)) return;
+    if (response !== null) pending.responses.push(response);
+    if (pending.waitingFor.size === 0) this.#complete(id);
   }
 
   /** Stops waiting for a worker that has exited. */
-  gone(slot: number): void {
-    for (const id of this.#open.keys()) this.answered(id, slot, null);
+  onWorkerExit(slot: number): void {
+    for (const id of this.#pending.keys()) this.onResponse(id, slot, null);
   }
 
-  #close(id: number): void {
-    const open = this.#open.get(id);
-    if (open === undefined) return;
-    this.#open.delete(id);
-    clearTimeout(open.timer);
-    open.done(open.answers);
+  #complete(id: number): void {
+    const pending = this.#pending.get(id);
+    if (pending === undefined) return;
+    this.#pending.delete(id);
+    clearTimeout(pending.timer);
+    pending.done(pending.responses);
   }
 }

@@ -1,18 +1,18 @@
 // Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the control channel of its supervisor or hub.
 
 import type { EventDraft } from '@understudy/core/cluster';
-import { askedTopology } from '@understudy/router/topology/asked-topology';
-import { channel, type Link } from '../../store/link.ts';
+import { createPolledTopology } from '@understudy/router/topology/asked-topology';
+import { openChannel, type IpcLink } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
-import { LeadershipProof } from '../topology/leadership-proof.ts';
-import type { Begin, FromProxy, ToProxy } from '../messages.ts';
+import { LeadershipProver } from '../topology/leadership-proof.ts';
+import type { ProxyStartMessage, MessageFromProxy, MessageToProxy } from '../messages.ts';
 import type { ProxyOptions } from '../options.ts';
-import { describeInterrupted } from '@understudy/router/telling/interrupted-work';
-import type { RouterEvent, WatchedTopology } from '@understudy/router/topology/ports';
+import { formatInterruptedCounts } from '@understudy/router/telling/interrupted-work';
+import type { RouterEvent, ManagedTopologySource } from '@understudy/router/topology/ports';
 import { ProxyServer } from '../proxy-server.ts';
-import type { StatementWatch } from '@understudy/router/telling/statement-watch';
+import type { StatementSampler } from '@understudy/router/telling/statement-watch';
 import { StoreTopology } from '../topology/store-topology.ts';
-import type { Place } from './place.ts';
+import type { WorkerContext } from './place.ts';
 
 const STATS_INTERVAL_MS = 500;
 /** Frequent enough for the display to appear live. */
@@ -22,40 +22,40 @@ const DRAIN_POLL_MS = 5;
 const monotonicMs = (): number => performance.now();
 
 /** Serves clients until told to stop or until the link closes, then calls `exit` to end this process or thread. */
-export function serveProxy(first: Begin, link: Link, place: Place, exit: (code: number) => void = code => process.exit(code)): void {
-  const control = channel(link, 'control');
-  const say = (message: FromProxy): void => control.send(message);
-  const watching: Watching = { active: false, apply: (_active: boolean): void => undefined };
-  let { options } = first;
-  const topology = topologyFor(first, link, () => options);
-  const running = begin(first, topology, place, say, watching);
+export function serveProxy(startMessage: ProxyStartMessage, link: IpcLink, place: WorkerContext, exit: (code: number) => void = code => process.exit(code)): void {
+  const control = openChannel(link, 'control');
+  const send = (message: MessageFromProxy): void => control.send(message);
+  const sampling: SamplingControl = { active: false, apply: (_active: boolean): void => undefined };
+  let { options } = startMessage;
+  const topology = createTopologySource(startMessage, link, () => options);
+  const running = startProxy(startMessage, topology, place, send, sampling);
   running.catch((error: Error) => {
-    say({ kind: 'failed', message: error.message });
+    send({ kind: 'failed', message: error.message });
     setTimeout(() => exit(1), 50);
   });
   link.onClose(() => exit(0));
   control.onMessage(message => {
-    const said = message as ToProxy;
-    switch (said.kind) {
+    const incoming = message as MessageToProxy;
+    switch (incoming.kind) {
       case 'begin':
-      case 'begin-asking':
+      case 'begin-polling':
         return;
       case 'reload':
-        options = said.options;
-        running.then(server => server.reload(said.options)).catch((error: Error) => say({ kind: 'reload-failed', message: error.message }));
+        options = incoming.options;
+        running.then(server => server.reload(incoming.options)).catch((error: Error) => send({ kind: 'reload-failed', message: error.message }));
         return;
       case 'view-confirmed':
-        topology.confirm(monotonicMs() - ageMs(said.atNs));
+        topology.confirm(monotonicMs() - ageMs(incoming.atNs));
         return;
       case 'watch':
-        watching.active = said.active;
-        watching.apply(said.active);
+        sampling.active = incoming.active;
+        sampling.apply(incoming.active);
         return;
       case 'stop':
-        void running.then(server => server.stop(said.drainMs)).finally(() => exit(0));
+        void running.then(server => server.stop(incoming.drainMs)).finally(() => exit(0));
         return;
       default:
-        said satisfies never;
+        incoming satisfies never;
     }
   });
 }
@@ -65,30 +65,30 @@ function ageMs(atNs: bigint): number {
   return Number(process.hrtime.bigint() - atNs) / 1e6;
 }
 
-interface Running {
+interface RunningProxy {
   reload(options: ProxyOptions): Promise<void>;
   stop(drainMs: number): Promise<void>;
 }
 
-function topologyFor(first: Begin, link: Link, options: () => ProxyOptions): WatchedTopology {
-  switch (first.kind) {
+function createTopologySource(startMessage: ProxyStartMessage, link: IpcLink, options: () => ProxyOptions): ManagedTopologySource {
+  switch (startMessage.kind) {
     case 'begin':
-      return storeTopology(first, new RemoteStore(channel(link, 'store')), options);
-    case 'begin-asking':
-      return askedTopology(first.options, first.source);
+      return createStoreTopology(startMessage, new RemoteStore(openChannel(link, 'store')), options);
+    case 'begin-polling':
+      return createPolledTopology(startMessage.options, startMessage.source);
     default:
-      return first satisfies never;
+      return startMessage satisfies never;
   }
 }
 
 /** If the store can become unreachable while this process runs, the view of the cluster gets a time to live. */
-function storeTopology(
-  { failover, viewTtlMs, membersDirectory }: Extract<Begin, { kind: 'begin' }>,
+function createStoreTopology(
+  { failover, viewTtlMs, membersDirectory }: Extract<ProxyStartMessage, { kind: 'begin' }>,
   store: RemoteStore,
   options: () => ProxyOptions,
 ): StoreTopology {
-  const proof = new LeadershipProof(options);
-  const prove: LeadershipProof['ask'] = (server, term, timeoutMs) => proof.ask(server, term, timeoutMs);
+  const prover = new LeadershipProver(options);
+  const prove: LeadershipProver['prove'] = (server, term, timeoutMs) => prover.prove(server, term, timeoutMs);
   return new StoreTopology(store, failover, monotonicMs, {
     membersDirectory,
     confirmation: viewTtlMs === null ? null : { ttlMs: viewTtlMs, prove },
@@ -96,44 +96,44 @@ function storeTopology(
 }
 
 /** Whether statement sampling is requested. The request can arrive before the router has started. */
-interface Watching {
+interface SamplingControl {
   active: boolean;
   apply: (active: boolean) => void;
 }
 
 /** Sends statistics only when they have changed, so that an idle proxy does not wake its supervisor. */
-function tellStats(server: ProxyServer, say: (message: FromProxy) => void): NodeJS.Timeout {
-  let told = '';
+function startStatsReports(server: ProxyServer, send: (message: MessageFromProxy) => void): NodeJS.Timeout {
+  let lastSent = '';
   return setInterval(() => {
     const stats = server.stats();
     const text = JSON.stringify(stats);
-    if (text !== told) say({ kind: 'stats', stats });
-    told = text;
+    if (text !== lastSent) send({ kind: 'stats', stats });
+    lastSent = text;
   }, STATS_INTERVAL_MS);
 }
 
-async function begin(
-  { options }: Begin,
-  topology: WatchedTopology,
-  place: Place,
-  say: (message: FromProxy) => void,
-  watching: Watching,
-): Promise<Running> {
-  const onEvent = (event: RouterEvent): void => say({ kind: 'event', event: draftOf(event, topology.current().term) });
+async function startProxy(
+  { options }: ProxyStartMessage,
+  topology: ManagedTopologySource,
+  place: WorkerContext,
+  send: (message: MessageFromProxy) => void,
+  sampling: SamplingControl,
+): Promise<RunningProxy> {
+  const onEvent = (event: RouterEvent): void => send({ kind: 'event', event: toEventDraft(event, topology.current().term) });
   const server = new ProxyServer(options, topology, onEvent, place);
   await topology.start();
   const address = await server.start();
-  say({ kind: 'listening', ...address });
-  const reporting = tellStats(server, say);
-  const draining = watchDrain(topology, server, say);
-  const unwatch = tellStatements(server.statements, watching, say);
+  send({ kind: 'listening', ...address });
+  const statsTimer = startStatsReports(server, send);
+  const stopDrainWatch = watchDrain(topology, server, send);
+  const unwatch = startStatementReports(server.statements, sampling, send);
   return {
     reload: next => server.reload(next),
     stop: async drainMs => {
       await server.drain(drainMs);
-      clearInterval(reporting);
+      clearInterval(statsTimer);
       unwatch();
-      draining();
+      stopDrainWatch();
       topology.stop();
       await server.stop();
     },
@@ -141,44 +141,44 @@ async function begin(
 }
 
 /** Sends samples of routed statements while sampling is active. Returns a function that stops it. */
-function tellStatements(statements: StatementWatch, watching: Watching, say: (message: FromProxy) => void): () => void {
+function startStatementReports(statements: StatementSampler, sampling: SamplingControl, send: (message: MessageFromProxy) => void): () => void {
   let timer: NodeJS.Timeout | undefined;
-  const tell = (): void => {
-    const sample = statements.take(Date.now());
-    if (sample) say({ kind: 'statements', sample });
+  const sendSample = (): void => {
+    const sample = statements.takeSample(Date.now());
+    if (sample) send({ kind: 'statements', sample });
   };
-  watching.apply = active => {
+  sampling.apply = active => {
     statements.setActive(active);
     clearInterval(timer);
-    timer = active ? setInterval(tell, STATEMENTS_INTERVAL_MS) : undefined;
+    timer = active ? setInterval(sendSample, STATEMENTS_INTERVAL_MS) : undefined;
   };
-  watching.apply(watching.active);
+  sampling.apply(sampling.active);
   return () => clearInterval(timer);
 }
 
 /** During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. */
-function watchDrain(topology: WatchedTopology, server: ProxyServer, say: (message: FromProxy) => void): () => void {
+function watchDrain(topology: ManagedTopologySource, server: ProxyServer, send: (message: MessageFromProxy) => void): () => void {
   let timer: NodeJS.Timeout | null = null;
-  let told: string | null = null;
-  const look = (): void => {
+  let lastSent: string | null = null;
+  const check = (): void => {
     const intentId = topology.drainingFor;
-    if (intentId === null || intentId === told) {
+    if (intentId === null || intentId === lastSent) {
       if (timer) clearInterval(timer);
       timer = null;
       return;
     }
     if (server.busyOnPrimary > 0) {
-      timer ??= setInterval(look, DRAIN_POLL_MS);
+      timer ??= setInterval(check, DRAIN_POLL_MS);
       return;
     }
-    told = intentId;
-    say({ kind: 'drained', intentId });
-    look();
+    lastSent = intentId;
+    send({ kind: 'drained', intentId });
+    check();
   };
-  return topology.subscribe(look);
+  return topology.subscribe(check);
 }
 
-function draftOf(event: RouterEvent, term: number): EventDraft {
+function toEventDraft(event: RouterEvent, term: number): EventDraft {
   const draft = (kind: EventDraft['kind'], message: string, member: string | null = null): EventDraft => ({
     kind,
     message,
@@ -195,7 +195,7 @@ function draftOf(event: RouterEvent, term: number): EventDraft {
     case 'released':
       return draft('router-released', `The router resumed after holding statements for ${Math.round(event.heldMs)} ms.`);
     case 'interrupted':
-      return { ...draft('work-interrupted', describeInterrupted(event.counts)), term: event.term, inputs: event.counts };
+      return { ...draft('work-interrupted', formatInterruptedCounts(event.counts)), term: event.term, inputs: event.counts };
     case 'warning':
       return draft('router-warning', event.message);
     default:

@@ -1,7 +1,7 @@
 // A counter in shared memory, used to enforce the client limit across worker threads.
 
 /** One number per worker, which all workers can read. */
-export class SharedCounts {
+export class PerWorkerCounter {
   readonly #counts: Int32Array;
 
   constructor(memory: SharedArrayBuffer) {

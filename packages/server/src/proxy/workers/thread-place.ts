@@ -1,13 +1,13 @@
 // The `WorkerContext` of a worker thread, and the messages that it exchanges with other workers through the hub.
 
-import type { Link } from '../../store/link.ts';
-import type { Answer, Colleague, News, Place, Question } from './place.ts';
-import type { Begin } from '../messages.ts';
-import { SharedCounts } from './shared-counts.ts';
+import type { IpcLink } from '../../store/link.ts';
+import type { PeerResponse, PeerHandler, PeerNotification, WorkerContext, PeerRequest } from './place.ts';
+import type { ProxyStartMessage } from '../messages.ts';
+import { PerWorkerCounter } from './shared-counts.ts';
 
 /** The `workerData` of a worker thread. */
-export interface ThreadStart {
-  readonly begin: Begin;
+export interface WorkerThreadData {
+  readonly begin: ProxyStartMessage;
   readonly slot: number;
   readonly slots: number;
   readonly listenFd: number;
@@ -16,80 +16,80 @@ export interface ThreadStart {
 }
 
 /** A message from a worker to the hub. */
-export type ToHub =
-  | { readonly kind: 'ask'; readonly id: number; readonly slot: number | null; readonly question: Question }
-  | { readonly kind: 'answer'; readonly id: number; readonly answer: Answer | null }
-  | { readonly kind: 'tell'; readonly news: News };
+export type MessageToHub =
+  | { readonly kind: 'request'; readonly id: number; readonly slot: number | null; readonly request: PeerRequest }
+  | { readonly kind: 'response'; readonly id: number; readonly response: PeerResponse | null }
+  | { readonly kind: 'broadcast'; readonly notification: PeerNotification };
 
 /** A message from the hub to a worker. */
-export type FromHub =
-  | { readonly kind: 'asked'; readonly id: number; readonly question: Question }
-  | { readonly kind: 'answers'; readonly id: number; readonly answers: readonly Answer[] }
-  | { readonly kind: 'told'; readonly news: News };
+export type MessageFromHub =
+  | { readonly kind: 'peer-request'; readonly id: number; readonly request: PeerRequest }
+  | { readonly kind: 'responses'; readonly id: number; readonly responses: readonly PeerResponse[] }
+  | { readonly kind: 'notification'; readonly notification: PeerNotification };
 
 /** Reaches the other workers by sending messages through the hub. */
-export class ThreadPlace implements Place {
+export class ThreadWorkerContext implements WorkerContext {
   readonly slot: number;
   readonly slots: number;
   readonly listenFd: number;
   readonly commits: SharedArrayBuffer;
-  readonly clients: SharedCounts;
-  readonly #hub: Link;
-  readonly #asked = new Map<number, (answers: readonly Answer[]) => void>();
-  #colleague: Colleague | null = null;
+  readonly clients: PerWorkerCounter;
+  readonly #hub: IpcLink;
+  readonly #pendingRequests = new Map<number, (responses: readonly PeerResponse[]) => void>();
+  #handler: PeerHandler | null = null;
   #lastId = 0;
 
-  constructor({ slot, slots, listenFd, commits, counts }: Omit<ThreadStart, 'begin'>, hub: Link) {
+  constructor({ slot, slots, listenFd, commits, counts }: Omit<WorkerThreadData, 'begin'>, hub: IpcLink) {
     this.slot = slot;
     this.slots = slots;
     this.listenFd = listenFd;
     this.commits = commits;
-    this.clients = new SharedCounts(counts);
+    this.clients = new PerWorkerCounter(counts);
     this.#hub = hub;
-    hub.onMessage(message => this.#hear(message as FromHub));
+    hub.onMessage(message => this.#onMessage(message as MessageFromHub));
   }
 
-  join(colleague: Colleague): void {
-    this.#colleague = colleague;
+  setPeerHandler(handler: PeerHandler): void {
+    this.#handler = handler;
   }
 
-  ask(question: Question, slot: number | null = null): Promise<readonly Answer[]> {
+  request(request: PeerRequest, slot: number | null = null): Promise<readonly PeerResponse[]> {
     this.#lastId += 1;
     const id = this.#lastId;
     return new Promise(resolve => {
-      this.#asked.set(id, resolve);
-      this.#say({ kind: 'ask', id, slot, question });
+      this.#pendingRequests.set(id, resolve);
+      this.#send({ kind: 'request', id, slot, request });
     });
   }
 
-  tell(news: News): void {
-    this.#say({ kind: 'tell', news });
+  broadcast(notification: PeerNotification): void {
+    this.#send({ kind: 'broadcast', notification });
   }
 
-  #say(message: ToHub): void {
+  #send(message: MessageToHub): void {
     this.#hub.send(message);
   }
 
-  #hear(said: FromHub): void {
-    switch (said.kind) {
-      case 'asked':
-        void this.#answer(said.question).then(answer => this.#say({ kind: 'answer', id: said.id, answer }));
+  #onMessage(message: MessageFromHub): void {
+    switch (message.kind) {
+      case 'peer-request':
+        void this.#respondTo(message.request).then(response => this.#send({ kind: 'response', id: message.id, response }));
         return;
-      case 'answers':
-        this.#asked.get(said.id)?.(said.answers);
-        this.#asked.delete(said.id);
+      case 'responses':
+        this.#pendingRequests.get(message.id)?.(message.responses);
+        this.#pendingRequests.delete(message.id);
         return;
-      case 'told':
-        this.#colleague?.hear(said.news);
+      case 'notification':
+        this.#handler?.handleNotification(message.notification);
         return;
       default:
-        said satisfies never;
+        message satisfies never;
     }
   }
 
-  async #answer(question: Question): Promise<Answer | null> {
+  async #respondTo(request: PeerRequest): Promise<PeerResponse | null> {
     try {
-      return (await this.#colleague?.answer(question)) ?? null;
+      return (await this.#handler?.handleRequest(request)) ?? null;
     } catch {
       return null;
     }

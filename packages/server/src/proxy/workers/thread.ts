@@ -1,16 +1,16 @@
 // Entry point of a proxy worker thread. The hub starts it.
 
 import { parentPort, workerData } from 'node:worker_threads';
-import { channel } from '../../store/link.ts';
+import { openChannel } from '../../store/link.ts';
 import { portLink } from './port-link.ts';
 import { serveProxy } from './serve.ts';
-import { ThreadPlace, type ThreadStart } from './thread-place.ts';
+import { ThreadWorkerContext, type WorkerThreadData } from './thread-place.ts';
 
 function main(): void {
   if (parentPort === null) throw new Error('this program is started by the hub of the workers only');
-  const { begin, ...place } = workerData as ThreadStart;
+  const { begin, ...threadData } = workerData as WorkerThreadData;
   const link = portLink(parentPort);
-  serveProxy(begin, link, new ThreadPlace(place, channel(link, 'peers')));
+  serveProxy(begin, link, new ThreadWorkerContext(threadData, openChannel(link, 'peers')));
 }
 
 main();

@@ -38,20 +38,20 @@ export class EtcdError extends Error {
 }
 
 /** gRPC codes (google.golang.org/grpc/codes) that are not retried, because another node would return the same. */
-const INVALID_ARGUMENT = 3;
-export const NOT_FOUND = 5;
-const UNAUTHENTICATED = 16;
-const FINAL: ReadonlySet<number> = new Set([INVALID_ARGUMENT, NOT_FOUND, 6, 7, 9, 11, 12]);
+const GRPC_INVALID_ARGUMENT = 3;
+export const GRPC_NOT_FOUND = 5;
+const GRPC_UNAUTHENTICATED = 16;
+const NON_RETRYABLE_CODES: ReadonlySet<number> = new Set([GRPC_INVALID_ARGUMENT, GRPC_NOT_FOUND, 6, 7, 9, 11, 12]);
 /** Errors for a token that this node does not know or that predates a change of the users. */
-const TOKEN_TROUBLE = /auth token|revision of auth store is old|user name is empty/;
+const STALE_TOKEN_ERROR = /auth token|revision of auth store is old|user name is empty/;
 
-const ANSWER_LIMIT_BYTES = 8 * 1024 * 1024;
+const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
 /** The login endpoint has a longer timeout, because bcrypt is slow on purpose. */
 const LOGIN_PATH = 'auth/authenticate';
-const LOGIN_MS = 5000;
+const LOGIN_TIMEOUT_MS = 5000;
 
 /** Callbacks for a streaming response, which has one JSON document per line. */
-export interface StreamHandlers {
+export interface EtcdStreamHandlers {
   onLine(line: unknown): void;
   /** Called exactly once, including after `close`. */
   onEnd(error: Error): void;
@@ -59,7 +59,7 @@ export interface StreamHandlers {
 
 export interface EtcdStream {
   readonly endpoint: string;
-  close(why: Error): void;
+  close(reason: Error): void;
 }
 
 /** Sends each request to one etcd node after another until one responds. A node that fails moves to the end of the list. */
@@ -89,11 +89,11 @@ export class EtcdGateway {
     await Promise.any(this.#options.endpoints.map(endpoint => this.#tryTls(endpoint, tls))).catch((error: AggregateError) => {
       throw error.errors.at(-1);
     });
-    const before = this.#agent;
+    const previousAgent = this.#agent;
     this.#tls = tls;
     this.#agent = this.#newAgent();
-    before.maxFreeSockets = 0;
-    for (const sockets of Object.values(before.freeSockets)) for (const socket of sockets ?? []) socket.destroy();
+    previousAgent.maxFreeSockets = 0;
+    for (const sockets of Object.values(previousAgent.freeSockets)) for (const socket of sockets ?? []) socket.destroy();
   }
 
   #newAgent(): HttpAgent {
@@ -118,33 +118,33 @@ export class EtcdGateway {
   }
 
   /** Sends a request, trying each node at most once (twice if a new login is needed). Throws `EtcdError`. */
-  async call<Answer>(path: string, body: object): Promise<Answer> {
-    let last: EtcdError = new EtcdError('unreachable', 'etcd has no endpoints');
+  async call<Result>(path: string, body: object): Promise<Result> {
+    let lastError: EtcdError = new EtcdError('unreachable', 'etcd has no endpoints');
     for (const endpoint of this.#endpoints) {
       try {
-        return (await this.#authorized(endpoint, token => this.#post(endpoint, path, body, token))) as Answer;
+        return (await this.#withAuthToken(endpoint, token => this.#post(endpoint, path, body, token))) as Result;
       } catch (error) {
-        last = error as EtcdError;
-        if (last.kind === 'refused') throw last;
-        this.demote(endpoint);
+        lastError = error as EtcdError;
+        if (lastError.kind === 'refused') throw lastError;
+        this.deprioritize(endpoint);
       }
     }
-    throw last;
+    throw lastError;
   }
 
   /** Adds the nodes in etcd's member list after the configured endpoints. A replacement machine is not listed in configuration files that were written before it joined. Throws `EtcdError`. */
-  async learnEndpoints(): Promise<void> {
+  async discoverEndpoints(): Promise<void> {
     const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>('cluster/member/list', {});
-    const named = this.#options.endpoints;
-    const found = new Set((members ?? []).flatMap(({ clientURLs = [] }) => clientURLs).filter(url => isElsewhere(url, named[0]!)));
-    const known = this.#endpoints.filter(endpoint => named.includes(endpoint) || found.has(endpoint));
+    const configured = this.#options.endpoints;
+    const found = new Set((members ?? []).flatMap(({ clientURLs = [] }) => clientURLs).filter(url => isUsableEndpoint(url, configured[0]!)));
+    const known = this.#endpoints.filter(endpoint => configured.includes(endpoint) || found.has(endpoint));
     this.#endpoints = [...known, ...[...found].filter(endpoint => !known.includes(endpoint))];
   }
 
   /** Opens a stream to the currently preferred node. The caller should call `deprioritize` if that node turns out not to work. */
-  async stream(path: string, body: object, handlers: StreamHandlers): Promise<EtcdStream> {
+  async stream(path: string, body: object, handlers: EtcdStreamHandlers): Promise<EtcdStream> {
     const endpoint = this.#endpoints[0]!;
-    if (this.#options.login && this.#token === null) await this.#authorized(endpoint, () => Promise.resolve(null));
+    if (this.#options.login && this.#token === null) await this.#withAuthToken(endpoint, () => Promise.resolve(null));
     const request = this.#open(endpoint, path, this.#token, false);
     let ended = false;
     const end = (error: Error): void => {
@@ -171,7 +171,7 @@ export class EtcdGateway {
   }
 
   /** Moves a node to the end of the list and closes its streams, which would otherwise stay open without data for a long time. */
-  demote(endpoint: string): void {
+  deprioritize(endpoint: string): void {
     this.#endpoints = [...this.#endpoints.filter(each => each !== endpoint), endpoint];
     for (const stream of this.#streams) if (stream.endpoint === endpoint) stream.close(new Error(`${endpoint} does not answer`));
   }
@@ -182,28 +182,28 @@ export class EtcdGateway {
   }
 
   /** Runs a request with the auth token. Logs in again, once, if the token has expired or the node was restarted. */
-  async #authorized<Answer>(endpoint: string, ask: (token: string | null) => Promise<Answer>): Promise<Answer> {
+  async #withAuthToken<Result>(endpoint: string, send: (token: string | null) => Promise<Result>): Promise<Result> {
     const { login } = this.#options;
-    if (!login) return await ask(null);
+    if (!login) return await send(null);
     const known = this.#token;
     if (known !== null) {
       try {
-        return await ask(known);
+        return await send(known);
       } catch (error) {
         const { status, message } = error as EtcdError;
-        if (status !== UNAUTHENTICATED && !TOKEN_TROUBLE.test(message)) throw error;
+        if (status !== GRPC_UNAUTHENTICATED && !STALE_TOKEN_ERROR.test(message)) throw error;
       }
     }
     const { token } = await this.#post<{ token: string }>(endpoint, LOGIN_PATH, { name: login.user, password: login.password }, null);
     this.#token = token;
-    return await ask(token);
+    return await send(token);
   }
 
-  #post<Answer>(endpoint: string, path: string, body: object, token: string | null): Promise<Answer> {
+  #post<Result>(endpoint: string, path: string, body: object, token: string | null): Promise<Result> {
     if (this.#closed) return Promise.reject(new EtcdError('unreachable', 'the store is closed'));
     return new Promise((resolve, reject) => {
       const request = this.#open(endpoint, path, token, true);
-      const limitMs = path === LOGIN_PATH ? LOGIN_MS : this.#options.attemptMs;
+      const timeoutMs = path === LOGIN_PATH ? LOGIN_TIMEOUT_MS : this.#options.attemptMs;
       const fail = (error: Error): void => {
         clearTimeout(timer);
         request.destroy();
@@ -215,13 +215,13 @@ export class EtcdGateway {
               }),
         );
       };
-      const timer = setTimeout(() => fail(new Error(`no answer within ${limitMs} ms`)), limitMs);
+      const timer = setTimeout(() => fail(new Error(`no answer within ${timeoutMs} ms`)), timeoutMs);
       request.on('error', fail);
       request.on('response', response => {
         readAll(response)
           .then(text => {
             clearTimeout(timer);
-            resolve(answerOf(endpoint, response.statusCode ?? 0, text) as Answer);
+            resolve(parseResponse(endpoint, response.statusCode ?? 0, text) as Result);
           })
           .catch(fail);
       });
@@ -246,10 +246,10 @@ export class EtcdGateway {
 /** Hosts that a node advertises by default. From another machine, they would refer to the wrong node. */
 const LOOPBACK = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
 
-function isElsewhere(url: string, like: string): boolean {
+function isUsableEndpoint(url: string, reference: string): boolean {
   if (!URL.canParse(url)) return false;
   const { hostname, protocol } = new URL(url);
-  return protocol === new URL(like).protocol && (!LOOPBACK.test(hostname) || LOOPBACK.test(new URL(like).hostname));
+  return protocol === new URL(reference).protocol && (!LOOPBACK.test(hostname) || LOOPBACK.test(new URL(reference).hostname));
 }
 
 function tlsOptions(tls: EtcdTls | null): { ca?: string; cert?: string; key?: string; minVersion?: 'TLSv1.2' } {
@@ -257,17 +257,17 @@ function tlsOptions(tls: EtcdTls | null): { ca?: string; cert?: string; key?: st
   return { ca: tls.ca, minVersion: 'TLSv1.2', ...(tls.cert !== null && tls.key !== null ? { cert: tls.cert, key: tls.key } : {}) };
 }
 
-function answerOf(endpoint: string, httpStatus: number, text: string): unknown {
-  let answer: { error?: string; message?: string; code?: number };
+function parseResponse(endpoint: string, httpStatus: number, text: string): unknown {
+  let parsed: { error?: string; message?: string; code?: number };
   try {
-    answer = JSON.parse(text) as typeof answer;
+    parsed = JSON.parse(text) as typeof parsed;
   } catch {
     throw new EtcdError('unreachable', `${endpoint} answered ${httpStatus} with no JSON`);
   }
-  if (httpStatus === 200) return answer;
-  const message = answer.message ?? answer.error ?? `HTTP status ${httpStatus}`;
-  const status = answer.code ?? null;
-  throw new EtcdError(status !== null && FINAL.has(status) ? 'refused' : 'unreachable', `${endpoint}: ${message}`, status);
+  if (httpStatus === 200) return parsed;
+  const message = parsed.message ?? parsed.error ?? `HTTP status ${httpStatus}`;
+  const status = parsed.code ?? null;
+  throw new EtcdError(status !== null && NON_RETRYABLE_CODES.has(status) ? 'refused' : 'unreachable', `${endpoint}: ${message}`, status);
 }
 
 async function readAll(response: IncomingMessage): Promise<string> {
@@ -275,7 +275,7 @@ async function readAll(response: IncomingMessage): Promise<string> {
   let bytes = 0;
   for await (const chunk of response as AsyncIterable<Buffer>) {
     bytes += chunk.length;
-    if (bytes > ANSWER_LIMIT_BYTES) throw new Error(`an answer of more than ${ANSWER_LIMIT_BYTES} bytes`);
+    if (bytes > MAX_RESPONSE_BYTES) throw new Error(`an answer of more than ${MAX_RESPONSE_BYTES} bytes`);
     chunks.push(chunk);
   }
   return Buffer.concat(chunks).toString('utf8');
@@ -284,21 +284,21 @@ async function readAll(response: IncomingMessage): Promise<string> {
 /** Parses newline-delimited JSON. */
 function readLines(response: IncomingMessage, onLine: (line: unknown) => void, onEnd: (error: Error) => void): void {
   // Fragments of the current, unfinished line. A long line can arrive in a hundred of them.
-  let pieces: string[] = [];
+  let fragments: string[] = [];
   let length = 0;
   response.setEncoding('utf8');
   response.on('data', (text: string) => {
     const lines = text.split('\n');
     const rest = lines.pop() ?? '';
     if (lines.length > 0) {
-      lines[0] = pieces.join('') + lines[0];
-      pieces = [];
+      lines[0] = fragments.join('') + lines[0];
+      fragments = [];
       length = 0;
     }
-    pieces.push(rest);
+    fragments.push(rest);
     length += rest.length;
     try {
-      if (length > ANSWER_LIMIT_BYTES) throw new Error(`a line of more than ${ANSWER_LIMIT_BYTES} bytes`);
+      if (length > MAX_RESPONSE_BYTES) throw new Error(`a line of more than ${MAX_RESPONSE_BYTES} bytes`);
       for (const line of lines) if (line !== '') onLine(JSON.parse(line));
     } catch (error) {
       onEnd(error as Error);

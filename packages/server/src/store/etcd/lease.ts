@@ -1,31 +1,31 @@
 // Manages the etcd lease to which a process's reports and notices are attached.
 
-import { type EtcdGateway, EtcdError, NOT_FOUND } from './gateway.ts';
+import { type EtcdGateway, EtcdError, GRPC_NOT_FOUND } from './gateway.ts';
 
 /** A lease that removes a process's keys after the process has exited. It is not used for failure detection, since members age reports by their own clocks. It only keeps stale keys from being seen by processes that start later. */
 export class EtcdLease {
   readonly #gateway: EtcdGateway;
-  readonly #ttlS: number;
+  readonly #ttlSeconds: number;
   readonly #now: () => number;
   #id: string | null = null;
   #renewedAtMs = Number.NEGATIVE_INFINITY;
   #granting: Promise<string> | null = null;
 
-  constructor(gateway: EtcdGateway, ttlS: number, now: () => number) {
+  constructor(gateway: EtcdGateway, ttlSeconds: number, now: () => number) {
     this.#gateway = gateway;
-    this.#ttlS = ttlS;
+    this.#ttlSeconds = ttlSeconds;
     this.#now = now;
   }
 
   /** Runs a write with the lease, granting or renewing the lease as needed. If it has expired, the write is retried once with a new one. */
-  async with<Answer>(write: (leaseId: string) => Promise<Answer>): Promise<Answer> {
-    const id = await this.#valid();
+  async withLease<Result>(write: (leaseId: string) => Promise<Result>): Promise<Result> {
+    const id = await this.#ensureLease();
     try {
       return await write(id);
     } catch (error) {
-      if (!(error instanceof EtcdError) || error.status !== NOT_FOUND) throw error;
+      if (!(error instanceof EtcdError) || error.status !== GRPC_NOT_FOUND) throw error;
       if (this.#id === id) this.#id = null;
-      return await write(await this.#valid());
+      return await write(await this.#ensureLease());
     }
   }
 
@@ -36,19 +36,19 @@ export class EtcdLease {
     if (id !== null) await this.#gateway.call('lease/revoke', { ID: id });
   }
 
-  async #valid(): Promise<string> {
+  async #ensureLease(): Promise<string> {
     if (this.#id === null) {
       this.#granting ??= this.#grant().finally(() => {
         this.#granting = null;
       });
       return await this.#granting;
     }
-    if (this.#now() - this.#renewedAtMs > (this.#ttlS * 1000) / 3) void this.#renew(this.#id);
+    if (this.#now() - this.#renewedAtMs > (this.#ttlSeconds * 1000) / 3) void this.#renew(this.#id);
     return this.#id;
   }
 
   async #grant(): Promise<string> {
-    const { ID } = await this.#gateway.call<{ ID: string }>('lease/grant', { TTL: String(this.#ttlS) });
+    const { ID } = await this.#gateway.call<{ ID: string }>('lease/grant', { TTL: String(this.#ttlSeconds) });
     this.#id = ID;
     this.#renewedAtMs = this.#now();
     return ID;
@@ -56,13 +56,13 @@ export class EtcdLease {
 
   /** Renews in the background while the write proceeds. A failed renewal is retried with the next write. */
   async #renew(id: string): Promise<void> {
-    const before = this.#renewedAtMs;
+    const previousRenewalMs = this.#renewedAtMs;
     this.#renewedAtMs = this.#now();
     try {
       const { result } = await this.#gateway.call<{ result?: { TTL?: string } }>('lease/keepalive', { ID: id });
       if (!result?.TTL && this.#id === id) this.#id = null;
     } catch {
-      this.#renewedAtMs = before;
+      this.#renewedAtMs = previousRenewalMs;
     }
   }
 }

@@ -2,7 +2,7 @@
 
 import { EtcdGateway, type EtcdTls } from './gateway.ts';
 
-const ATTEMPT_MS = 2000;
+const ATTEMPT_TIMEOUT_MS = 2000;
 
 /** An entry of etcd's member list (`Member` in rpc.proto). */
 export interface EtcdMember {
@@ -15,26 +15,26 @@ export interface EtcdMember {
 }
 
 /** Sends a single request to etcd through the given endpoints. Throws `EtcdError`. */
-export async function askEtcd<Answer>(endpoints: readonly string[], tls: EtcdTls | null, path: string, body: object): Promise<Answer> {
-  const gateway = new EtcdGateway({ endpoints, tls, login: null, attemptMs: ATTEMPT_MS });
+export async function callEtcd<Result>(endpoints: readonly string[], tls: EtcdTls | null, path: string, body: object): Promise<Result> {
+  const gateway = new EtcdGateway({ endpoints, tls, login: null, attemptMs: ATTEMPT_TIMEOUT_MS });
   try {
-    return await gateway.call<Answer>(path, body);
+    return await gateway.call<Result>(path, body);
   } finally {
     gateway.close();
   }
 }
 
 /** Returns etcd's member list, or null if no node responds. */
-export async function membersOf(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly EtcdMember[] | null> {
+export async function listEtcdMembers(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly EtcdMember[] | null> {
   if (endpoints.length === 0) return null;
-  return await askEtcd<{ members: readonly EtcdMember[] }>(endpoints, tls, 'cluster/member/list', {}).then(
+  return await callEtcd<{ members: readonly EtcdMember[] }>(endpoints, tls, 'cluster/member/list', {}).then(
     ({ members }) => members,
     () => null,
   );
 }
 
 /** The health of one etcd node, for display to an operator. */
-export interface NodeStatus {
+export interface EtcdNodeStatus {
   readonly name: string;
   readonly url: string;
   readonly role: 'leader' | 'follower' | 'none';
@@ -46,7 +46,7 @@ export interface NodeStatus {
   readonly trouble: string | null;
 }
 
-interface StatusAnswer {
+interface StatusResponse {
   readonly header: { readonly member_id: string };
   readonly version: string;
   readonly dbSize: string;
@@ -54,31 +54,31 @@ interface StatusAnswer {
 }
 
 /** Queries each node's status directly. If the member list is unavailable, as it is without a quorum, the given endpoints are queried instead. */
-export async function nodesStatus(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly NodeStatus[]> {
-  const members = (await membersOf(endpoints, tls)) ?? endpoints.map(url => ({ ID: '', name: '', peerURLs: [], clientURLs: [url] }));
-  const { alarms = [] } = await askEtcd<{ alarms?: readonly { memberID: string; alarm: string }[] }>(endpoints, tls, 'maintenance/alarm', {
+export async function fetchEtcdNodeStatus(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly EtcdNodeStatus[]> {
+  const members = (await listEtcdMembers(endpoints, tls)) ?? endpoints.map(url => ({ ID: '', name: '', peerURLs: [], clientURLs: [url] }));
+  const { alarms = [] } = await callEtcd<{ alarms?: readonly { memberID: string; alarm: string }[] }>(endpoints, tls, 'maintenance/alarm', {
     action: 'GET',
   }).catch(() => ({ alarms: [] }));
   return await Promise.all(
     members.map(async member => {
       const url = member.clientURLs?.[0] ?? member.peerURLs[0] ?? '';
-      const own = {
+      const common = {
         name: member.name || '-',
         url,
         alarms: alarms.filter(({ memberID }) => memberID === member.ID).map(({ alarm }) => alarm),
       };
       try {
-        const { leader, version, dbSize, header } = await askEtcd<StatusAnswer>([url], tls, 'maintenance/status', {});
+        const { leader, version, dbSize, header } = await callEtcd<StatusResponse>([url], tls, 'maintenance/status', {});
         const role = leader === undefined || leader === '0' ? 'none' : leader === header.member_id ? 'leader' : 'follower';
         return {
-          ...own,
+          ...common,
           role,
           version,
           databaseBytes: Number(dbSize),
           trouble: role === 'none' ? 'it has lost the others' : null,
         } as const;
       } catch (error) {
-        return { ...own, role: 'none', version: null, databaseBytes: null, trouble: (error as Error).message } as const;
+        return { ...common, role: 'none', version: null, databaseBytes: null, trouble: (error as Error).message } as const;
       }
     }),
   );

@@ -1,7 +1,7 @@
 // Serializes and coalesces the writes to one etcd key.
 
 /** Runs one write at a time. A value that is submitted meanwhile waits, and is replaced if a newer one arrives. The promise for a replaced value settles with the write of the newer value. */
-export class Outbox<Value> {
+export class CoalescingWriter<Value> {
   readonly #write: (value: Value) => Promise<void>;
   #running: Promise<void> | null = null;
   #next: { value: Value; done: Promise<void> } | null = null;

@@ -2,7 +2,7 @@
 
 /** Tracks the revision up to which the watch has delivered all changes, and wakes the callers that wait for one. */
 export class WatchProgress {
-  readonly #waiting = new Set<{ readonly revision: number; readonly resolve: () => void }>();
+  readonly #waiters = new Set<{ readonly revision: number; readonly resolve: () => void }>();
   #revision = 0;
 
   /** All changes up to this revision have been delivered. It is 0 before the first read. */
@@ -12,21 +12,21 @@ export class WatchProgress {
 
   advance(revision: number): void {
     this.#revision = Math.max(this.#revision, revision);
-    for (const each of this.#waiting) if (each.revision <= this.#revision) each.resolve();
+    for (const each of this.#waiters) if (each.revision <= this.#revision) each.resolve();
   }
 
   /** Resolves to true once the watch has reached the revision, or to false after the timeout. */
-  reaches(revision: number, limitMs: number): Promise<boolean> {
+  waitFor(revision: number, timeoutMs: number): Promise<boolean> {
     if (this.#revision >= revision) return Promise.resolve(true);
     return new Promise(resolve => {
-      const settle = (isTold: boolean): void => {
+      const settle = (isReached: boolean): void => {
         clearTimeout(timer);
-        this.#waiting.delete(waiting);
-        resolve(isTold);
+        this.#waiters.delete(waiter);
+        resolve(isReached);
       };
-      const waiting = { revision, resolve: () => settle(true) };
-      const timer = setTimeout(() => settle(false), limitMs);
-      this.#waiting.add(waiting);
+      const waiter = { revision, resolve: () => settle(true) };
+      const timer = setTimeout(() => settle(false), timeoutMs);
+      this.#waiters.add(waiter);
     });
   }
 }

@@ -3,21 +3,21 @@
 import { decodeState, encodeState } from '@understudy/core/cluster';
 
 /** A key-value pair as the JSON gateway returns it, with bytes in base64 and 64-bit numbers as strings. */
-export interface RawPair {
+export interface EtcdKeyValue {
   readonly key: string;
   readonly value?: string;
   readonly mod_revision?: string;
 }
 
 /** Identifies a write by process instance (`by`) and sequence number (`n`), so that a delayed put that was believed lost is not mistaken for a newer value. */
-export interface Stamp {
+export interface WriteStamp {
   readonly by: string;
   readonly n: number;
 }
 
 /** The envelope of every value below the cluster's prefix. */
-export interface Stamped<Content> {
-  readonly stamp: Stamp;
+export interface StampedValue<Content> {
+  readonly stamp: WriteStamp;
   readonly content: Content;
 }
 
@@ -29,18 +29,18 @@ export function fromBase64(text: string): string {
   return Buffer.from(text, 'base64').toString('utf8');
 }
 
-export function encodeValue(value: Stamped<unknown>): string {
+export function encodeEtcdValue(value: StampedValue<unknown>): string {
   return toBase64(encodeState(value));
 }
 
 /** Throws `SyntaxError` or `RangeError` for a value that Understudy did not write. */
-export function decodeValue(value: string): Stamped<unknown> {
-  const decoded = decodeState(fromBase64(value)) as Partial<Stamped<unknown>> | null;
+export function decodeEtcdValue(value: string): StampedValue<unknown> {
+  const decoded = decodeState(fromBase64(value)) as Partial<StampedValue<unknown>> | null;
   if (typeof decoded?.stamp?.by !== 'string') throw new RangeError('it was not written by Understudy');
-  return decoded as Stamped<unknown>;
+  return decoded as StampedValue<unknown>;
 }
 
 /** Returns the first key after all keys with the prefix, for etcd's `range_end`. */
-export function prefixEnd(prefix: string): string {
+export function prefixRangeEnd(prefix: string): string {
   return `${prefix.slice(0, -1)}${String.fromCharCode(prefix.charCodeAt(prefix.length - 1) + 1)}`;
 }

@@ -1,17 +1,17 @@
 // Opens an etcd watch on a key prefix and decodes its events.
 
 import type { EtcdGateway, EtcdStream } from './gateway.ts';
-import { prefixEnd, type RawPair, toBase64 } from './values.ts';
+import { prefixRangeEnd, type EtcdKeyValue, toBase64 } from './values.ts';
 
 /** A put or a delete of one key. */
-export interface KeyEvent {
-  readonly pair: RawPair;
+export interface EtcdKeyEvent {
+  readonly pair: EtcdKeyValue;
   readonly deleted: boolean;
 }
 
-export interface WatchHandlers {
+export interface EtcdWatchHandlers {
   /** Receives events in revision order. All changes up to `revision` have then been delivered. */
-  onEvents(events: readonly KeyEvent[], revision: number): void;
+  onEvents(events: readonly EtcdKeyEvent[], revision: number): void;
   /** Called once when the watch ends. If `compacted` is true, etcd no longer has the requested revisions, and all keys must be read again. */
   onLost(error: Error, compacted: boolean): void;
 }
@@ -22,7 +22,7 @@ interface WatchLine {
     readonly canceled?: boolean;
     readonly cancel_reason?: string;
     readonly compact_revision?: string;
-    readonly events?: readonly { readonly type?: 'PUT' | 'DELETE'; readonly kv: RawPair }[];
+    readonly events?: readonly { readonly type?: 'PUT' | 'DELETE'; readonly kv: EtcdKeyValue }[];
   };
   readonly error?: { readonly message?: string };
 }
@@ -32,13 +32,13 @@ export async function watchPrefix(
   gateway: EtcdGateway,
   prefix: string,
   fromRevision: number,
-  createMs: number,
-  handlers: WatchHandlers,
+  createTimeoutMs: number,
+  handlers: EtcdWatchHandlers,
 ): Promise<EtcdStream> {
   let compacted = false;
   let timer: NodeJS.Timeout | undefined;
   const request = {
-    create_request: { key: toBase64(prefix), range_end: toBase64(prefixEnd(prefix)), start_revision: String(fromRevision) },
+    create_request: { key: toBase64(prefix), range_end: toBase64(prefixRangeEnd(prefix)), start_revision: String(fromRevision) },
   };
   const stream: EtcdStream = await gateway.stream('watch', request, {
     onLine: line => {
@@ -59,6 +59,6 @@ export async function watchPrefix(
       handlers.onLost(error, compacted);
     },
   });
-  timer = setTimeout(() => stream.close(new Error(`the watch was not there within ${createMs} ms`)), createMs);
+  timer = setTimeout(() => stream.close(new Error(`the watch was not there within ${createTimeoutMs} ms`)), createTimeoutMs);
   return stream;
 }

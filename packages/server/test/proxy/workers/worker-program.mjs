@@ -5,20 +5,20 @@ import { parentPort, workerData } from 'node:worker_threads';
 
 const { slot, listenFd } = workerData;
 // oxlint-disable-next-line unicorn/require-post-message-target-origin -- a port between threads, not a window
-const say = (channel, body) => parentPort.postMessage({ channel, body });
+const send = (channel, body) => parentPort.postMessage({ channel, body });
 let clients = 0;
 
 parentPort.on('message', ({ channel, body }) => {
   if (channel === 'control' && body.kind === 'stop') process.exit(0);
   if (channel === 'control' && body.kind === 'reload')
-    say('control', { kind: 'reload-failed', message: `${slot}: ${body.options.poolSize}` });
-  if (channel === 'peers' && body.kind === 'asked') {
-    if (body.question.user === 'silent') return;
-    say('peers', { kind: 'answer', id: body.id, answer: { kind: 'role', clients: slot * 10 } });
+    send('control', { kind: 'reload-failed', message: `${slot}: ${body.options.poolSize}` });
+  if (channel === 'peers' && body.kind === 'peer-request') {
+    if (body.request.user === 'silent') return;
+    send('peers', { kind: 'response', id: body.id, response: { kind: 'role', clients: slot * 10 } });
   }
-  if (channel === 'peers' && body.kind === 'answers') {
-    const told = body.answers.map(answer => answer.clients).sort((a, b) => a - b);
-    say('control', { kind: 'event', event: { kind: 'router-warning', message: `answers ${told}` } });
+  if (channel === 'peers' && body.kind === 'responses') {
+    const counts = body.responses.map(answer => answer.clients).sort((a, b) => a - b);
+    send('control', { kind: 'event', event: { kind: 'router-warning', message: `answers ${counts}` } });
   }
 });
 
@@ -43,18 +43,18 @@ const server = createServer(socket => {
     holdFailures: {},
     listening: null,
   };
-  say('control', { kind: 'stats', stats });
+  send('control', { kind: 'stats', stats });
   socket.on('error', () => undefined);
   socket.write(`${slot}\n`);
   socket.on('data', data => {
-    const said = String(data).trim();
-    if (said === 'crash') throw new Error('a defect');
-    if (said === 'drained') say('control', { kind: 'drained', intentId: 'i1' });
-    if (said.startsWith('ask ')) say('peers', { kind: 'ask', id: 7, slot: null, question: { kind: 'role', user: said.slice(4) } });
+    const command = String(data).trim();
+    if (command === 'crash') throw new Error('a defect');
+    if (command === 'drained') send('control', { kind: 'drained', intentId: 'i1' });
+    if (command.startsWith('ask ')) send('peers', { kind: 'request', id: 7, slot: null, request: { kind: 'role', user: command.slice(4) } });
     socket.write('done\n');
   });
 });
 server.listen({ fd: listenFd }, () => {
   const { address, port } = server.address();
-  say('control', { kind: 'listening', host: address, port });
+  send('control', { kind: 'listening', host: address, port });
 });
